@@ -118,7 +118,7 @@ pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     array: ArrayBase<S, D>,
 ) -> Result<Chunk, KernelError> {
     let shape: Dims = array.shape().into();
-    Chunk::new::<T>(&shape, converted(elements(array), T::to_stored))
+    Chunk::new::<T>(&shape, convert_elements(elements(array), T::to_stored))
 }
 
 /// The elements in the order of their indices.
@@ -135,7 +135,7 @@ fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -
 }
 
 /// Converts the elements, or returns the vector untouched if `A` and `B` are the same type.
-pub(crate) fn converted<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
+pub(crate) fn convert_elements<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
     let mut elements = Some(elements);
     if let Some(same) = (&mut elements as &mut dyn Any).downcast_mut::<Option<Vec<B>>>() {
         return same.take().unwrap_or_default();
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_of_any_type_is_read_as_one_of_its_own_type_and_not_copied() {
+    fn an_any_block_decodes_as_a_typed_block_without_a_copy() {
         let array = ndarray::arr2(&[[1.5, 2.0], [3.0, 4.0]]);
         let block = Block::from(array.clone());
         let encoded = Encoded::of(&AnyBlock(block.chunk().clone())).unwrap();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn truth_values_come_from_an_ndarray_and_go_back_into_one() {
+    fn booleans_round_trip_through_ndarray() {
         let mask = ndarray::arr2(&[[true, false], [false, false], [true, true]]);
         assert_eq!(Block::from(mask.clone()).to_ndarray(), mask.into_dyn());
     }

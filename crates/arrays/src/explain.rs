@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::handle::AnyArray;
-use crate::run::{Merging, Plan, PlanConfig, Step, plan};
+use crate::run::{MergeLevel, Plan, PlanConfig, PlanStep, plan};
 use crate::stage::{Stage, StageOutput, TaskBytes};
 
 /// The steps that compute an array. It displays one line per step, with a warning if tasks need more memory than the
@@ -59,37 +59,40 @@ impl AnyArray {
     pub fn explain(&self) -> Result<Explanation, ArrayError> {
         let config = PlanConfig::of(self.cluster());
         let plan = plan(&[self.node()?], &|_| None, config)?;
-        Ok(Explanation { steps: explained(&plan, config.workers), memory_per_task: self.cluster().memory_per_thread() })
+        Ok(Explanation {
+            steps: explain_steps(&plan, config.workers),
+            memory_per_task: self.cluster().memory_per_thread(),
+        })
     }
 }
 
 /// The steps of a plan that have tasks.
-pub(crate) fn explained(plan: &Plan<'_>, workers: usize) -> Vec<ExplainedStep> {
+pub(crate) fn explain_steps(plan: &Plan<'_>, workers: usize) -> Vec<ExplainedStep> {
     let uses = plan.uses(usize::MAX);
     let steps = plan.steps.iter().zip(&uses).filter_map(|(step, uses)| {
         let needed = uses.iter().enumerate().filter(|(_, uses)| **uses > 0).map(|(task, _)| task);
         match step {
-            Step::Held(_) => None,
-            Step::Stage { stage, node, .. } => {
-                let tasks = needed.filter(|task| !stage.passes_on(*task)).count();
+            PlanStep::Materialized(_) => None,
+            PlanStep::Stage { stage, node, .. } => {
+                let tasks = needed.filter(|task| !stage.is_pass_through(*task)).count();
                 let sample: Vec<TaskBytes> =
                     stage.sample().into_iter().map(|task| stage.task_bytes(task, node.dtype)).collect();
-                Some(of_stage(stage, tasks, &sample))
+                Some(explain_stage(stage, tasks, &sample))
             }
-            Step::Merge { partials, reductions } => {
+            PlanStep::Merge { partials, reductions } => {
                 let names: Vec<&str> = reductions.iter().map(|reduction| reduction.name()).collect();
-                Some(merging("merge", *partials, needed.count(), &names.join(", ")))
+                Some(explain_merge("merge", *partials, needed.count(), &names.join(", ")))
             }
-            Step::Finish { partials, ending, .. } => {
-                Some(merging("finish", *partials, needed.count(), ending.reduction.name()))
+            PlanStep::Finish { partials, ending, .. } => {
+                Some(explain_merge("finish", *partials, needed.count(), ending.reduction.name()))
             }
-            Step::Split { blocks, .. } => Some(ExplainedStep {
+            PlanStep::Split { blocks, .. } => Some(ExplainedStep {
                 kind: "split".to_owned(),
                 tasks: needed.filter(|block| blocks.get(*block).is_some_and(Option::is_some)).count(),
                 operations: "pieces of blocks for the next step".to_owned(),
                 ..ExplainedStep::default()
             }),
-            Step::Submitted { node, algorithm, .. } => {
+            PlanStep::Submitted { node, algorithm, .. } => {
                 let grids: Vec<&Grid> = crate::node::inputs_of(node).iter().map(|input| &input.grid).collect();
                 Some(ExplainedStep {
                     kind: algorithm.name(),
@@ -107,7 +110,7 @@ pub(crate) fn explained(plan: &Plan<'_>, workers: usize) -> Vec<ExplainedStep> {
     steps
 }
 
-fn of_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> ExplainedStep {
+fn explain_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> ExplainedStep {
     // Estimates of huge arrays may exceed what fits into 64 bits.
     let all = |bytes: fn(&TaskBytes) -> usize| {
         let sum: u128 = sample.iter().map(|task| bytes(task) as u128).sum();
@@ -130,7 +133,7 @@ fn of_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> ExplainedStep 
     }
 }
 
-fn merging(kind: &str, partials: Merging, tasks: usize, operations: &str) -> ExplainedStep {
+fn explain_merge(kind: &str, partials: MergeLevel, tasks: usize, operations: &str) -> ExplainedStep {
     let nbytes = partials.nbytes as u64;
     let inputs = partials.fan_in.min(partials.count) as u64;
     ExplainedStep {

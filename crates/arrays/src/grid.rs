@@ -97,10 +97,10 @@ impl Cuts {
     }
 
     /// The number of the block that has this index.
-    pub fn block_of(&self, place: usize) -> usize {
+    pub fn block_of(&self, index: usize) -> usize {
         match self {
-            Cuts::Regular { block, .. } => place / block,
-            Cuts::Irregular(starts) => starts.partition_point(|start| *start <= place).saturating_sub(1),
+            Cuts::Regular { block, .. } => index / block,
+            Cuts::Irregular(starts) => starts.partition_point(|start| *start <= index).saturating_sub(1),
         }
     }
 
@@ -199,8 +199,8 @@ mod tests {
             for number in 0..regular.count() {
                 assert_eq!(irregular.span(number), regular.span(number));
             }
-            for place in 0..len {
-                assert_eq!(irregular.block_of(place), regular.block_of(place));
+            for index in 0..len {
+                assert_eq!(irregular.block_of(index), regular.block_of(index));
             }
             assert_eq!(Cuts::of_lengths(lengths).count(), regular.count());
         }
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_numbered_by_their_places() {
+    fn blocks_are_numbered_in_c_order() {
         let grid = Grid::regular(&[5, 4], &[2, 3]);
         assert_eq!((grid.count(), grid.counts().as_slice()), (6, &[3, 2][..]));
         for number in 0..grid.count() {

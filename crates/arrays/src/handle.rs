@@ -34,7 +34,7 @@ impl AnyArray {
 
     /// Creates a leaf array. An invalid shape, grid or parameter is recorded as an error at the caller's location.
     #[track_caller]
-    pub(crate) fn made(
+    pub(crate) fn new_leaf(
         cluster: &Cluster,
         dtype: DType,
         shape: &[usize],
@@ -105,7 +105,7 @@ impl AnyArray {
     }
 
     /// True if both arrays belong to the same client of a cluster.
-    pub(crate) fn is_beside(&self, other: &AnyArray) -> bool {
+    pub(crate) fn has_same_client(&self, other: &AnyArray) -> bool {
         std::ptr::eq(self.cluster.mesh(), other.cluster.mesh())
     }
 
@@ -122,7 +122,7 @@ impl AnyArray {
         if result.problem.is_some() {
             return result;
         }
-        let built = if others.iter().all(|other| self.is_beside(other)) {
+        let built = if others.iter().all(|other| self.has_same_client(other)) {
             build(&self.node, others.iter().map(|other| Arc::clone(&other.node)).collect())
         } else {
             Err(BuildError::Clusters)

@@ -37,11 +37,11 @@ mod formats;
 mod grid;
 mod handle;
 mod index;
+#[cfg(test)]
+mod layer_tests;
 pub mod linalg;
 mod map_blocks;
 mod node;
-#[cfg(test)]
-mod order_tests;
 mod products;
 pub mod random;
 mod reductions;

@@ -11,13 +11,13 @@ use starling_kernels::{Dims, Element};
 use starling_runtime::task::items::{FnRef, Param, PlainFn, TaskClosure};
 use starling_runtime::value::CodecError;
 
-use crate::arrange::{PadMode, framed};
+use crate::arrange::{PadMode, pad_edge_blocks};
 use crate::block::Block;
 use crate::error::BuildError;
 use crate::grid::Grid;
 use crate::handle::Array;
-use crate::node::rechunk::in_grid;
-use crate::node::views::repeated_to;
+use crate::node::rechunk::rechunk_to;
+use crate::node::views::broadcast_node;
 use crate::node::{Node, NodeKind};
 
 /// The result of a closure on blocks: a [`Block`], or a `Result` of one, whose error fails the computation.
@@ -160,8 +160,8 @@ impl<T: Element> Array<T> {
     {
         let function = BlockFunction::of(&f.into_task());
         Array::of(self.then(&[other.untyped()], |node, others| {
-            let other = Arc::new(repeated_to(&others[0], &node.shape())?);
-            let inputs = vec![Arc::clone(node), in_grid(&other, node.grid.clone())];
+            let other = Arc::new(broadcast_node(&others[0], &node.shape())?);
+            let inputs = vec![Arc::clone(node), rechunk_to(&other, node.grid.clone())];
             function.on::<R>(inputs, node.grid.clone(), no_overlap(&node.grid))
         }))
     }
@@ -204,7 +204,7 @@ impl<T: Element> Array<T> {
                 )));
             }
             let input = match mode {
-                Some(mode) => Arc::new(framed(node, depth, mode)?),
+                Some(mode) => Arc::new(pad_edge_blocks(node, depth, mode)?),
                 None => Arc::clone(node),
             };
             function.on::<R>(vec![input], node.grid.clone(), depth.into())
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn closures_get_each_block_and_those_of_another_array_beside_it() {
+    async fn closures_get_corresponding_blocks() {
         let cluster = Cluster::local(2).await.unwrap();
         let expected = numbers(&[7, 6]);
         for block in [[7, 6], [2, 4], [1, 1]] {
@@ -255,13 +255,13 @@ mod tests {
                     block.view().slice_axis(ndarray::Axis(1), (..1).into()).to_owned()
                 )),
             );
-            let places: Vec<usize> = (0..6).step_by(block[1]).collect();
-            assert_eq!(firsts.compute().await.unwrap(), expected.select(Axis(1), &places));
+            let indices: Vec<usize> = (0..6).step_by(block[1]).collect();
+            assert_eq!(firsts.compute().await.unwrap(), expected.select(Axis(1), &indices));
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn overlapping_blocks_give_the_same_as_one() {
+    async fn map_overlap_does_not_depend_on_the_chunking() {
         let cluster = Cluster::local(2).await.unwrap();
         let expected = numbers(&[9]).mapv(|x| x * x);
         // The sum of each element and its two neighbours; those beyond the edges are the edges themselves.
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_error_of_a_closure_and_a_wrong_shape_are_told() {
+    async fn closure_errors_and_wrong_shapes_are_reported() {
         let cluster = Cluster::local(1).await.unwrap();
         let x = Array::from_ndarray(&cluster, numbers(&[4, 2]), [2, 2]);
         let failing = x.map_blocks(task!(|block: &Block<f64>| -> Result<Block<f64>, String> {

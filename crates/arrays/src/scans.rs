@@ -15,9 +15,9 @@ use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::handle::AnyArray;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::sorting::blocks::{FAN_IN, joined, lanes};
-use crate::typed_methods::known;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::sorting::blocks::{FAN_IN, concatenate_chunks, lanes};
+use crate::typed_methods::typed_result;
 use crate::types::{Float, Number, Real};
 
 /// Cumulative operations along an axis. The result has the shape of the array.
@@ -31,25 +31,25 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn cumulative_sum(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Sum, false)
+        self.scan_with(axis, Fold::Sum, false)
     }
 
     /// The running product along `axis`. Products of integers are `int64` or `uint64`, and exact.
     #[track_caller]
     pub fn cumulative_prod(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Prod, false)
+        self.scan_with(axis, Fold::Prod, false)
     }
 
     /// The running sum along `axis`, in which NaN counts as 0.
     #[track_caller]
     pub fn nancumsum(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Sum, true)
+        self.scan_with(axis, Fold::Sum, true)
     }
 
     /// The running product along `axis`, in which NaN counts as 1.
     #[track_caller]
     pub fn nancumprod(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Prod, true)
+        self.scan_with(axis, Fold::Prod, true)
     }
 
     /// The largest element so far along `axis`. From the first NaN on, it is NaN.
@@ -61,49 +61,49 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn cummax(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Max, false)
+        self.scan_with(axis, Fold::Max, false)
     }
 
     /// The smallest element so far along `axis`. From the first NaN on, it is NaN.
     #[track_caller]
     pub fn cummin(&self, axis: isize) -> AnyArray {
-        self.scanned(axis, Fold::Min, false)
+        self.scan_with(axis, Fold::Min, false)
     }
 
     #[track_caller]
-    fn scanned(&self, axis: isize, fold: Fold, skips_nan: bool) -> AnyArray {
+    fn scan_with(&self, axis: isize, fold: Fold, skips_nan: bool) -> AnyArray {
         self.then(&[], |node, _| {
             let (axis, reduction) = (node.axis(axis)?, Reduction { fold, skips_nan });
-            let algorithm = Arc::new(Running { axis, reduction });
+            let algorithm = Arc::new(PrefixScan { axis, reduction });
             let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
             Ok(Node { dtype: reduction.result(node.dtype)?, grid: node.grid.clone(), kind })
         })
     }
 }
 
-known! { Number:
+typed_result! { Number:
     cumulative_sum(axis: isize) gives T::Sum;
     cumulative_prod(axis: isize) gives T::Sum;
 }
 
-known! { Real:
+typed_result! { Real:
     cummax(axis: isize) gives T;
     cummin(axis: isize) gives T;
 }
 
-known! { Float:
+typed_result! { Float:
     nancumsum(axis: isize) gives T;
     nancumprod(axis: isize) gives T;
 }
 
 /// An inclusive scan along `axis`.
-struct Running {
+struct PrefixScan {
     axis: usize,
     /// A sum, product, minimum or maximum.
     reduction: Reduction,
 }
 
-impl Algorithm for Running {
+impl Algorithm for PrefixScan {
     fn name(&self) -> String {
         format!("running {} along axis {}", self.reduction.name(), self.axis)
     }
@@ -117,10 +117,10 @@ impl Algorithm for Running {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().flat_map(|input| {
-            let before = self.before(cluster, input);
+            let before = self.submit_carries(cluster, input);
             let blocks = input.blocks.iter().zip(before);
             blocks.map(move |(block, before)| {
                 let before: Vec<_> = before.into_iter().collect();
@@ -131,19 +131,19 @@ impl Algorithm for Running {
     }
 }
 
-impl Running {
+impl PrefixScan {
     /// The carry of each block: the total of all preceding blocks along the axis, or `None` if there are none.
-    fn before(&self, cluster: &Cluster, input: &Held) -> Vec<Option<Future<AnyBlock>>> {
+    fn submit_carries(&self, cluster: &Cluster, input: &Materialized) -> Vec<Option<Future<AnyBlock>>> {
         let cuts = &input.grid.axes[self.axis];
         let total = |blocks: Vec<Future<AnyBlock>>| cluster.submit(total::task(blocks, self.axis, self.reduction));
         let mut before = vec![None; input.blocks.len()];
         for lane in lanes(&input.grid, self.axis) {
             // A block without elements has no extremes.
-            let places = lane.into_iter().enumerate().filter(|(at, _)| cuts.span(*at).len > 0);
-            let lane: Vec<usize> = places.map(|(_, number)| number).collect();
+            let indices = lane.into_iter().enumerate().filter(|(at, _)| cuts.span(*at).len > 0);
+            let lane: Vec<usize> = indices.map(|(_, number)| number).collect();
             let Some((_, others)) = lane.split_last() else { continue };
             let totals: Vec<_> = others.iter().map(|number| total(vec![input.blocks[*number].clone()])).collect();
-            for (number, so_far) in lane.iter().skip(1).zip(running(&totals, &total)) {
+            for (number, so_far) in lane.iter().skip(1).zip(prefix_totals(&totals, &total)) {
                 before[*number] = Some(so_far);
             }
         }
@@ -152,10 +152,10 @@ impl Running {
 }
 
 /// The inclusive prefix totals. Groups of totals are combined first, which avoids one long dependency chain.
-fn running<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -> Vec<Future<T>> {
+fn prefix_totals<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -> Vec<Future<T>> {
     let groups = if totals.len() > FAN_IN {
         let groups: Vec<_> = totals.chunks_exact(FAN_IN).map(|group| sum(group.to_vec())).collect();
-        running(&groups, sum)
+        prefix_totals(&groups, sum)
     } else {
         Vec::new()
     };
@@ -176,7 +176,7 @@ fn running<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -
 #[task(crate = starling_runtime, json = false)]
 fn total(blocks: &[Arc<AnyBlock>], axis: usize, reduction: &Reduction) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
-    let all = joined(&chunks, axis)?;
+    let all = concatenate_chunks(&chunks, axis)?;
     let program = Program { inputs: vec![all.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
     let axes: Vec<bool> = (0..all.shape().len()).map(|own| own == axis).collect();
     let region = Region { starts: Dims::from_elem(0, all.shape().len()), shape: all.shape().into() };
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn nan_stays_or_is_left_out() {
+    async fn nan_propagates_or_is_skipped() {
         let cluster = Cluster::local(2).await.unwrap();
         let x = Array::from_ndarray(&cluster, arr1(&[2.0, 5.0, f64::NAN, 1.0, 3.0]), [2]);
         let sums = x.cumulative_sum(0).compute().await.unwrap();

@@ -68,8 +68,8 @@ impl Blocks {
         let count = now.axes.len() as isize;
         let own = axes.iter().map(|axis| {
             let own = if *axis < 0 { axis + count } else { *axis };
-            let is_there = (0..count).contains(&own);
-            is_there.then_some(own as usize).ok_or_else(|| BuildError::Axis { axis: *axis, shape: now.shape() })
+            let exists = (0..count).contains(&own);
+            exists.then_some(own as usize).ok_or_else(|| BuildError::Axis { axis: *axis, shape: now.shape() })
         });
         Ok(whole_grid(now, &own.collect::<Result<Dims, _>>()?))
     }
@@ -107,15 +107,16 @@ impl From<&Grid> for Blocks {
 
 /// The default blocks: roughly square and about 32 MiB each, or larger if there would be too many.
 pub(crate) fn auto_grid(shape: &[usize], dtype: DType) -> Grid {
-    auto_grid_over(shape, dtype, &Grid { axes: shape.iter().map(|len| Cuts::regular(*len, 1)).collect() })
+    auto_grid_aligned(shape, dtype, &Grid { axes: shape.iter().map(|len| Cuts::regular(*len, 1)).collect() })
 }
 
 /// As [`auto_grid`], but aligned to the stored chunks `storage`, so that no two tasks read the same chunk.
-pub(crate) fn auto_grid_over(shape: &[usize], dtype: DType, storage: &Grid) -> Grid {
+pub(crate) fn auto_grid_aligned(shape: &[usize], dtype: DType, storage: &Grid) -> Grid {
     let mut elements = auto_len(dtype);
     loop {
-        let block = fitted(shape, storage, elements);
-        let grid = Grid { axes: storage.axes.iter().zip(&block).map(|(cuts, most)| joined(cuts, *most)).collect() };
+        let block = fit_block_shape(shape, storage, elements);
+        let grid =
+            Grid { axes: storage.axes.iter().zip(&block).map(|(cuts, most)| merge_chunks(cuts, *most)).collect() };
         let count = grid.axes.iter().fold(1_usize, |count, cuts| count.saturating_mul(cuts.count()));
         if count <= BLOCKS_MAX || elements == usize::MAX {
             return grid;
@@ -131,7 +132,7 @@ pub(crate) fn auto_len(dtype: DType) -> usize {
 
 /// The block size limit, in elements, for a result that repeats or adds elements: twice the input's largest block, or
 /// the default size if that is larger.
-pub(crate) fn grown_len(input: &Grid, dtype: DType) -> usize {
+pub(crate) fn max_grown_len(input: &Grid, dtype: DType) -> usize {
     input.largest().saturating_mul(2).max(auto_len(dtype))
 }
 
@@ -141,12 +142,12 @@ pub(crate) fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
     for axis in axes {
         wide.axes[*axis] = Cuts::whole(grid.axes[*axis].len());
     }
-    bounded(wide, axes, grid.largest())
+    limit_block_size(wide, axes, grid.largest())
 }
 
 /// Splits blocks evenly until none has more than `elements`. The axes in `kept` are not split, so larger blocks may
 /// remain.
-pub(crate) fn bounded(grid: Grid, kept: &[usize], elements: usize) -> Grid {
+pub(crate) fn limit_block_size(grid: Grid, kept: &[usize], elements: usize) -> Grid {
     let elements = elements.max(1);
     let mut sides: Dims = grid.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
     loop {
@@ -160,7 +161,7 @@ pub(crate) fn bounded(grid: Grid, kept: &[usize], elements: usize) -> Grid {
         let enough = (sides[axis] as u128 * elements as u128 / volume as u128) as usize;
         sides[axis] = enough.max(sides[axis] / 2).max(1);
     }
-    Grid { axes: grid.axes.iter().zip(&sides).map(|(cuts, most)| divided(cuts, *most)).collect() }
+    Grid { axes: grid.axes.iter().zip(&sides).map(|(cuts, most)| split_chunks(cuts, *most)).collect() }
 }
 
 /// The number of elements in a box with these sides.
@@ -170,7 +171,7 @@ fn volume(sides: &[usize]) -> usize {
 
 /// A block shape of about `elements` that is a multiple of the stored chunks: as square as possible, and dividing each
 /// axis as evenly as possible.
-fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
+fn fit_block_shape(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     let units: Dims = storage.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
     let sides = |side: usize| -> Dims {
         shape.iter().zip(&units).map(|(len, unit)| side.clamp(*unit, (*len).max(*unit))).collect()
@@ -209,7 +210,7 @@ fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
 }
 
 /// Merges adjacent blocks up to a length of `most`.
-fn joined(cuts: &Cuts, most: usize) -> Cuts {
+fn merge_chunks(cuts: &Cuts, most: usize) -> Cuts {
     if let Cuts::Regular { len, block } = cuts {
         return Cuts::regular(*len, (most / block).max(1) * block);
     }
@@ -225,7 +226,7 @@ fn joined(cuts: &Cuts, most: usize) -> Cuts {
 }
 
 /// Splits each block longer than `most` into similar parts. Existing boundaries are kept.
-pub(crate) fn divided(cuts: &Cuts, most: usize) -> Cuts {
+pub(crate) fn split_chunks(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest <= most {
         return cuts.clone();
@@ -276,27 +277,27 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_made_of_whole_stored_ones() {
+    fn blocks_are_aligned_to_stored_chunks() {
         let shape = [10_000, 721, 1440];
-        let days = auto_grid_over(&shape, DType::Float64, &Grid::regular(&shape, &[1, 721, 1440]));
+        let days = auto_grid_aligned(&shape, DType::Float64, &Grid::regular(&shape, &[1, 721, 1440]));
         assert_eq!(days, Grid::regular(&shape, &[4, 721, 1440]));
         let shape = [9000, 9000];
         let stored = Grid::regular(&shape, &[1000, 1000]);
-        assert_eq!(auto_grid_over(&shape, DType::Float64, &stored), Grid::regular(&shape, &[2000, 2000]));
+        assert_eq!(auto_grid_aligned(&shape, DType::Float64, &stored), Grid::regular(&shape, &[2000, 2000]));
         // Oversized stored chunks become one block each.
         let stored = Grid::regular(&shape, &[0, 4500]);
-        assert_eq!(auto_grid_over(&shape, DType::Float64, &stored), stored);
+        assert_eq!(auto_grid_aligned(&shape, DType::Float64, &stored), stored);
         let irregular = Grid { axes: [Cuts::of_lengths([3_000_000, 1_000_000, 2_000_000])].into_iter().collect() };
-        let joined = auto_grid_over(&[6_000_000], DType::Float64, &irregular);
+        let joined = auto_grid_aligned(&[6_000_000], DType::Float64, &irregular);
         assert_eq!(lengths(&joined.axes[0]), [3_000_000, 3_000_000]);
     }
 
     #[test]
-    fn divided_blocks_keep_their_cuts() {
-        assert_eq!(divided(&Cuts::regular(20, 8), 3), Cuts::regular(20, 2));
-        assert_eq!(lengths(&divided(&Cuts::regular(14, 7), 4)), [4, 3, 4, 3]);
-        assert_eq!(lengths(&divided(&Cuts::of_lengths([5, 1, 4]), 2)), [2, 2, 1, 1, 2, 2]);
-        assert_eq!(divided(&Cuts::whole(0), 2), Cuts::whole(0));
+    fn splitting_keeps_existing_boundaries() {
+        assert_eq!(split_chunks(&Cuts::regular(20, 8), 3), Cuts::regular(20, 2));
+        assert_eq!(lengths(&split_chunks(&Cuts::regular(14, 7), 4)), [4, 3, 4, 3]);
+        assert_eq!(lengths(&split_chunks(&Cuts::of_lengths([5, 1, 4]), 2)), [2, 2, 1, 1, 2, 2]);
+        assert_eq!(split_chunks(&Cuts::whole(0), 2), Cuts::whole(0));
     }
 
     #[test]

@@ -21,7 +21,7 @@ macro_rules! typed {
 pub(crate) use typed;
 
 /// Forwards methods of [`AnyArray`](crate::AnyArray) whose result type depends on `T` to [`Array<T>`](crate::Array).
-macro_rules! known {
+macro_rules! typed_result {
     ($bound:ident: $($name:ident($($argument:ident: $type:ty),*) gives $result:ty;)*) => {
         impl<T: $bound> crate::handle::Array<T> {
             $(
@@ -38,4 +38,4 @@ macro_rules! known {
     };
 }
 
-pub(crate) use known;
+pub(crate) use typed_result;

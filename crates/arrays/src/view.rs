@@ -55,8 +55,8 @@ impl View {
     }
 
     /// True if this is the identity view of an array of shape `base`.
-    pub(crate) fn is_whole(&self, behind: &[usize]) -> bool {
-        *self == View::whole(behind)
+    pub(crate) fn is_whole(&self, base: &[usize]) -> bool {
+        *self == View::whole(base)
     }
 
     /// The broadcast from `from` to `to`; `None` if the shapes are incompatible.
@@ -75,21 +75,21 @@ impl View {
     /// Slices an axis: `len` elements at `start`, `start + step` and so on. The caller has checked the bounds.
     pub(crate) fn sliced(mut self, axis: usize, start: usize, step: isize, len: usize) -> View {
         self.shape[axis] = len;
-        for behind in self.axes.iter_mut().filter(|behind| behind.axis == Some(axis as u8)) {
+        for base in self.axes.iter_mut().filter(|base| base.axis == Some(axis as u8)) {
             if len > 0 {
-                behind.start = behind.start.wrapping_add_signed(start as isize * behind.step);
+                base.start = base.start.wrapping_add_signed(start as isize * base.step);
             }
-            behind.step *= step;
+            base.step *= step;
         }
         self
     }
 
     /// Selects one index of an axis, and drops the axis.
-    pub(crate) fn at(self, axis: usize, place: usize) -> View {
-        let mut view = self.sliced(axis, place, 1, 1);
+    pub(crate) fn at(self, axis: usize, index: usize) -> View {
+        let mut view = self.sliced(axis, index, 1, 1);
         view.shape.remove(axis);
-        for behind in &mut view.axes {
-            behind.axis = match behind.axis {
+        for base in &mut view.axes {
+            base.axis = match base.axis {
                 Some(own) if usize::from(own) == axis => None,
                 Some(own) if usize::from(own) > axis => Some(own - 1),
                 own => own,
@@ -101,7 +101,7 @@ impl View {
     /// Inserts an axis of length 1 at position `axis`.
     pub(crate) fn with_axis(mut self, axis: usize) -> View {
         self.shape.insert(axis, 1);
-        for own in self.axes.iter_mut().filter_map(|behind| behind.axis.as_mut()) {
+        for own in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
             *own += u8::from(usize::from(*own) >= axis);
         }
         self
@@ -110,7 +110,7 @@ impl View {
     /// Permutes the axes: axis `n` of the result is axis `order[n]`. `order` must be a permutation.
     pub(crate) fn permuted(mut self, order: &[usize]) -> View {
         self.shape = order.iter().map(|axis| self.shape[*axis]).collect();
-        for own in self.axes.iter_mut().filter_map(|behind| behind.axis.as_mut()) {
+        for own in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
             *own = order.iter().position(|axis| *axis == usize::from(*own)).unwrap_or_default() as u8;
         }
         self
@@ -118,12 +118,12 @@ impl View {
 
     /// Composes this view with `inner`, into one view of `inner`'s base array.
     pub(crate) fn of(&self, inner: &View) -> View {
-        let axes = inner.axes.iter().map(|behind| {
-            let Some(outer) = behind.axis.map(|axis| self.axes[usize::from(axis)]) else { return *behind };
+        let axes = inner.axes.iter().map(|base| {
+            let Some(outer) = base.axis.map(|axis| self.axes[usize::from(axis)]) else { return *base };
             ViewAxis {
                 axis: outer.axis,
-                start: behind.start.wrapping_add_signed(outer.start as isize * behind.step),
-                step: behind.step * outer.step,
+                start: base.start.wrapping_add_signed(outer.start as isize * base.step),
+                step: base.step * outer.step,
             }
         });
         View { shape: self.shape.clone(), axes: axes.collect() }
@@ -134,9 +134,9 @@ impl View {
     ///
     /// # Errors
     /// If the chunk has another shape.
-    pub(crate) fn apply(&self, behind: &Chunk, spans: &Spans) -> Result<Chunk, KernelError> {
+    pub(crate) fn apply(&self, base: &Chunk, spans: &Spans) -> Result<Chunk, KernelError> {
         // Drop the axes that no view axis drives, and permute the others into the view's order.
-        let mut chunk = behind.clone();
+        let mut chunk = base.clone();
         let mut owners: SmallVec<[Option<u8>; 4]> =
             self.axes.iter().map(|axis| axis.axis.filter(|_| axis.step != 0)).collect();
         for axis in (0..owners.len()).rev() {
@@ -177,30 +177,30 @@ fn without(chunk: &Chunk, axis: usize) -> Dims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::places::{self, area_of, pick};
+    use crate::source::selection::{self, area_of, pick};
 
     fn chunk(shape: &[usize]) -> Chunk {
         Chunk::new::<i64>(shape, (0..shape.iter().product::<usize>() as i64).collect()).unwrap()
     }
 
     /// Reads a region of the view, as a task would.
-    fn read(view: &View, behind: &Chunk, spans: &Spans) -> Chunk {
-        let part = pick(behind, &places::behind(view, &area_of(spans))).unwrap();
+    fn read(view: &View, base: &Chunk, spans: &Spans) -> Chunk {
+        let part = pick(base, &selection::to_base(view, &area_of(spans))).unwrap();
         view.apply(&part, spans).unwrap()
     }
 
     #[test]
-    fn a_view_of_views_reads_what_the_views_one_after_the_other_do() {
-        let behind = chunk(&[4, 5, 6]);
+    fn a_composed_view_equals_its_views_in_sequence() {
+        let base = chunk(&[4, 5, 6]);
         let inner = View::whole(&[4, 5, 6]).sliced(2, 5, -2, 3).at(0, 2).permuted(&[1, 0]).with_axis(1);
         assert_eq!(inner.shape.as_slice(), [3, 1, 5]);
         let outer = View::broadcast(&[3, 1, 5], &[2, 3, 4, 5]).unwrap().sliced(3, 1, 2, 2);
         let spans: Spans =
             [(0, 2), (1, 2), (3, 1), (0, 2)].map(|(start, len)| Span { start, len }).into_iter().collect();
         let whole = |shape: &[usize]| -> Spans { shape.iter().map(|len| Span { start: 0, len: *len }).collect() };
-        let middle = read(&inner, &behind, &whole(&inner.shape));
+        let middle = read(&inner, &base, &whole(&inner.shape));
         let expected = read(&outer, &middle, &spans);
-        assert_eq!(read(&outer.of(&inner), &behind, &spans), expected);
+        assert_eq!(read(&outer.of(&inner), &base, &spans), expected);
         assert_eq!(expected.shape(), [2, 2, 1, 2]);
     }
 

@@ -53,7 +53,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 /// Persists an array. Returns it with the peak allocation while it was computed.
-async fn kept(array: &Array<f64>) -> (Array<f64>, usize) {
+async fn persist_and_measure(array: &Array<f64>) -> (Array<f64>, usize) {
     let before = LIVE_BYTES.load(Ordering::Relaxed);
     PEAK_BYTES.store(before, Ordering::Relaxed);
     let array = array.persist().await.unwrap();
@@ -62,7 +62,7 @@ async fn kept(array: &Array<f64>) -> (Array<f64>, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_blocks_take_the_memory_of_the_result_and_of_a_task_for_each_thread() {
+async fn rechunking_needs_memory_for_the_result_and_one_task_per_thread() {
     // Nothing is released before the end, since that would hide what a later case takes.
     let mut held = Vec::new();
     // Each of two threads has a block as its input and one as its output. Two workers also have copies of what they
@@ -70,7 +70,7 @@ async fn other_blocks_take_the_memory_of_the_result_and_of_a_task_for_each_threa
     for (workers, nthreads, further_max) in [(1, 2, 4.0), (2, 1, 4.0 + (SIDE / WIDTH / 2) as f64)] {
         let cluster = Cluster::local_with(LocalOptions { nthreads, ..LocalOptions::new(workers) }).await.unwrap();
         let numbers = random::uniform(&cluster, [SIDE, SIDE], 0.0, 1.0, 7, [WIDTH, 0]);
-        let (x, peak) = kept(&numbers).await;
+        let (x, peak) = persist_and_measure(&numbers).await;
         assert!(peak >= ARRAY_BYTES, "the blocks are not counted: {peak}");
         let sum = x.sum(All).value().await.unwrap();
 
@@ -86,7 +86,7 @@ async fn other_blocks_take_the_memory_of_the_result_and_of_a_task_for_each_threa
             ("reshape", x.reshape([-1, 16]), 0),
         ];
         for (name, array, result_bytes) in cases {
-            let (array, peak) = kept(&array).await;
+            let (array, peak) = persist_and_measure(&array).await;
             let further = peak.saturating_sub(result_bytes) as f64 / BLOCK_BYTES as f64;
             eprintln!("{name} on {workers} workers: {further:.1} blocks beside the result");
             assert!(further <= further_max, "{name} on {workers} workers");

@@ -178,16 +178,16 @@ impl Chunk {
         whole.data.slice(from..from + whole.nbytes())
     }
 
-    /// The element at `place`, which has one index per axis.
+    /// The element at `index`, which has one index per axis.
     ///
     /// # Errors
     /// If the index is out of bounds.
-    pub fn get(&self, place: &[usize]) -> Result<Scalar, KernelError> {
-        let is_inside = place.len() == self.shape.len() && place.iter().zip(&self.shape).all(|(at, len)| at < len);
+    pub fn get(&self, index: &[usize]) -> Result<Scalar, KernelError> {
+        let is_inside = index.len() == self.shape.len() && index.iter().zip(&self.shape).all(|(at, len)| at < len);
         if !is_inside {
-            return Err(KernelError::Place { place: place.into(), shape: self.shape.clone() });
+            return Err(KernelError::Place { place: index.into(), shape: self.shape.clone() });
         }
-        let steps = place.iter().zip(&self.strides).map(|(at, stride)| *at as isize * stride);
+        let steps = index.iter().zip(&self.strides).map(|(at, stride)| *at as isize * stride);
         let at = self.offset.wrapping_add_signed(steps.sum());
         with_element!(self.dtype, T => {
             let stored = self.buffer::<T>()?.get(at).copied().ok_or(KernelError::Misaligned)?;

@@ -10,12 +10,12 @@
 //! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at block edges |
 //! | `rechunk` | the elements that change their block |
 
+mod concatenate;
 #[cfg(test)]
 pub(crate) mod evaluate;
-mod join;
+mod join_split;
 mod pad;
 mod reshape;
-mod several;
 #[cfg(test)]
 mod tests;
 
@@ -26,15 +26,15 @@ use starling_kernels::{DType, Dims, Op};
 use crate::error::BuildError;
 use crate::handle::AnyArray;
 use crate::node::Node;
-use crate::node::rechunk::{rechunked, unshared};
-use crate::node::views::{expanded, ranged};
+use crate::node::rechunk::{into_owned_node, rechunk_node};
+use crate::node::views::{expand_axis, slice_axis_node};
 use crate::sizes::Blocks;
 use crate::typed_methods::typed;
 use crate::view::Steps;
 
-pub(crate) use self::join::concatenated;
+pub(crate) use self::concatenate::concatenate_nodes;
 pub use self::pad::PadMode;
-pub(crate) use self::pad::framed;
+pub(crate) use self::pad::pad_edge_blocks;
 pub(crate) use self::reshape::reshaped;
 
 typed! {
@@ -66,7 +66,7 @@ impl AnyArray {
     #[track_caller]
     pub fn rechunk(&self, blocks: impl Into<Blocks>) -> AnyArray {
         let blocks = blocks.into();
-        self.then(&[], |node, _| Ok(rechunked(node, blocks.grid_from(&node.grid, node.dtype)?)))
+        self.then(&[], |node, _| Ok(rechunk_node(node, blocks.grid_from(&node.grid, node.dtype)?)))
     }
 
     /// Reshapes in C order. One length may be -1, and is then inferred.
@@ -80,7 +80,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn reshape(&self, shape: impl AsRef<[isize]>) -> AnyArray {
-        self.then(&[], |node, _| reshaped(node, &wanted_shape(&node.shape(), shape.as_ref())?))
+        self.then(&[], |node, _| reshaped(node, &infer_shape(&node.shape(), shape.as_ref())?))
     }
 
     /// Flattens the array to one dimension, in C order.
@@ -110,7 +110,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn roll(&self, shift: isize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| Ok(pad::rolled(node, shift, node.axis(axis)?)))
+        self.then(&[], |node, _| Ok(pad::roll_node(node, shift, node.axis(axis)?)))
     }
 
     /// Pads the array. `widths` has the number of elements to add before and after each axis.
@@ -124,7 +124,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn pad(&self, widths: impl AsRef<[(usize, usize)]>, mode: PadMode) -> AnyArray {
-        self.then(&[], |node, _| pad::padded(node, widths.as_ref(), mode))
+        self.then(&[], |node, _| pad::pad_node(node, widths.as_ref(), mode))
     }
 
     /// Repeats each element `count` times along an axis. For a different count per element, pass repeated indices to
@@ -137,7 +137,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn repeat(&self, count: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| join::repeated(node, count, node.axis(axis)?))
+        self.then(&[], |node, _| concatenate::repeat_node(node, count, node.axis(axis)?))
     }
 
     /// Repeats the entire array `counts` times along each axis. Fewer counts than axes apply to the last axes; more
@@ -152,12 +152,12 @@ impl AnyArray {
     pub fn tile(&self, counts: impl AsRef<[usize]>) -> AnyArray {
         self.then(&[], |node, _| {
             let counts = counts.as_ref();
-            let mut tiled = join::with_axes(node, counts.len())?;
+            let mut tiled = concatenate::with_axes(node, counts.len())?;
             let first = tiled.grid.axes.len() - counts.len();
             for (axis, count) in (first..).zip(counts).filter(|(_, count)| **count != 1) {
-                tiled = Arc::new(join::tiled(&tiled, *count, axis)?);
+                tiled = Arc::new(concatenate::tile_node(&tiled, *count, axis)?);
             }
-            Ok(unshared(tiled))
+            Ok(into_owned_node(tiled))
         })
     }
 
@@ -176,17 +176,17 @@ impl AnyArray {
     pub fn sliding_windows(&self, len: usize, axis: isize) -> AnyArray {
         self.then(&[], |node, _| {
             let axis = node.axis(axis)?;
-            let places = node.grid.axes[axis].len();
-            if len == 0 || len > places {
+            let indices = node.grid.axes[axis].len();
+            if len == 0 || len > indices {
                 return Err(BuildError::Shape(format!(
-                    "windows of length {len} do not fit axis {axis} of length {places}"
+                    "windows of length {len} do not fit axis {axis} of length {indices}"
                 )));
             }
             let shifted = (0..len).map(|start| {
-                let places = Steps { start, step: 1, len: places - len + 1 };
-                expanded(&Arc::new(ranged(node, axis, places)), -1).map(Arc::new)
+                let indices = Steps { start, step: 1, len: indices - len + 1 };
+                expand_axis(&Arc::new(slice_axis_node(node, axis, indices)), -1).map(Arc::new)
             });
-            concatenated(shifted.collect::<Result<_, _>>()?, node.grid.axes.len())
+            concatenate_nodes(shifted.collect::<Result<_, _>>()?, node.grid.axes.len())
         })
     }
 
@@ -203,7 +203,7 @@ impl AnyArray {
         self.then(&[], |node, _| {
             let axis = node.axis(axis)?;
             let len = node.grid.axes[axis].len().saturating_sub(1);
-            let from = |start: usize| Arc::new(ranged(node, axis, Steps { start, step: 1, len }));
+            let from = |start: usize| Arc::new(slice_axis_node(node, axis, Steps { start, step: 1, len }));
             let (next, own) = (from(len.min(1)), from(0));
             let op = if node.dtype == DType::Bool { Op::Ne } else { Op::Sub };
             let grid = own.grid.clone();
@@ -213,14 +213,14 @@ impl AnyArray {
 }
 
 /// Resolves a target shape in which one length may be -1.
-fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
-    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
+fn infer_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
+    let mismatch = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
     let known = wanted.iter().filter(|len| **len != -1);
-    let known = known.map(|len| usize::try_from(*len).map_err(|_| unfit())).collect::<Result<Dims, _>>()?;
-    let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(unfit)?;
+    let known = known.map(|len| usize::try_from(*len).map_err(|_| mismatch())).collect::<Result<Dims, _>>()?;
+    let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(mismatch)?;
     let free = || {
         let count: usize = from.iter().product();
-        if others == 0 || !count.is_multiple_of(others) { Err(unfit()) } else { Ok(count / others) }
+        if others == 0 || !count.is_multiple_of(others) { Err(mismatch()) } else { Ok(count / others) }
     };
     match wanted.len() - known.len() {
         0 => Ok(known),

@@ -8,8 +8,8 @@ use crate::axis_map::{AxisMap, AxisRun};
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::node::Node;
-use crate::node::rechunk::{arranged, filled, rechunked};
-use crate::sizes::{bounded, grown_len};
+use crate::node::rechunk::{gather_node, gather_with_fill, rechunk_node};
+use crate::sizes::{limit_block_size, max_grown_len};
 
 /// How [`pad`](crate::Array::pad) fills the padding. The examples pad `1 2 3` on both sides.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,26 +41,26 @@ impl PadMode {
     }
 
     /// For an index outside a non-empty axis: its source index and step, and the length of the run with that step.
-    fn run_at(self, place: isize, len: usize) -> (Option<(usize, isize)>, usize) {
-        let within = |period: usize| place.rem_euclid(period as isize) as usize;
+    fn run_at(self, index: isize, len: usize) -> (Option<(usize, isize)>, usize) {
+        let within = |period: usize| index.rem_euclid(period as isize) as usize;
         match self {
             PadMode::Constant(_) => (None, usize::MAX),
             PadMode::Reflect if len > 1 => {
                 // One period runs forward to the last element, then backward to the second.
-                let (turn, place) = (len - 1, within(2 * (len - 1)));
-                if place < turn {
-                    (Some((place, 1)), turn - place)
+                let (turn, index) = (len - 1, within(2 * (len - 1)));
+                if index < turn {
+                    (Some((index, 1)), turn - index)
                 } else {
-                    (Some((2 * turn - place, -1)), 2 * turn - place)
+                    (Some((2 * turn - index, -1)), 2 * turn - index)
                 }
             }
-            PadMode::Edge | PadMode::Reflect => (Some((if place < 0 { 0 } else { len - 1 }, 0)), usize::MAX),
+            PadMode::Edge | PadMode::Reflect => (Some((if index < 0 { 0 } else { len - 1 }, 0)), usize::MAX),
             PadMode::Symmetric => {
-                let place = within(2 * len);
-                if place < len {
-                    (Some((place, 1)), len - place)
+                let index = within(2 * len);
+                if index < len {
+                    (Some((index, 1)), len - index)
                 } else {
-                    (Some((2 * len - 1 - place, -1)), 2 * len - place)
+                    (Some((2 * len - 1 - index, -1)), 2 * len - index)
                 }
             }
             PadMode::Wrap => (Some((within(len), 1)), len - within(len)),
@@ -68,14 +68,14 @@ impl PadMode {
     }
 
     /// The source runs for `count` padding elements of an axis of length `len`.
-    fn runs(self, mut place: isize, count: usize, len: usize) -> Vec<AxisRun> {
+    fn runs(self, mut index: isize, count: usize, len: usize) -> Vec<AxisRun> {
         let mut runs = Vec::new();
         let mut left = count;
         while left > 0 {
-            let (from, most) = self.run_at(place, len);
+            let (from, most) = self.run_at(index, len);
             let run = AxisRun { len: most.min(left), from };
             left -= run.len;
-            place += run.len as isize;
+            index += run.len as isize;
             runs.push(run);
         }
         runs
@@ -83,7 +83,7 @@ impl PadMode {
 }
 
 /// Pads each axis by `(before, after)` elements.
-pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode) -> Result<Node, BuildError> {
+pub(crate) fn pad_node(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode) -> Result<Node, BuildError> {
     let shape = node.shape();
     if widths.len() != shape.len() {
         let axes = shape.len();
@@ -106,29 +106,33 @@ pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode)
         runs.extend(mode.runs(*len as isize, *after, *len));
         maps.push(AxisMap::Runs(runs.into()));
     }
-    let cuts = node.grid.axes.iter().zip(widths).map(|(cuts, (before, after))| widened(cuts, *before, *after));
-    let grid = bounded(Grid { axes: cuts.collect() }, &[], grown_len(&node.grid, node.dtype));
-    Ok(filled(node, maps, mode.fill(node.dtype), grid))
+    let cuts = node.grid.axes.iter().zip(widths).map(|(cuts, (before, after))| padded_chunks(cuts, *before, *after));
+    let grid = limit_block_size(Grid { axes: cuts.collect() }, &[], max_grown_len(&node.grid, node.dtype));
+    Ok(gather_with_fill(node, maps, mode.fill(node.dtype), grid))
 }
 
 /// Pads each axis by `depth` on both sides without adding blocks: the first and last block grow.
-pub(crate) fn framed(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result<Node, BuildError> {
+pub(crate) fn pad_edge_blocks(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result<Node, BuildError> {
     let widths: Vec<_> = depth.iter().map(|depth| (*depth, *depth)).collect();
-    let padded = padded(node, &widths, mode)?;
-    let longer =
-        node.grid.axes.iter().zip(depth).map(|(cuts, depth)| Cuts::of_lengths(lengthened(cuts, *depth, *depth)));
+    let padded = pad_node(node, &widths, mode)?;
+    let longer = node
+        .grid
+        .axes
+        .iter()
+        .zip(depth)
+        .map(|(cuts, depth)| Cuts::of_lengths(extend_edge_lengths(cuts, *depth, *depth)));
     Ok(Node { grid: Grid { axes: longer.collect() }, ..padded })
 }
 
 /// The block lengths, with `before` added to the first block and `after` to the last.
-fn lengthened(cuts: &Cuts, before: usize, after: usize) -> Vec<usize> {
+fn extend_edge_lengths(cuts: &Cuts, before: usize, after: usize) -> Vec<usize> {
     let last = cuts.count() - 1;
     let further = |number: usize| usize::from(number == 0) * before + usize::from(number == last) * after;
     (0..=last).map(|number| cuts.span(number).len + further(number)).collect()
 }
 
 /// The chunks of a padded axis. Short padding is merged into the edge blocks.
-fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
+fn padded_chunks(cuts: &Cuts, before: usize, after: usize) -> Cuts {
     if (before, after) == (0, 0) {
         return cuts.clone();
     }
@@ -137,22 +141,22 @@ fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
         if cuts.span(block).len + count <= 2 * cuts.longest() { (count, 0) } else { (0, count) }
     };
     let ((before, own_before), (after, own_after)) = (shared(0, before), shared(cuts.count() - 1, after));
-    let lengths = std::iter::once(own_before).chain(lengthened(cuts, before, after)).chain([own_after]);
+    let lengths = std::iter::once(own_before).chain(extend_edge_lengths(cuts, before, after)).chain([own_after]);
     Cuts::of_lengths(lengths.filter(|len| *len > 0))
 }
 
 /// Shifts the elements circularly along an axis.
-pub(super) fn rolled(node: &Arc<Node>, shift: isize, axis: usize) -> Node {
+pub(super) fn roll_node(node: &Arc<Node>, shift: isize, axis: usize) -> Node {
     let len = node.grid.axes[axis].len();
     let shift = if len == 0 { 0 } else { shift.rem_euclid(len as isize) as usize };
     if shift == 0 {
-        return rechunked(node, node.grid.clone());
+        return rechunk_node(node, node.grid.clone());
     }
     let last = AxisRun { len: shift, from: Some((len - shift, 1)) };
     let others = AxisRun { len: len - shift, from: Some((0, 1)) };
     let mut maps = vec![AxisMap::Same; node.grid.axes.len()];
     maps[axis] = AxisMap::Runs([last, others].into());
-    arranged(node, maps, node.grid.clone())
+    gather_node(node, maps, node.grid.clone())
 }
 
 #[cfg(test)]
@@ -160,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_beyond_the_edges_are_those_of_numpy() {
+    fn padding_matches_numpy() {
         // `numpy.pad([1, 2, 3], 5)`, without the three original elements.
         let beyond = |mode: PadMode| {
             let runs = mode.runs(-5, 5, 3).into_iter().chain(mode.runs(3, 5, 3));
@@ -178,9 +182,9 @@ mod tests {
     }
 
     #[test]
-    fn few_further_places_join_the_blocks_at_the_ends() {
-        assert_eq!(widened(&Cuts::regular(9, 4), 1, 1), Cuts::of_lengths([5, 4, 2]));
-        assert_eq!(widened(&Cuts::regular(8, 4), 9, 0), Cuts::of_lengths([9, 4, 4]));
-        assert_eq!(widened(&Cuts::whole(0), 3, 0), Cuts::whole(3));
+    fn short_padding_joins_the_edge_blocks() {
+        assert_eq!(padded_chunks(&Cuts::regular(9, 4), 1, 1), Cuts::of_lengths([5, 4, 2]));
+        assert_eq!(padded_chunks(&Cuts::regular(8, 4), 9, 0), Cuts::of_lengths([9, 4, 4]));
+        assert_eq!(padded_chunks(&Cuts::whole(0), 3, 0), Cuts::whole(3));
     }
 }

@@ -17,10 +17,10 @@ use starling_runtime::task::Future;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::{in_grid, unshared};
-use crate::node::views::{check_axes, viewed};
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::sizes::bounded;
+use crate::node::rechunk::{into_owned_node, rechunk_to};
+use crate::node::views::{apply_view, check_axes};
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::sizes::limit_block_size;
 use crate::view::{View, ViewAxis};
 
 /// Reshapes in C order.
@@ -41,26 +41,31 @@ pub(crate) fn reshaped(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildE
         return Ok(Node { dtype: node.dtype, grid: Grid::whole(shape), kind: nothing });
     }
     if let NodeKind::Full(value) = node.kind {
-        let grid = bounded(Grid::whole(shape), &[], node.grid.largest());
+        let grid = limit_block_size(Grid::whole(shape), &[], node.grid.largest());
         return Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Full(value) });
     }
-    let (long, wanted) = (long_axes(&from), long_axes(shape));
+    let (long, wanted) = (squeezed_shape(&from), squeezed_shape(shape));
     if long == wanted {
-        return Ok(viewed(node, resized(&from, shape)));
+        return Ok(apply_view(node, unit_axes_view(&from, shape)));
     }
-    let groups = groups(&long, &wanted);
-    let squeezed = if long == from { Arc::clone(node) } else { Arc::new(viewed(node, resized(&from, &long))) };
-    let split = split(joined(squeezed, &groups), &groups, &wanted);
-    Ok(if wanted.as_slice() == shape { unshared(split) } else { viewed(&split, resized(&wanted, shape)) })
+    let groups = match_axis_groups(&long, &wanted);
+    let squeezed =
+        if long == from { Arc::clone(node) } else { Arc::new(apply_view(node, unit_axes_view(&from, &long))) };
+    let split = split_axes(merge_axes(squeezed, &groups), &groups, &wanted);
+    Ok(if wanted.as_slice() == shape {
+        into_owned_node(split)
+    } else {
+        apply_view(&split, unit_axes_view(&wanted, shape))
+    })
 }
 
 /// The shape without axes of length 1.
-fn long_axes(shape: &[usize]) -> Dims {
+fn squeezed_shape(shape: &[usize]) -> Dims {
     shape.iter().copied().filter(|len| *len != 1).collect()
 }
 
 /// The view that only adds or removes axes of length 1. Both shapes must agree in all other axes.
-fn resized(from: &[usize], to: &[usize]) -> View {
+fn unit_axes_view(from: &[usize], to: &[usize]) -> View {
     let mut long = (0_u8..).zip(to).filter(|(_, len)| **len != 1).map(|(axis, _)| axis);
     let axes = from.iter().map(|len| match len {
         1 => ViewAxis { axis: None, start: 0, step: 0 },
@@ -70,13 +75,13 @@ fn resized(from: &[usize], to: &[usize]) -> View {
 }
 
 /// Adjacent axes of the old and the new shape that have the same number of elements.
-struct Group {
+struct AxisGroup {
     from: Range<usize>,
     to: Range<usize>,
 }
 
 /// Finds the smallest groups. The shapes must have equal size, and no axis of length 0 or 1.
-fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
+fn match_axis_groups(from: &[usize], to: &[usize]) -> Vec<AxisGroup> {
     let mut groups = Vec::new();
     let (mut left, mut right) = (0, 0);
     while left < from.len() && right < to.len() {
@@ -92,13 +97,13 @@ fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
                 right += 1;
             }
         }
-        groups.push(Group { from: first.0..left, to: first.1..right });
+        groups.push(AxisGroup { from: first.0..left, to: first.1..right });
     }
     groups
 }
 
 /// Merges the axes of each group into one.
-fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
+fn merge_axes(node: Arc<Node>, groups: &[AxisGroup]) -> Arc<Node> {
     if groups.iter().all(|group| group.from.len() == 1) {
         return node;
     }
@@ -107,35 +112,35 @@ fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
         let cuts = &node.grid.axes[group.from.clone()];
         let shape: Dims = cuts.iter().map(Cuts::len).collect();
         let elements: usize = cuts.iter().map(Cuts::longest).product();
-        let runs = if is_run(cuts) { Grid { axes: cuts.into() } } else { runs(&shape, elements) };
-        after.axes.push(run_cuts(&runs));
+        let runs = if is_contiguous(cuts) { Grid { axes: cuts.into() } } else { contiguous_grid(&shape, elements) };
+        after.axes.push(flat_boundaries(&runs));
         before.axes.extend(runs.axes);
     }
-    block_by_block(&node, before, after)
+    reshape_blockwise(&node, before, after)
 }
 
 /// Splits each group's single axis into the axes of the shape `to`.
-fn split(node: Arc<Node>, groups: &[Group], to: &[usize]) -> Arc<Node> {
+fn split_axes(node: Arc<Node>, groups: &[AxisGroup], to: &[usize]) -> Arc<Node> {
     if groups.iter().all(|group| group.to.len() == 1) {
         return node;
     }
     let (mut before, mut after) = (Grid::default(), Grid::default());
     for (group, cuts) in groups.iter().zip(&node.grid.axes) {
         let shape = &to[group.to.clone()];
-        let runs = rows(cuts, shape).unwrap_or_else(|| runs(shape, cuts.longest()));
-        before.axes.push(run_cuts(&runs));
+        let runs = grid_of_rows(cuts, shape).unwrap_or_else(|| contiguous_grid(shape, cuts.longest()));
+        before.axes.push(flat_boundaries(&runs));
         after.axes.extend(runs.axes);
     }
-    block_by_block(&node, before, after)
+    reshape_blockwise(&node, before, after)
 }
 
 /// True if each block is contiguous in C order: it has length 1 along leading axes, and spans trailing axes fully.
-fn is_run(cuts: &[Cuts]) -> bool {
+fn is_contiguous(cuts: &[Cuts]) -> bool {
     cuts.iter().skip_while(|cuts| cuts.longest() <= 1).skip(1).all(|cuts| cuts.count() == 1)
 }
 
 /// Contiguous blocks of at most `elements`, and at least about half as many.
-fn runs(shape: &[usize], elements: usize) -> Grid {
+fn contiguous_grid(shape: &[usize], elements: usize) -> Grid {
     let mut row: usize = shape.iter().product();
     let mut is_cut = false;
     let axes = shape.iter().map(|len| {
@@ -151,7 +156,7 @@ fn runs(shape: &[usize], elements: usize) -> Grid {
 }
 
 /// The boundaries of contiguous blocks in the flattened array.
-fn run_cuts(runs: &Grid) -> Cuts {
+fn flat_boundaries(runs: &Grid) -> Cuts {
     if let [cuts] = runs.axes.as_slice() {
         return cuts.clone();
     }
@@ -160,7 +165,7 @@ fn run_cuts(runs: &Grid) -> Cuts {
 }
 
 /// Converts flat block boundaries to a grid for `shape`; `None` unless each block consists of complete rows.
-fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
+fn grid_of_rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
     let row: usize = shape.iter().skip(1).product();
     let first = match cuts {
         Cuts::Regular { len, .. } if cuts.count() == 1 => Cuts::whole(len / row),
@@ -175,23 +180,23 @@ fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
 }
 
 /// Rechunks to `before`, then reshapes each block to the corresponding block of `after`.
-fn block_by_block(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
-    let input = in_grid(node, before);
-    let kind = if is_run(&input.grid.axes) {
+fn reshape_blockwise(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
+    let input = rechunk_to(node, before);
+    let kind = if is_contiguous(&input.grid.axes) {
         NodeKind::Reshaped { input }
     } else {
-        NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(BlockShapes { grid: after.clone() }) }
+        NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(BlockwiseReshape { grid: after.clone() }) }
     };
     Arc::new(Node { dtype: node.dtype, grid: after, kind })
 }
 
 /// Reshapes each block separately, for blocks that are not contiguous in the array as a whole.
-struct BlockShapes {
+struct BlockwiseReshape {
     /// The blocks of the result.
     grid: Grid,
 }
 
-impl Algorithm for BlockShapes {
+impl Algorithm for BlockwiseReshape {
     fn name(&self) -> String {
         "reshape".to_owned()
     }
@@ -203,7 +208,7 @@ impl Algorithm for BlockShapes {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter()).enumerate();
         let blocks = blocks.map(|(number, block)| {

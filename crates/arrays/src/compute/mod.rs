@@ -1,11 +1,11 @@
 //! `compute` and `persist`: computing arrays into this process, or into the workers' memory.
 
-mod arriving;
+mod arguments;
+mod gather;
 mod outputs;
 mod published;
 #[cfg(test)]
 mod tests;
-mod together;
 
 use ndarray::ArrayD;
 use starling_core::failure::{FailureCause, TaskFailure};
@@ -13,13 +13,13 @@ use starling_kernels::{Chunk, Element};
 use starling_runtime::task::{ClientError, Future, Wait, wait};
 use starling_runtime::value::Value;
 
-pub use self::together::{ArrayTypes, IntoArrays, TypeTuple};
+pub use self::arguments::{ArrayTypes, IntoArrays, TypeTuple};
 
-use self::arriving::{Arriving, Put, check_room, fetched};
+use self::gather::{Assembler, BlockStream, check_allocatable, fetch_and_assemble};
 use crate::error::ArrayError;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
-use crate::run::{held, held_all};
+use crate::run::{materialize, materialize_all};
 
 /// The number of times that a failed computation starts over.
 const RETRIES_MAX: u32 = 3;
@@ -54,25 +54,25 @@ impl Retries {
 }
 
 /// Computes arrays together, and assembles a result from the blocks of each.
-async fn computed<R: Send + 'static>(arrays: &[(&AnyArray, Put<R>)]) -> Result<Vec<R>, ArrayError> {
+async fn compute_with_retries<R: Send + 'static>(arrays: &[(&AnyArray, Assembler<R>)]) -> Result<Vec<R>, ArrayError> {
     let mut attempts = Retries::new();
     loop {
-        match computed_once(arrays).await {
+        match compute_once(arrays).await {
             Err(error) if attempts.again(&error) => {}
             outcome => return outcome,
         }
     }
 }
 
-async fn computed_once<R: Send + 'static>(arrays: &[(&AnyArray, Put<R>)]) -> Result<Vec<R>, ArrayError> {
+async fn compute_once<R: Send + 'static>(arrays: &[(&AnyArray, Assembler<R>)]) -> Result<Vec<R>, ArrayError> {
     for (array, _) in arrays {
         array.check()?;
-        check_room(array)?;
+        check_allocatable(array)?;
     }
     let plans: Vec<&AnyArray> = arrays.iter().map(|(array, _)| *array).collect();
     let mut results = Vec::with_capacity(arrays.len());
-    for ((array, put), held) in arrays.iter().zip(held_all(&plans).await?) {
-        results.push(fetched(array.cluster(), held, *put).await?);
+    for ((array, assemble), held) in arrays.iter().zip(materialize_all(&plans).await?) {
+        results.push(fetch_and_assemble(array.cluster(), held, *assemble).await?);
     }
     Ok(results)
 }
@@ -84,9 +84,9 @@ pub(crate) async fn chunk_of(array: &AnyArray) -> Result<Chunk, ArrayError> {
 
 /// Computes arrays together, and fetches all of their elements.
 pub(crate) async fn chunks_of(arrays: &[&AnyArray]) -> Result<Vec<Chunk>, ArrayError> {
-    let put: Put<Chunk> = Arriving::chunk;
-    let arrays: Vec<_> = arrays.iter().map(|array| (*array, put)).collect();
-    computed(&arrays).await
+    let assemble: Assembler<Chunk> = BlockStream::chunk;
+    let arrays: Vec<_> = arrays.iter().map(|array| (*array, assemble)).collect();
+    compute_with_retries(&arrays).await
 }
 
 /// Computes arrays together: a list of one type, or a tuple of any types. Values that several arrays of a cluster need
@@ -106,8 +106,8 @@ pub(crate) async fn chunks_of(arrays: &[&AnyArray]) -> Result<Vec<Chunk>, ArrayE
 /// As [`Array::compute`].
 pub async fn compute_all<T: ArrayTypes>(arrays: impl IntoArrays<T>) -> Result<T::Results, ArrayError> {
     let wanted = arrays.into_arrays();
-    let arrays: Vec<_> = wanted.iter().map(|wanted| (&wanted.array, wanted.put)).collect();
-    Ok(T::results(computed(&arrays).await?))
+    let arrays: Vec<_> = wanted.iter().map(|wanted| (&wanted.array, wanted.assemble)).collect();
+    Ok(T::results(compute_with_retries(&arrays).await?))
 }
 
 impl AnyArray {
@@ -125,8 +125,8 @@ impl AnyArray {
     /// # Errors
     /// As [`Array::persist`].
     pub async fn persist(&self) -> Result<AnyArray, ArrayError> {
-        let held = held(self).await?;
-        Ok(AnyArray::new(self.cluster(), held.dtype, held.grid.clone(), NodeKind::Held(held)))
+        let held = materialize(self).await?;
+        Ok(AnyArray::new(self.cluster(), held.dtype, held.grid.clone(), NodeKind::Materialized(held)))
     }
 
     /// Waits for the blocks of a [persisted](Array::persist) array, as [`wait`](fn@starling_runtime::task::wait) does
@@ -144,7 +144,7 @@ impl AnyArray {
     /// # Errors
     /// The first error in the expression. [`ArrayError::Data`] if the array is not persisted.
     pub fn wait(&self) -> Result<Wait<Value>, ArrayError> {
-        let NodeKind::Held(held) = &self.node()?.kind else {
+        let NodeKind::Materialized(held) = &self.node()?.kind else {
             let problem = "this array is not persisted: persist it, and wait for the array that this returns";
             return Err(ArrayError::Data(problem.to_owned()));
         };
@@ -170,8 +170,8 @@ impl<T: Element> Array<T> {
     /// The first mistake in the expression, the failure of a task, or the loss of the cluster. [`ArrayError::Data`] if
     /// the elements do not fit into this process.
     pub async fn compute(&self) -> Result<ArrayD<T>, ArrayError> {
-        let put: Put<ArrayD<T>> = Arriving::array::<T>;
-        Ok(computed(&[(self.untyped(), put)]).await?.remove(0))
+        let assemble: Assembler<ArrayD<T>> = BlockStream::array::<T>;
+        Ok(compute_with_retries(&[(self.untyped(), assemble)]).await?.remove(0))
     }
 
     /// Computes an array that has a single element, such as a sum over [`All`](crate::All) axes.

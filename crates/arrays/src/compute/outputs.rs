@@ -10,7 +10,7 @@ use starling_runtime::value::{Encoded, Value};
 use crate::block::{AnyBlock, Block};
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::run::held;
+use crate::run::materialize;
 
 impl<T: Element> Array<T> {
     /// Submits the tasks, and returns one future per block for use in your own tasks. The blocks are in C order, and
@@ -30,7 +30,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// The first error in the expression, or the loss of the cluster. A failed task is reported by its future.
     pub async fn to_futures(&self) -> Result<Vec<Future<Block<T>>>, ArrayError> {
-        let held = held(self.untyped()).await?;
+        let held = materialize(self.untyped()).await?;
         let calls = held.blocks.iter().cloned().map(|block| Call::new(&GIVE).arg::<AnyBlock>(block));
         Ok(self.cluster().submit_all(calls).await)
     }

@@ -14,8 +14,8 @@ use crate::create::held_block;
 use crate::error::ArrayError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
-use crate::node::{Held, NodeKind};
-use crate::run::held;
+use crate::node::{Materialized, NodeKind};
+use crate::run::materialize;
 
 /// The metadata of a published array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub(crate) fn head(head: Head) -> Head {
 }
 
 /// Validates and rebuilds block boundaries that came from another node; `None` if they are not ascending.
-fn checked(cuts: &Cuts) -> Option<Cuts> {
+fn validate_cuts(cuts: &Cuts) -> Option<Cuts> {
     match cuts {
         Cuts::Regular { len, block } => Some(Cuts::regular(*len, *block)),
         Cuts::Irregular(starts) => {
@@ -62,7 +62,7 @@ impl AnyArray {
     /// The first mistake in the expression, and the errors of [`Cluster::publish`], as when the name is taken.
     pub async fn publish(&self, name: impl Into<String>) -> Result<(), ArrayError> {
         let (name, cluster) = (name.into(), self.cluster());
-        let Held { dtype, grid, blocks } = held(self).await?;
+        let Materialized { dtype, grid, blocks } = materialize(self).await?;
         let head = cluster.submit(head::task(Head { dtype, grid })).untyped();
         let with_head = |blocks: &[Future<AnyBlock>]| -> Vec<Future<Value>> {
             std::iter::once(head.clone()).chain(blocks.iter().map(Future::untyped)).collect()
@@ -88,14 +88,14 @@ impl AnyArray {
             || ArrayError::Data(format!("the data set {name} is not an array: get its parts by Cluster::data_set"));
         let (first, blocks) = futures.split_first().ok_or_else(no_array)?;
         let head = first.untyped().value().await?.get::<Head>().map_err(|_| no_array())?;
-        let axes = head.grid.axes.iter().map(checked).collect::<Option<_>>().ok_or_else(no_array)?;
+        let axes = head.grid.axes.iter().map(validate_cuts).collect::<Option<_>>().ok_or_else(no_array)?;
         let (dtype, grid) = (head.dtype, Grid { axes });
         let count = grid.axes.iter().try_fold(1_usize, |count, cuts| count.checked_mul(cuts.count()));
         if count != Some(blocks.len()) {
             return Err(no_array());
         }
-        let held = Held { dtype, grid: grid.clone(), blocks: blocks.into() };
-        Ok(AnyArray::new(cluster, dtype, grid, NodeKind::Held(held)))
+        let held = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
+        Ok(AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(held)))
     }
 }
 

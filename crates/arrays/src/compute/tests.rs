@@ -10,7 +10,7 @@ use super::Retries;
 use crate::{All, AnyArray, Array, ArrayError, Blocks, compute_all};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn arrays_are_computed_together_and_kept() {
+async fn arrays_are_computed_together_and_persisted() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = Array2::from_shape_fn((40, 30), |(row, column)| (row * column) as f64);
     let x = Array::from_ndarray(&cluster, plain.clone(), [13, 30]).persist().await.unwrap();
@@ -33,7 +33,7 @@ async fn arrays_of_several_types_are_computed_as_a_tuple() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_blocks_of_a_kept_array_are_waited_for() {
+async fn wait_covers_all_blocks_of_a_persisted_array() {
     let cluster = Cluster::local(1).await.unwrap();
     let kept = Array::arange(&cluster, 0_i64, 10, 1, [4]).persist().await.unwrap();
     let waited = kept.wait().unwrap().await;
@@ -41,7 +41,7 @@ async fn all_blocks_of_a_kept_array_are_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_array_that_is_not_kept_has_no_blocks_to_wait_for() {
+async fn wait_fails_for_an_array_that_is_not_persisted() {
     let cluster = Cluster::local(1).await.unwrap();
     let error = Array::arange(&cluster, 0_i64, 10, 1, [4]).wait().unwrap_err().to_string();
     assert!(error.starts_with("this array is not persisted: persist it"), "{error}");
@@ -65,7 +65,7 @@ async fn a_published_array_is_opened_with_its_shape_and_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_into_this_process_is_not_computed() {
+async fn an_array_too_large_for_this_process_is_not_computed() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::<f64>::zeros(&cluster, [1 << 25, 1 << 25], Blocks::Auto);
     let error = x.compute().await.unwrap_err().to_string();
@@ -76,7 +76,7 @@ async fn what_does_not_fit_into_this_process_is_not_computed() {
 
 /// The futures must be `Send`, so that programs can pass them to `tokio::spawn`.
 #[tokio::test(flavor = "multi_thread")]
-async fn computations_run_in_tasks_of_their_own() {
+async fn compute_futures_can_be_spawned() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::arange(&cluster, 0_i64, 6, 1, [4]).remainder(3);
     let computation = async move {
@@ -84,9 +84,9 @@ async fn computations_run_in_tasks_of_their_own() {
         kept.publish("remainders").await?;
         let blocks = kept.to_futures().await?.len();
         let (values, counts) = kept.unique_counts().await?;
-        let places = kept.nonzero().await?.remove(0);
+        let indices = kept.nonzero().await?.remove(0);
         let large = kept.compress(&kept.greater(1)).await?;
-        let all = compute_all([&values, &counts, &places, &large]).await?;
+        let all = compute_all([&values, &counts, &indices, &large]).await?;
         let text = x.show().await?;
         Ok::<_, ArrayError>((blocks, all.into_iter().map(|array| array.into_raw_vec_and_offset().0), text))
     };

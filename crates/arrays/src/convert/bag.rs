@@ -8,13 +8,13 @@ use starling_macros::task;
 use starling_runtime::task::items::{Buckets, ItemBlock};
 use starling_runtime::value::Data;
 
-use super::joined;
+use super::concatenate_blocks;
 use crate::block::{AnyBlock, Block};
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::run::held;
+use crate::run::materialize;
 
-fn damaged(cause: FailureCause) -> ArrayError {
+fn codec_error(cause: FailureCause) -> ArrayError {
     ArrayError::Data(cause.to_string())
 }
 
@@ -41,7 +41,7 @@ impl<T: Element + Data> Array<T> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| block_of_items::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(joined(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
+        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
     }
 
     /// The elements of an array with one axis as the items of a bag, in their order. Each block becomes a partition.
@@ -65,7 +65,7 @@ impl<T: Element + Data> Array<T> {
             let reason = format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis first");
             return Err(ArrayError::Data(reason));
         }
-        let held = held(self.untyped()).await?;
+        let held = materialize(self.untyped()).await?;
         let items = self.cluster().submit_all(held.blocks.iter().cloned().map(items_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
@@ -94,7 +94,7 @@ impl<T: Element> Array<T> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| join_blocks::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(joined(bag.cluster(), T::DTYPE, None, blocks).await?))
+        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
     /// A bag whose items are the array's blocks, in the order of their indices, the last axis fastest. Each is a
@@ -114,7 +114,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// If the array has a mistake.
     pub async fn to_bag_of_blocks(&self) -> Result<Bag<Block<T>>, ArrayError> {
-        let held = held(self.untyped()).await?;
+        let held = materialize(self.untyped()).await?;
         let items = self.cluster().submit_all(held.blocks.iter().cloned().map(item_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
@@ -126,7 +126,7 @@ fn block_of_items(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError>
     let chunk = with_element!(dtype, T => {
         let mut elements = Vec::new();
         for bucket in &items.0 {
-            let items = bucket.items.decode::<T>().map_err(damaged)?;
+            let items = bucket.items.decode::<T>().map_err(codec_error)?;
             elements.extend(items.into_iter().map(<T as Element>::to_stored));
         }
         Chunk::new::<T>(&[elements.len()], elements)
@@ -142,13 +142,13 @@ fn items_of_block(block: &AnyBlock) -> Result<Buckets, ArrayError> {
         let elements = chunk.elements::<T>().unwrap_or_default();
         ItemBlock::of(elements.iter().map(|element| <T as Element>::of_stored(*element)))
     });
-    items.map(Buckets::one).map_err(damaged)
+    items.map(Buckets::one).map_err(codec_error)
 }
 
 /// The block as the only item of a partition.
 #[task(crate = starling_runtime, json = false)]
 fn item_of_block(block: &AnyBlock) -> Result<Buckets, ArrayError> {
-    ItemBlock::of([block]).map(Buckets::one).map_err(damaged)
+    ItemBlock::of([block]).map(Buckets::one).map_err(codec_error)
 }
 
 /// Concatenates the blocks in a partition along their first axis.
@@ -157,7 +157,7 @@ fn join_blocks(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError> {
     let mut shape = Dims::new();
     let mut pieces = Vec::new();
     for bucket in &items.0 {
-        for AnyBlock(chunk) in bucket.items.decode::<AnyBlock>().map_err(damaged)? {
+        for AnyBlock(chunk) in bucket.items.decode::<AnyBlock>().map_err(codec_error)? {
             if chunk.dtype() != dtype || chunk.shape().is_empty() {
                 return Err(ArrayError::Data(format!(
                     "a block has {} in the shape {:?}, but needs {dtype} and at least one axis",

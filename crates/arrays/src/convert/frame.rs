@@ -18,11 +18,11 @@ use starling_kernels::{Chunk, DType, Dims, Element, Scalar};
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 
-use super::joined;
+use super::concatenate_blocks;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::{AnyArray, Array};
-use crate::node::rechunk::whole_along;
+use crate::node::rechunk::rechunk_whole_axes;
 use crate::run::Run;
 
 /// The largest number of rows in a batch of a new table.
@@ -130,8 +130,8 @@ impl AnyArray {
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let schema = schema_of(node.dtype, &names)?;
-        let node = if shape.len() == 2 { whole_along(node, &[1]) } else { Arc::clone(node) };
-        let held = Run::new(self.cluster()).held(&node).await?;
+        let node = if shape.len() == 2 { rechunk_whole_axes(node, &[1]) } else { Arc::clone(node) };
+        let held = Run::new(self.cluster()).materialize(&node).await?;
         let tables =
             self.cluster().submit_all(held.blocks.iter().cloned().map(|block| table_of::task(block, &names))).await;
         Ok(self.cluster().frame_of(schema, tables)?)
@@ -197,7 +197,7 @@ where
     let (cluster, outputs) = Cluster::compute_partitions(frame).await?;
     let calls = outputs.into_iter().map(|output| block_of_table::task(output, dtype, nulls, width));
     let blocks = cluster.submit_all(calls).await;
-    joined(&cluster, dtype, Some(width.into_iter().collect()), blocks).await
+    concatenate_blocks(&cluster, dtype, Some(width.into_iter().collect()), blocks).await
 }
 
 /// Converts a partition to a block of shape `[rows, width]`, or `[rows]` without a width.
@@ -224,9 +224,9 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
 }
 
 /// Lets an Arrow buffer back a `Bytes` without a copy.
-struct Shared(Buffer);
+struct BufferOwner(Buffer);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for BufferOwner {
     fn as_ref(&self) -> &[u8] {
         self.0.as_slice()
     }
@@ -263,7 +263,7 @@ fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, S
             let size = dtype.nbytes();
             let values = data.buffers().first().ok_or("it has no values")?;
             let values = values.slice_with_length(data.offset() * size, len * size);
-            Chunk::of_bytes(dtype, &[len], Bytes::from_owner(Shared(values)))
+            Chunk::of_bytes(dtype, &[len], Bytes::from_owner(BufferOwner(values)))
         }
     };
     chunk.map_err(|error| error.to_string())
@@ -286,15 +286,15 @@ fn table_of(block: &AnyBlock, names: &[String]) -> Result<Parts, ArrayError> {
     let rows = chunk.shape().first().copied().unwrap_or_default();
     let column = |number: usize| {
         let column = if chunk.shape().len() == 1 { chunk.clone() } else { chunk.at(1, number)? };
-        column_of(&column).map_err(misfit)
+        column_of(&column).map_err(table_error)
     };
     let columns = (0..names.len()).map(column).collect::<Result<Vec<ArrayRef>, _>>()?;
-    let batch = RecordBatch::try_new(schema_of(chunk.dtype(), names)?, columns).map_err(misfit)?;
+    let batch = RecordBatch::try_new(schema_of(chunk.dtype(), names)?, columns).map_err(table_error)?;
     let cuts = (0..rows).step_by(BATCH_ROWS);
     Ok(output_of(cuts.map(|start| batch.slice(start, BATCH_ROWS.min(rows - start))).collect()))
 }
 
-fn misfit(error: ArrowError) -> ArrayError {
+fn table_error(error: ArrowError) -> ArrayError {
     ArrayError::Data(format!("a block cannot be put into a table: {error}"))
 }
 

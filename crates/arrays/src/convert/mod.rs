@@ -23,11 +23,11 @@ use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
-use crate::node::{Held, NodeKind};
+use crate::node::{Materialized, NodeKind};
 
 /// Concatenates blocks along the first axis. `rest` is the shape of the other axes, if it is known. Waits for the
 /// blocks, and drops empty ones.
-async fn joined(
+async fn concatenate_blocks(
     cluster: &Cluster,
     dtype: DType,
     rest: Option<Dims>,
@@ -57,7 +57,7 @@ async fn joined(
     let kind = if kept.is_empty() {
         NodeKind::Full(Scalar::new(false).cast(dtype))
     } else {
-        NodeKind::Held(Held { dtype, grid: grid.clone(), blocks: kept.into() })
+        NodeKind::Materialized(Materialized { dtype, grid: grid.clone(), blocks: kept.into() })
     };
     Ok(AnyArray::new(cluster, dtype, grid, kind))
 }

@@ -3,7 +3,7 @@ use starling_client::Cluster;
 use starling_kernels::{Chunk, DType};
 
 use crate::compute::chunk_of;
-use crate::files::samples::{numbers, spread};
+use crate::files::samples::{numbers, scatter_chunk};
 use crate::grid::{Cuts, Grid};
 use crate::handle::Array;
 
@@ -12,7 +12,7 @@ macro_rules! task {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn items_of_a_bag_are_elements_and_come_back() {
+async fn bag_items_round_trip_through_an_array() {
     let cluster = Cluster::local(2).await.unwrap();
     let bag = Bag::range(&cluster, 0..10, 3).filter(task!(|number: &u64| *number != 4));
     let halves = bag.map(task!(|number: u64| number as f64 / 2.0));
@@ -31,10 +31,10 @@ async fn items_of_a_bag_are_elements_and_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_are_items_and_come_back() {
+async fn blocks_round_trip_through_a_bag() {
     let cluster = Cluster::local(2).await.unwrap();
     let whole = numbers(DType::Int32, &[5, 3]);
-    let rows = Array::<i32>::of(spread(&cluster, &whole, Grid::regular(&[5, 3], &[2, 3])).await);
+    let rows = Array::<i32>::of(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[2, 3])).await);
     let blocks = rows.to_bag_of_blocks().await.unwrap();
     let shapes: Vec<Vec<usize>> = blocks.collect().await.unwrap().iter().map(|block| block.shape().to_vec()).collect();
     assert_eq!(shapes, [[2, 3], [2, 3], [1, 3]]);
@@ -42,7 +42,7 @@ async fn blocks_are_items_and_come_back() {
     assert_eq!(chunk_of(&back).await.unwrap(), whole);
     assert!(rows.to_bag().await.is_err());
 
-    let columns = Array::<i32>::of(spread(&cluster, &whole, Grid::regular(&[5, 3], &[5, 2])).await);
+    let columns = Array::<i32>::of(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[5, 2])).await);
     let error = Array::from_bag_of_blocks(&columns.to_bag_of_blocks().await.unwrap()).await.unwrap_err().to_string();
     assert!(error.contains("all axes but the first must be equal"), "{error}");
 }

@@ -14,7 +14,7 @@ use crate::block::{AnyBlock, Block, chunk_of_array};
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
-use crate::node::{Algorithm, Held, NodeKind};
+use crate::node::{Algorithm, Materialized, NodeKind};
 use crate::sizes::Blocks;
 
 /// Local blocks are passed inline in task arguments if none is larger than this; otherwise they are scattered.
@@ -42,7 +42,7 @@ impl<T: Element> Array<T> {
         blocks: impl Into<Blocks>,
     ) -> Array<T> {
         let shape: Dims = array.shape().into();
-        Array::of(AnyArray::given(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
+        Array::of(AnyArray::from_chunk(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
     }
 
     /// An array whose blocks are the outputs of tasks, like Dask's `from_delayed`. `blocks` is the block grid, and
@@ -65,19 +65,19 @@ impl<T: Element> Array<T> {
                 let shape: Dims = blocks.spans(number).iter().map(|span| span.len).collect();
                 cluster.submit(read_call(future, shape))
             });
-            Ok(NodeKind::Held(Held { dtype: T::DTYPE, grid: blocks.clone(), blocks: read.collect() }))
+            Ok(NodeKind::Materialized(Materialized { dtype: T::DTYPE, grid: blocks.clone(), blocks: read.collect() }))
         } else {
             let problem = format!("{} futures do not fill the {count} blocks of shape {shape:?}", futures.len());
             Err(BuildError::Shape(problem))
         };
-        Array::of(AnyArray::made(cluster, T::DTYPE, &shape, blocks, kind))
+        Array::of(AnyArray::new_leaf(cluster, T::DTYPE, &shape, blocks, kind))
     }
 }
 
 impl AnyArray {
     /// An array of a local chunk.
     #[track_caller]
-    pub(crate) fn given(
+    pub(crate) fn from_chunk(
         cluster: &Cluster,
         shape: &[usize],
         dtype: DType,
@@ -86,20 +86,20 @@ impl AnyArray {
     ) -> AnyArray {
         let blocks = blocks.into().grid(shape, dtype);
         let kind = blocks.clone().and_then(|grid| {
-            let algorithm = Arc::new(Given { elements: chunk?, grid });
+            let algorithm = Arc::new(LocalData { elements: chunk?, grid });
             Ok(NodeKind::Submitted { inputs: Vec::new(), algorithm })
         });
-        AnyArray::made(cluster, dtype, shape, blocks.unwrap_or_default(), kind)
+        AnyArray::new_leaf(cluster, dtype, shape, blocks.unwrap_or_default(), kind)
     }
 }
 
 /// Local data, which is sent to the workers when a computation needs it.
-struct Given {
+struct LocalData {
     elements: Chunk,
     grid: Grid,
 }
 
-impl Given {
+impl LocalData {
     /// A view of the elements of a block.
     fn block(&self, number: usize) -> Result<AnyBlock, KernelError> {
         let mut spans = self.grid.spans(number).into_iter().enumerate();
@@ -109,7 +109,7 @@ impl Given {
     }
 }
 
-impl Algorithm for Given {
+impl Algorithm for LocalData {
     fn name(&self) -> String {
         "from_ndarray".to_owned()
     }
@@ -121,7 +121,7 @@ impl Algorithm for Given {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        _: Vec<Held>,
+        _: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         Box::pin(async move {
             let blocks: Vec<AnyBlock> =

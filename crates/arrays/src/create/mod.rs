@@ -3,7 +3,7 @@
 
 mod defaults;
 mod given;
-mod squares;
+mod matrices;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +12,7 @@ use starling_kernels::{DType, Element, KernelError, Kind, Scalar};
 
 pub use self::defaults::NewArrays;
 pub(crate) use self::given::held as held_block;
-pub use self::squares::{Indexing, meshgrid};
+pub use self::matrices::{Indexing, meshgrid};
 
 use crate::handle::{AnyArray, Array};
 use crate::node::{Node, NodeKind};
@@ -21,8 +21,8 @@ use crate::types::{Float, Real};
 
 /// An array of this shape in which each element is its index along `axis`.
 #[track_caller]
-fn places(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blocks>) -> Array<i64> {
-    Array::of(AnyArray::made(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Place { axis })))
+fn index_array(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blocks>) -> Array<i64> {
+    Array::of(AnyArray::new_leaf(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Index { axis })))
 }
 
 /// New arrays. `blocks` is the shape of the blocks, such as `[1000, 1000]`, or [`Blocks::Auto`].
@@ -39,7 +39,7 @@ impl<T: Element> Array<T> {
     #[track_caller]
     pub fn full(cluster: &Cluster, shape: impl AsRef<[usize]>, value: T, blocks: impl Into<Blocks>) -> Array<T> {
         let kind = NodeKind::Full(Scalar::new(value));
-        Array::of(AnyArray::made(cluster, T::DTYPE, shape.as_ref(), blocks, Ok(kind)))
+        Array::of(AnyArray::new_leaf(cluster, T::DTYPE, shape.as_ref(), blocks, Ok(kind)))
     }
 
     /// An array of zeros.
@@ -97,21 +97,21 @@ impl<T: Real> Array<T> {
     /// ```
     #[track_caller]
     pub fn arange(cluster: &Cluster, start: T, stop: T, step: T, blocks: impl Into<Blocks>) -> Array<T> {
-        let len = steps_between(start, stop, step);
-        let kind = len.map(|_| NodeKind::Place { axis: 0 }).ok_or_else(|| {
+        let len = arange_len(start, stop, step);
+        let kind = len.map(|_| NodeKind::Index { axis: 0 }).ok_or_else(|| {
             let problem = format!(
                 "there is no range from {start} to {stop} in steps of {step}: give finite numbers and a nonzero step"
             );
             KernelError::Argument(problem).into()
         });
         // If the length is not known, `kind` is an error.
-        let place = AnyArray::made(cluster, DType::Int64, &[len.unwrap_or_default()], blocks, kind);
-        let place = Array::<i64>::of(place);
+        let index = AnyArray::new_leaf(cluster, DType::Int64, &[len.unwrap_or_default()], blocks, kind);
+        let index = Array::<i64>::of(index);
         if T::DTYPE.is_integer() {
             // Wrapping products and sums are exact if the result fits, and it does.
-            return place.astype::<T>() * step + start;
+            return index.astype::<T>() * step + start;
         }
-        (place.astype::<f64>() * step.cast::<f64>() + start.cast::<f64>()).astype()
+        (index.astype::<f64>() * step.cast::<f64>() + start.cast::<f64>()).astype()
     }
 }
 
@@ -128,17 +128,17 @@ impl<T: Float> Array<T> {
     #[track_caller]
     pub fn linspace(cluster: &Cluster, start: T, stop: T, len: usize, blocks: impl Into<Blocks>) -> Array<T> {
         let (first, last) = (start.cast::<f64>(), stop.cast::<f64>());
-        let place = places(cluster, &[len], 0, blocks);
+        let index = index_array(cluster, &[len], 0, blocks);
         if len < 2 {
-            return (place.astype::<f64>() + first).astype();
+            return (index.astype::<f64>() + first).astype();
         }
-        let line = place.astype::<f64>() * ((last - first) / (len - 1) as f64) + first;
-        place.equal(len as i64 - 1).choose(last, line).astype()
+        let line = index.astype::<f64>() * ((last - first) / (len - 1) as f64) + first;
+        index.equal(len as i64 - 1).choose(last, line).astype()
     }
 }
 
 /// The length of `arange(start, stop, step)`; `None` if it is not finite.
-fn steps_between<T: Real>(start: T, stop: T, step: T) -> Option<usize> {
+fn arange_len<T: Real>(start: T, stop: T, step: T) -> Option<usize> {
     if !T::DTYPE.is_integer() {
         let steps = (stop.cast::<f64>() - start.cast::<f64>()) / step.cast::<f64>();
         return (steps.ceil() < isize::MAX as f64 && step != T::default()).then_some(steps.ceil().max(0.0) as usize);
@@ -147,7 +147,7 @@ fn steps_between<T: Real>(start: T, stop: T, step: T) -> Option<usize> {
         Kind::Unsigned => i128::from(value.cast::<u64>()),
         _ => i128::from(value.cast::<i64>()),
     };
-    let (way, step) = (whole(stop) - whole(start), whole(step));
-    let steps = (way + step - step.signum()).checked_div(step)?;
+    let (distance, step) = (whole(stop) - whole(start), whole(step));
+    let steps = (distance + step - step.signum()).checked_div(step)?;
     usize::try_from(steps.max(0)).ok()
 }

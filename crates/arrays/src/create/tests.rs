@@ -4,26 +4,26 @@ use ndarray::{Array2, ArrayD, arr0, arr1, arr2};
 use starling_client::Cluster;
 use starling_macros::task;
 
-use super::steps_between;
+use super::arange_len;
 use crate::{Array, Block, Blocks, Grid, Indexing, NewArrays, meshgrid};
 
 #[test]
-fn the_number_of_steps_is_exact_for_integers() {
-    assert_eq!(steps_between(0_i64, 10, 3), Some(4));
-    assert_eq!(steps_between(10_i64, 0, -5), Some(2));
-    assert_eq!(steps_between(0_i64, 10, -1), Some(0));
-    assert_eq!(steps_between(i8::MIN, i8::MAX, 1), Some(255));
-    assert_eq!(steps_between(0, u64::MAX, 1 << 40), Some(1 << 24));
-    assert_eq!(steps_between(0_i64, 1, 0), None);
-    assert_eq!(steps_between(0.0, 1.0, 0.1), Some(10));
-    assert_eq!(steps_between(0.0, 1.0, -0.1), Some(0));
-    assert_eq!(steps_between(0.0, f64::INFINITY, 1.0), None);
-    assert_eq!(steps_between(0.0, f64::NAN, 1.0), None);
-    assert_eq!(steps_between(0.0, 0.0, 0.0), None);
+fn arange_length_is_exact_for_integers() {
+    assert_eq!(arange_len(0_i64, 10, 3), Some(4));
+    assert_eq!(arange_len(10_i64, 0, -5), Some(2));
+    assert_eq!(arange_len(0_i64, 10, -1), Some(0));
+    assert_eq!(arange_len(i8::MIN, i8::MAX, 1), Some(255));
+    assert_eq!(arange_len(0, u64::MAX, 1 << 40), Some(1 << 24));
+    assert_eq!(arange_len(0_i64, 1, 0), None);
+    assert_eq!(arange_len(0.0, 1.0, 0.1), Some(10));
+    assert_eq!(arange_len(0.0, 1.0, -0.1), Some(0));
+    assert_eq!(arange_len(0.0, f64::INFINITY, 1.0), None);
+    assert_eq!(arange_len(0.0, f64::NAN, 1.0), None);
+    assert_eq!(arange_len(0.0, 0.0, 0.0), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_are_those_of_numpy() {
+async fn ranges_match_numpy() {
     let cluster = Cluster::local(2).await.unwrap();
     let bytes = Array::arange(&cluster, i8::MIN, i8::MAX, 50, [2]);
     assert_eq!(bytes.compute().await.unwrap(), arr1(&[-128, -78, -28, 22, 72, 122]).into_dyn());
@@ -40,13 +40,13 @@ async fn ranges_are_those_of_numpy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn arrays_of_a_cluster_need_no_blocks() {
+async fn cluster_constructors_use_default_blocks() {
     let cluster = Cluster::local(1).await.unwrap();
     assert_eq!(cluster.zeros::<f64>([8192, 8192]).grid(), &Grid::regular(&[8192, 8192], &[2048, 2048]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn squares_know_their_diagonals() {
+async fn special_matrices_have_the_right_diagonals() {
     let cluster = Cluster::local(2).await.unwrap();
     let below = Array::<i32>::ones(&cluster, [3, 4], [2, 3]).tril(1);
     assert_eq!(below.compute().await.unwrap(), arr2(&[[1, 1, 0, 0], [1, 1, 1, 0], [1, 1, 1, 1]]).into_dyn());
@@ -61,7 +61,7 @@ async fn squares_know_their_diagonals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn elements_of_the_client_come_back_from_any_layout() {
+async fn local_data_round_trips_from_any_layout() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = Array2::from_shape_fn((300, 200), |(row, column)| (row * 200 + column) as i64);
     let x = Array::from_ndarray(&cluster, plain.t(), Blocks::Auto);
@@ -90,7 +90,7 @@ fn total(block: &Block<i64>) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_are_outputs_of_tasks_and_inputs_of_others() {
+async fn blocks_convert_to_and_from_futures() {
     let cluster = Cluster::local(2).await.unwrap();
     let rows = || cluster.map((0..4_i64).map(row::task));
     let x = Array::from_futures(&cluster, Grid::regular(&[4, 3], &[1, 3]), rows());

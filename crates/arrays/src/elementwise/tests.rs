@@ -10,7 +10,7 @@ fn numbers() -> Array2<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operations_give_what_loops_give_whatever_the_blocks() {
+async fn operations_match_naive_loops_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = numbers();
     let each = |function: fn(f64) -> f64| -> ArrayD<f64> { plain.mapv(function).into_dyn() };
@@ -29,7 +29,7 @@ async fn operations_give_what_loops_give_whatever_the_blocks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn integers_and_truth_values_follow_numpy() {
+async fn integers_and_booleans_follow_numpy() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::arange(&cluster, -7_i32, 8, 3, [2]);
     let (rest, quotient) = ((&x % 4).compute().await.unwrap(), x.floor_divide(4).compute().await.unwrap());
@@ -42,7 +42,7 @@ async fn integers_and_truth_values_follow_numpy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_finite_is_found_and_replaced() {
+async fn non_finite_values_are_detected_and_replaced() {
     let cluster = Cluster::local(2).await.unwrap();
     let odd = arr1(&[f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0, 1.0]);
     let x = Array::from_ndarray(&cluster, odd, [2]);
@@ -67,7 +67,7 @@ async fn complex_numbers_have_parts_of_their_own_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mistake_is_told_with_its_line_and_only_when_something_is_computed() {
+async fn an_error_is_deferred_until_compute_and_has_its_location() {
     let cluster = Cluster::local(1).await.unwrap();
     let (x, y) = (Array::<f64>::zeros(&cluster, [2, 3], [0, 0]), Array::<f64>::zeros(&cluster, [4], [0]));
     let (wrong, line) = (&x + &y, line!());
@@ -120,7 +120,7 @@ async fn reciprocals_of_zeros_and_infinities_keep_their_signs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_relative_tolerance_is_a_part_of_the_other_element() {
+async fn the_relative_tolerance_scales_with_the_other_operand() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr1(&[5.0, 10.0, 0.25, 0.5, f64::INFINITY, 1.0, f64::NAN]), [3]);
     let y = Array::from_ndarray(&cluster, arr1(&[10.0, 5.0, 0.0, 0.0, f64::INFINITY, f64::INFINITY, f64::NAN]), [4]);

@@ -17,8 +17,8 @@ use super::norm::Norm;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::whole_along;
-use crate::node::{Algorithm, Held, Node, NodeKind};
+use crate::node::rechunk::rechunk_whole_axes;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
 use crate::sorting::blocks::with_cuts;
 
 /// The kind of a one-dimensional transform.
@@ -53,7 +53,12 @@ impl Transform {
 ///
 /// # Errors
 /// If the axis has no elements, or the elements are integers, or complex where real ones are needed.
-pub(super) fn transformed(node: &Arc<Node>, axis: usize, transform: Transform, norm: Norm) -> Result<Node, BuildError> {
+pub(super) fn transform_axis(
+    node: &Arc<Node>,
+    axis: usize,
+    transform: Transform,
+    norm: Norm,
+) -> Result<Node, BuildError> {
     let (dtype, from) = (node.dtype, node.grid.axes[axis].len());
     if !dtype.is_inexact() || (transform == Transform::RealForward && dtype.kind() == Kind::Complex) {
         return Err(BuildError::DType { expected: DType::Float64, found: dtype });
@@ -64,21 +69,21 @@ pub(super) fn transformed(node: &Arc<Node>, axis: usize, transform: Transform, n
     }
     let complex = if dtype.part() == DType::Float32 { DType::Complex64 } else { DType::Complex128 };
     let dtype = if matches!(transform, Transform::RealInverse { .. }) { dtype.part() } else { complex };
-    let input = whole_along(node, &[axis]);
+    let input = rechunk_whole_axes(node, &[axis]);
     let grid = with_cuts(&input.grid, axis, Cuts::whole(len));
     let scale = norm.factor(transform.is_inverse(), if transform == Transform::RealForward { from } else { len });
-    let algorithm = Arc::new(Lines { axis, transform, scale });
+    let algorithm = Arc::new(LaneTransform { axis, transform, scale });
     Ok(Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm } })
 }
 
 /// Transforms all lanes along an axis, and multiplies by `scale`.
-struct Lines {
+struct LaneTransform {
     axis: usize,
     transform: Transform,
     scale: f64,
 }
 
-impl Algorithm for Lines {
+impl Algorithm for LaneTransform {
     fn name(&self) -> String {
         format!("{} along axis {}", if self.transform.is_inverse() { "ifft" } else { "fft" }, self.axis)
     }
@@ -90,7 +95,7 @@ impl Algorithm for Lines {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter());
         let blocks =
@@ -111,8 +116,8 @@ fn transform_lines(block: &AnyBlock, axis: usize, transform: Transform, scale: f
     order.push(axis);
     let lines = block.0.permuted(&order)?.to_contiguous();
     let result = match lines.dtype().part() {
-        DType::Float32 => of_lines::<f32>(&lines, transform, scale),
-        DType::Float64 => of_lines::<f64>(&lines, transform, scale),
+        DType::Float32 => transform_last_axis::<f32>(&lines, transform, scale),
+        DType::Float64 => transform_last_axis::<f64>(&lines, transform, scale),
         found => Err(KernelError::DType { expected: DType::Float64, found }),
     };
     let back: Dims = (0..axes).map(|own| order.iter().position(|from| *from == own).unwrap_or_default()).collect();
@@ -132,19 +137,19 @@ impl<F: FftNum> Planners<F> {
 }
 
 /// `f32` or `f64`, with its complex type.
-trait Part: FftNum + Element<Stored = Self> {
+trait FftFloat: FftNum + Element<Stored = Self> {
     type Complex: Element<Stored = Complex<Self>>;
 
     /// Runs `plan` with the planners of this thread.
-    fn planned<R>(plan: impl FnOnce(&mut Planners<Self>) -> R) -> R;
+    fn with_planners<R>(plan: impl FnOnce(&mut Planners<Self>) -> R) -> R;
 }
 
 macro_rules! parts {
     ($($part:ident $complex:ident;)*) => {
-        $(impl Part for $part {
+        $(impl FftFloat for $part {
             type Complex = $complex;
 
-            fn planned<R>(plan: impl FnOnce(&mut Planners<$part>) -> R) -> R {
+            fn with_planners<R>(plan: impl FnOnce(&mut Planners<$part>) -> R) -> R {
                 thread_local!(static PLANNERS: RefCell<Planners<$part>> = Planners::cell());
                 PLANNERS.with_borrow_mut(plan)
             }
@@ -158,7 +163,7 @@ parts! {
 }
 
 /// Transforms the last axis of a contiguous chunk.
-fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<Chunk, KernelError> {
+fn transform_last_axis<F: FftFloat>(lines: &Chunk, transform: Transform, scale: f64) -> Result<Chunk, KernelError> {
     let mut shape: Dims = lines.shape().into();
     let Some(last) = shape.last_mut().filter(|len| **len > 0) else { return Err(KernelError::Empty("a transform")) };
     let from = *last;
@@ -169,7 +174,7 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
         Transform::Forward | Transform::Inverse => {
             let mut values = complex_numbers::<F>(lines)?;
             let direction = if transform.is_inverse() { FftDirection::Inverse } else { FftDirection::Forward };
-            let plan = F::planned(|planners| planners.complex.plan_fft(len, direction));
+            let plan = F::with_planners(|planners| planners.complex.plan_fft(len, direction));
             if !values.is_empty() {
                 plan.process(&mut values);
             }
@@ -179,14 +184,14 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
             Chunk::new::<F::Complex>(&shape, values)
         }
         Transform::RealForward => {
-            let unfit = KernelError::DType { expected: F::DTYPE, found: lines.dtype() };
-            let elements = lines.elements::<F>().ok_or(unfit)?;
-            let plan = F::planned(|planners| planners.real.plan_fft_forward(from));
+            let mismatch = KernelError::DType { expected: F::DTYPE, found: lines.dtype() };
+            let elements = lines.elements::<F>().ok_or(mismatch)?;
+            let plan = F::with_planners(|planners| planners.real.plan_fft_forward(from));
             let (mut line, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
             let mut values = vec![Complex::<F>::default(); elements.len() / from * len];
             for (elements, values) in elements.chunks_exact(from).zip(values.chunks_exact_mut(len)) {
                 line.copy_from_slice(elements);
-                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(refused)?;
+                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(fft_error)?;
             }
             if is_scaled {
                 values.iter_mut().for_each(|value| *value = *value * scale);
@@ -195,7 +200,7 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
         }
         Transform::RealInverse { .. } => {
             let elements = complex_numbers::<F>(lines)?;
-            let plan = F::planned(|planners| planners.real.plan_fft_inverse(len));
+            let plan = F::with_planners(|planners| planners.real.plan_fft_inverse(len));
             let (mut line, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
             let mut values = vec![F::default(); elements.len() / from * len];
             let common = from.min(line.len());
@@ -207,7 +212,7 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
                 if len.is_multiple_of(2) {
                     line[len / 2].im = F::default();
                 }
-                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(refused)?;
+                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(fft_error)?;
             }
             if is_scaled {
                 values.iter_mut().for_each(|value| *value = *value * scale);
@@ -217,16 +222,16 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
     }
 }
 
-fn refused(error: realfft::FftError) -> KernelError {
+fn fft_error(error: realfft::FftError) -> KernelError {
     KernelError::Argument(format!("the Fourier transform along an axis failed: {error}"))
 }
 
 /// The elements as complex numbers, in the order of their indices.
-fn complex_numbers<F: Part>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
+fn complex_numbers<F: FftFloat>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
     if let Some(elements) = chunk.elements::<F::Complex>() {
         return Ok(elements.to_vec());
     }
-    let unfit = KernelError::DType { expected: F::DTYPE, found: chunk.dtype() };
-    let elements = chunk.elements::<F>().ok_or(unfit)?;
+    let mismatch = KernelError::DType { expected: F::DTYPE, found: chunk.dtype() };
+    let elements = chunk.elements::<F>().ok_or(mismatch)?;
     Ok(elements.iter().map(|element| Complex::new(*element, F::default())).collect())
 }

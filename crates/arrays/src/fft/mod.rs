@@ -18,13 +18,13 @@ use starling_kernels::{Complex32, Complex64};
 
 pub use self::norm::Norm;
 
-use self::lines::{Transform, transformed};
+use self::lines::{Transform, transform_axis};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 use crate::node::axes::Axes;
 use crate::sizes::Blocks;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 use crate::types::{Float, Inexact};
 
 /// An element type that has Fourier transforms: `f32`, `f64` or a complex number.
@@ -133,7 +133,7 @@ impl AnyArray {
     #[track_caller]
     pub fn fftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| along(node, &named(node, &axes)?, Transform::Forward, norm))
+        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Forward, norm))
     }
 
     /// The inverse of [`fftn`](AnyArray::fftn).
@@ -146,7 +146,7 @@ impl AnyArray {
     #[track_caller]
     pub fn ifftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| along(node, &named(node, &axes)?, Transform::Inverse, norm))
+        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Inverse, norm))
     }
 
     /// The Fourier transform of real numbers along several axes, without the second half of the last one that is named.
@@ -167,10 +167,14 @@ impl AnyArray {
     pub fn rfftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
-            let axes = named(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis()) };
-            let halved = along(node, &[*last], Transform::RealForward, norm)?;
-            if others.is_empty() { Ok(halved) } else { along(&Arc::new(halved), others, Transform::Forward, norm) }
+            let axes = resolve_axes(node, &axes)?;
+            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
+            let halved = transform_axes(node, &[*last], Transform::RealForward, norm)?;
+            if others.is_empty() {
+                Ok(halved)
+            } else {
+                transform_axes(&Arc::new(halved), others, Transform::Forward, norm)
+            }
         })
     }
 
@@ -186,13 +190,13 @@ impl AnyArray {
     pub fn irfftn_with(&self, len: usize, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
-            let axes = named(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis()) };
+            let axes = resolve_axes(node, &axes)?;
+            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
             let real = Transform::RealInverse { len };
             if others.is_empty() {
-                return along(node, &[*last], real, norm);
+                return transform_axes(node, &[*last], real, norm);
             }
-            along(&Arc::new(along(node, others, Transform::Inverse, norm)?), &[*last], real, norm)
+            transform_axes(&Arc::new(transform_axes(node, others, Transform::Inverse, norm)?), &[*last], real, norm)
         })
     }
 
@@ -205,17 +209,17 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn fftshift(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.shifted(axes.into(), |len| (len / 2) as isize)
+        self.shift_axes(axes.into(), |len| (len / 2) as isize)
     }
 
     /// The inverse of [`fftshift`](AnyArray::fftshift).
     #[track_caller]
     pub fn ifftshift(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.shifted(axes.into(), |len| -((len / 2) as isize))
+        self.shift_axes(axes.into(), |len| -((len / 2) as isize))
     }
 
     #[track_caller]
-    fn shifted(&self, axes: Axes, shift: fn(usize) -> isize) -> AnyArray {
+    fn shift_axes(&self, axes: Axes, shift: fn(usize) -> isize) -> AnyArray {
         let shape = self.shape();
         let axes = match axes {
             Axes::All => (0..shape.len() as isize).collect(),
@@ -232,7 +236,7 @@ impl AnyArray {
     }
 }
 
-known! { Spectral:
+typed_result! { Spectral:
     fft(axis: isize) gives T::Complex;
     ifft(axis: isize) gives T::Complex;
     fft2() gives T::Complex;
@@ -297,7 +301,7 @@ pub fn rfftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<B
 }
 
 /// Resolves the axes, in the order given.
-fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
+fn resolve_axes(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     axes.flags(node)?;
     match axes {
         Axes::All => Ok((0..node.grid.axes.len()).collect()),
@@ -306,15 +310,15 @@ fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
 }
 
 /// Transforms each of these axes in turn.
-fn along(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
-    let Some((first, others)) = axes.split_first() else { return Err(no_axis()) };
-    let mut result = transformed(node, *first, transform, norm)?;
+fn transform_axes(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
+    let Some((first, others)) = axes.split_first() else { return Err(no_axis_error()) };
+    let mut result = transform_axis(node, *first, transform, norm)?;
     for axis in others {
-        result = transformed(&Arc::new(result), *axis, transform, norm)?;
+        result = transform_axis(&Arc::new(result), *axis, transform, norm)?;
     }
     Ok(result)
 }
 
-fn no_axis() -> BuildError {
+fn no_axis_error() -> BuildError {
     BuildError::Shape("a Fourier transform needs an axis: name one, or All of an array that has some".to_owned())
 }

@@ -17,13 +17,13 @@ fn numbers(shape: &[usize]) -> ArrayD<Complex64> {
 }
 
 /// The naive DFT along an axis.
-fn plain_fft(x: &ArrayD<Complex64>, axis: usize) -> ArrayD<Complex64> {
+fn naive_dft(x: &ArrayD<Complex64>, axis: usize) -> ArrayD<Complex64> {
     let mut sums = x.clone();
     let len = x.shape()[axis];
     for (line, mut out) in x.lanes(Axis(axis)).into_iter().zip(sums.lanes_mut(Axis(axis))) {
         for (wave, sum) in out.iter_mut().enumerate() {
-            let angle = |place: usize| -std::f64::consts::TAU * ((wave * place) % len) as f64 / len as f64;
-            *sum = line.iter().enumerate().map(|(place, x)| x * Complex64::cis(angle(place))).sum();
+            let angle = |index: usize| -std::f64::consts::TAU * ((wave * index) % len) as f64 / len as f64;
+            *sum = line.iter().enumerate().map(|(index, x)| x * Complex64::cis(angle(index))).sum();
         }
     }
     sums
@@ -39,7 +39,7 @@ async fn assert_near<T: crate::Number>(found: &Array<T>, expected: &ArrayD<Compl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transforms_equal_their_sums_whatever_the_blocks() {
+async fn transforms_match_the_naive_dft_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = numbers(&[6, 5, 7]);
     let real = plain.mapv(|x| Complex64::new(x.re, 0.0));
@@ -47,33 +47,33 @@ async fn transforms_equal_their_sums_whatever_the_blocks() {
         let x = Array::from_ndarray(&cluster, plain.view(), blocks);
         let reals = x.real();
         for axis in 0..3 {
-            let (own, expected) = (axis as isize - 3, plain_fft(&plain, axis));
+            let (own, expected) = (axis as isize - 3, naive_dft(&plain, axis));
             assert_near(&x.fft(own), &expected).await;
             assert_near(&x.fft(own).ifft(own), &plain).await;
-            let (len, expected) = (plain.shape()[axis], plain_fft(&real, axis));
+            let (len, expected) = (plain.shape()[axis], naive_dft(&real, axis));
             assert_near(&reals.fft(own), &expected).await;
             let half = expected.slice_axis(Axis(axis), (..len / 2 + 1).into()).to_owned();
             assert_near(&reals.rfft(own), &half).await;
             assert_near(&reals.rfft(own).irfft(len, own), &real).await;
         }
-        let all = plain_fft(&plain_fft(&plain_fft(&plain, 0), 1), 2);
+        let all = naive_dft(&naive_dft(&naive_dft(&plain, 0), 1), 2);
         assert_near(&x.fftn(All), &all).await;
         assert_near(&x.fftn(All).ifftn([2, 0, 1]), &plain).await;
-        assert_near(&x.fft2(), &plain_fft(&plain_fft(&plain, 1), 2)).await;
+        assert_near(&x.fft2(), &naive_dft(&naive_dft(&plain, 1), 2)).await;
         assert_near(&x.fft2().ifft2(), &plain).await;
         assert_near(&reals.rfftn([2, 0]).irfftn(6, [2, 0]), &real).await;
         let single = x.astype::<crate::Complex32>();
-        assert_near(&single.fft(1), &plain_fft(&plain, 1)).await;
+        assert_near(&single.fft(1), &naive_dft(&plain, 1)).await;
         assert_near(&single.real().rfftn([1, 2]).irfftn(7, [1, 2]), &real).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scales_belong_to_both_directions() {
+async fn normalization_applies_to_both_directions() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = numbers(&[9, 4]);
     let x = Array::from_ndarray(&cluster, plain.view(), [5, 3]);
-    let sums = plain_fft(&plain, 0);
+    let sums = naive_dft(&plain, 0);
     for (norm, scale) in [(Norm::Backward, 1.0), (Norm::Ortho, 1.0 / 3.0), (Norm::Forward, 1.0 / 9.0)] {
         assert_near(&x.fftn_with(0, norm), &sums.mapv(|sum| sum * scale)).await;
         assert_near(&x.fftn_with(All, norm).ifftn_with(All, norm), &plain).await;
@@ -100,7 +100,7 @@ async fn frequencies_and_shifts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_no_transform_is_a_mistake_of_the_caller() {
+async fn invalid_transforms_are_build_errors() {
     let cluster = Cluster::local(1).await.unwrap();
     let empty = Array::from_ndarray(&cluster, Array2::<f64>::zeros((3, 0)), Blocks::Auto);
     assert_eq!(empty.fft(0).compute().await.unwrap().shape(), [3, 0]);

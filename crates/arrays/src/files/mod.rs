@@ -31,7 +31,7 @@ pub use crate::formats::zarr::variable::ZarrVariable;
 use starling_kernels::Element;
 
 use crate::error::ArrayError;
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 use crate::handle::{AnyArray, Array};
 
 /// Converts to a typed array, or returns an error that names the file.
@@ -40,7 +40,7 @@ fn typed<T: Element>(array: AnyArray, path: &str) -> Result<Array<T>, ArrayError
         return Ok(Array::of(array));
     }
     let (found, wanted) = (array.dtype(), T::DTYPE);
-    Err(refused(
+    Err(file_error(
         path,
         format!("the elements are {found}, not {wanted}: open it as an AnyArray, and convert it by astype"),
     ))

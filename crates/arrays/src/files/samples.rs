@@ -6,7 +6,7 @@ use starling_kernels::{Chunk, DType, Element, with_element};
 use crate::block::AnyBlock;
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
-use crate::node::{Held, NodeKind};
+use crate::node::{Materialized, NodeKind};
 
 /// A chunk in which adjacent elements differ.
 pub(crate) fn numbers(dtype: DType, shape: &[usize]) -> Chunk {
@@ -26,11 +26,11 @@ pub(crate) fn part_of(chunk: &Chunk, spans: &Spans) -> Chunk {
 }
 
 /// Scatters a chunk to the cluster as an array.
-pub(crate) async fn spread(cluster: &Cluster, chunk: &Chunk, grid: Grid) -> AnyArray {
+pub(crate) async fn scatter_chunk(cluster: &Cluster, chunk: &Chunk, grid: Grid) -> AnyArray {
     let mut blocks = Vec::new();
     for number in 0..grid.count() {
         blocks.push(cluster.scatter(AnyBlock(part_of(chunk, &grid.spans(number)))).await.unwrap());
     }
-    let held = Held { dtype: chunk.dtype(), grid: grid.clone(), blocks: blocks.into() };
-    AnyArray::new(cluster, chunk.dtype(), grid, NodeKind::Held(held))
+    let held = Materialized { dtype: chunk.dtype(), grid: grid.clone(), blocks: blocks.into() };
+    AnyArray::new(cluster, chunk.dtype(), grid, NodeKind::Materialized(held))
 }

@@ -17,7 +17,7 @@ use starling_runtime::task::{Call, Future};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::Spans;
-use crate::node::Held;
+use crate::node::Materialized;
 
 /// The number of blocks that the client fetches at the same time.
 const FETCHED_AT_ONCE: usize = 4;
@@ -41,7 +41,7 @@ fn can_write(path: &str) -> bool {
 /// Writes each block at its spans: with `call` on the workers if `is_shared`, else with `write` on the client.
 pub(super) async fn write_blocks(
     cluster: &Cluster,
-    held: Held,
+    held: Materialized,
     is_shared: bool,
     call: impl Fn(Future<AnyBlock>, Spans) -> Call<()> + Send + Sync,
     write: impl Fn(&AnyBlock, &Spans) -> Result<(), ArrayError> + Send + Sync + 'static,

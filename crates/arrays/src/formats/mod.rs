@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_kernels::{Chunk, Dims};
 
-use self::errors::{as_chunk, refused};
+use self::errors::{as_chunk, file_error};
 use crate::error::ArrayError;
 use crate::grid::Spans;
 
@@ -41,7 +41,7 @@ impl FileSource {
                 .zip(shape)
                 .all(|(span, len)| span.start.checked_add(span.len).is_some_and(|end| end <= *len));
         if !is_inside {
-            return Err(refused(self.path(), format!("the shape is {shape:?}, so {spans:?} are out of bounds")));
+            return Err(file_error(self.path(), format!("the shape is {shape:?}, so {spans:?} are out of bounds")));
         }
         if spans.iter().any(|span| span.len == 0) {
             let lens: Dims = spans.iter().map(|span| span.len).collect();

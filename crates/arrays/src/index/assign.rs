@@ -6,12 +6,12 @@ use std::sync::Arc;
 use ndarray::SliceInfoElem;
 use starling_kernels::{Dims, KernelError, Op};
 
-use crate::arrange::{concatenated, reshaped};
+use crate::arrange::{concatenate_nodes, reshaped};
 use crate::axis_map::AxisMap;
 use crate::error::BuildError;
 use crate::grid::Span;
-use crate::node::rechunk::{arranged, rechunked};
-use crate::node::views::{ranged, repeated_to, slice_view, viewed};
+use crate::node::rechunk::{gather_node, rechunk_node};
+use crate::node::views::{apply_view, broadcast_node, slice_axis_node, slice_view};
 use crate::node::{Node, NodeKind};
 use crate::view::{Steps, View};
 
@@ -20,57 +20,57 @@ pub(super) fn with_slice(node: &Arc<Node>, slice: &[SliceInfoElem], values: &Arc
     check_type(node, values)?;
     let shape = node.shape();
     let (view, mut taken) = slice_view(&shape, slice)?;
-    let values = Arc::new(repeated_to(values, &view.shape)?);
+    let values = Arc::new(broadcast_node(values, &view.shape)?);
     // Give the values the array's axes: drop those that the slice adds, and restore those that it removes.
-    let lengths: Dims = taken.iter().map(|places| places.len).collect();
+    let lengths: Dims = taken.iter().map(|selected| selected.len).collect();
     if lengths.contains(&0) {
-        return Ok(viewed(node, View::whole(&shape)));
+        return Ok(apply_view(node, View::whole(&shape)));
     }
     let mut values = Arc::new(reshaped(&values, &lengths)?);
-    for (axis, places) in taken.iter_mut().enumerate().filter(|(_, places)| places.step < 0) {
-        let reversed = Steps { start: places.len - 1, step: -1, len: places.len };
-        values = Arc::new(ranged(&values, axis, reversed));
-        *places = Steps { start: places.span().start, step: -places.step, len: places.len };
+    for (axis, selected) in taken.iter_mut().enumerate().filter(|(_, selected)| selected.step < 0) {
+        let reversed = Steps { start: selected.len - 1, step: -1, len: selected.len };
+        values = Arc::new(slice_axis_node(&values, axis, reversed));
+        *selected = Steps { start: selected.span().start, step: -selected.step, len: selected.len };
     }
-    let whole = replaced(node, &taken, 0, values)?;
-    Ok(rechunked(&whole, node.grid.clone()))
+    let whole = assign_ranges(node, &taken, 0, values)?;
+    Ok(rechunk_node(&whole, node.grid.clone()))
 }
 
 /// Assigns `values` to the ranges in `taken`, from `axis` on. Earlier axes are fully selected. Steps are positive.
-fn replaced(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -> Result<Arc<Node>, BuildError> {
+fn assign_ranges(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -> Result<Arc<Node>, BuildError> {
     let is_partly_taken = |axis: &usize| taken[*axis].len < node.grid.axes[*axis].len();
     let Some(axis) = (axis..taken.len()).find(is_partly_taken) else { return Ok(values) };
-    let (places, len) = (taken[axis], node.grid.axes[axis].len());
-    if places.step == 1 {
-        let end = places.start + places.len;
-        let inner = joined(pieces(node, axis, places.span()), axis)?;
-        let mut parts = pieces(node, axis, Span { start: 0, len: places.start });
-        parts.push(replaced(&inner, taken, axis + 1, values)?);
-        parts.extend(pieces(node, axis, Span { start: end, len: len - end }));
-        return joined(parts, axis);
+    let (selected, len) = (taken[axis], node.grid.axes[axis].len());
+    if selected.step == 1 {
+        let end = selected.start + selected.len;
+        let inner = concatenate_parts(split_span(node, axis, selected.span()), axis)?;
+        let mut parts = split_span(node, axis, Span { start: 0, len: selected.start });
+        parts.push(assign_ranges(&inner, taken, axis + 1, values)?);
+        parts.extend(split_span(node, axis, Span { start: end, len: len - end }));
+        return concatenate_parts(parts, axis);
     }
-    let inner = replaced(&Arc::new(ranged(node, axis, places)), taken, axis + 1, values)?;
-    let both = Arc::new(concatenated(vec![Arc::clone(node), inner], axis)?);
+    let inner = assign_ranges(&Arc::new(slice_axis_node(node, axis, selected)), taken, axis + 1, values)?;
+    let both = Arc::new(concatenate_nodes(vec![Arc::clone(node), inner], axis)?);
     let mut list: Vec<usize> = (0..len).collect();
-    for (number, place) in list.iter_mut().skip(places.start).step_by(places.step.unsigned_abs()).enumerate() {
-        if number < places.len {
-            *place = len + number;
+    for (number, index) in list.iter_mut().skip(selected.start).step_by(selected.step.unsigned_abs()).enumerate() {
+        if number < selected.len {
+            *index = len + number;
         }
     }
     let mut maps = vec![AxisMap::Same; taken.len()];
     maps[axis] = AxisMap::List(list.into());
-    Ok(Arc::new(arranged(&both, maps, node.grid.clone())))
+    Ok(Arc::new(gather_node(&both, maps, node.grid.clone())))
 }
 
 /// The nodes whose concatenation is this span of an axis. An existing concatenation is taken apart, so that repeated
 /// assignments yield one flat concatenation instead of a nested one.
-fn pieces(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
+fn split_span(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
     if span.len == 0 {
         return Vec::new();
     }
     match &node.kind {
         NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => {
-            pieces(input, axis, span)
+            split_span(input, axis, span)
         }
         NodeKind::Concat { inputs, axis: along } if *along == axis => {
             let mut start = 0;
@@ -79,23 +79,23 @@ fn pieces(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
                 let end = start + input.grid.axes[axis].len();
                 let (from, to) = (span.start.max(start), (span.start + span.len).min(end));
                 if from < to {
-                    found.extend(pieces(input, axis, Span { start: from - start, len: to - from }));
+                    found.extend(split_span(input, axis, Span { start: from - start, len: to - from }));
                 }
                 start = end;
             }
             found
         }
         _ if span.len == node.grid.axes[axis].len() => vec![Arc::clone(node)],
-        _ => vec![Arc::new(ranged(node, axis, Steps { start: span.start, step: 1, len: span.len }))],
+        _ => vec![Arc::new(slice_axis_node(node, axis, Steps { start: span.start, step: 1, len: span.len }))],
     }
 }
 
 /// Concatenates nodes. A single node is returned unchanged.
-fn joined(parts: Vec<Arc<Node>>, axis: usize) -> Result<Arc<Node>, BuildError> {
+fn concatenate_parts(parts: Vec<Arc<Node>>, axis: usize) -> Result<Arc<Node>, BuildError> {
     if let [part] = parts.as_slice() {
         return Ok(Arc::clone(part));
     }
-    concatenated(parts, axis).map(Arc::new)
+    concatenate_nodes(parts, axis).map(Arc::new)
 }
 
 /// Assigns `values` where `mask` is true. Both are broadcast to the array's shape.

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use ndarray::SliceInfoElem;
 use starling_kernels::{DType, Element};
 
-use crate::arrange::{concatenated, reshaped};
+use crate::arrange::{concatenate_nodes, reshaped};
 use crate::axis_map::AxisMap;
 use crate::compute::chunk_of;
 use crate::elementwise::IntoOperand;
@@ -23,8 +23,8 @@ use crate::grid::Cuts;
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 use crate::node::axes::Axes;
-use crate::node::rechunk::arranged;
-use crate::node::views::{self, place, ranged, repeated_to};
+use crate::node::rechunk::gather_node;
+use crate::node::views::{self, broadcast_node, resolve_index, slice_axis_node};
 use crate::typed_methods::typed;
 use crate::view::Steps;
 
@@ -89,7 +89,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn take(&self, indices: impl AsRef<[i64]>, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| taken(node, indices.as_ref(), axis))
+        self.then(&[], |node, _| take_node(node, indices.as_ref(), axis))
     }
 
     /// [`take`](AnyArray::take) with a one-dimensional `int64` array of indices. This computes and fetches the indices,
@@ -97,8 +97,8 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
-    /// # async fn run(x: AnyArray, places: AnyArray) -> Result<(), ArrayError> {
-    /// let rows = x.take_array(&places, 0).await?;
+    /// # async fn run(x: AnyArray, indices: AnyArray) -> Result<(), ArrayError> {
+    /// let rows = x.take_array(&indices, 0).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -120,9 +120,9 @@ impl AnyArray {
                 let shape = indices.shape();
                 return Err(built(BuildError::Shape(format!("indices of shape {shape:?} are not one-dimensional"))));
             }
-            let places = chunk_of(&indices).await?.to_contiguous();
-            let places = places.elements::<i64>().unwrap_or_default();
-            let Node { dtype, grid, kind } = taken(node, places, axis).map_err(built)?;
+            let selected = chunk_of(&indices).await?.to_contiguous();
+            let selected = selected.elements::<i64>().unwrap_or_default();
+            let Node { dtype, grid, kind } = take_node(node, selected, axis).map_err(built)?;
             Ok(AnyArray::new(array.cluster(), dtype, grid, kind))
         })
     }
@@ -137,7 +137,7 @@ impl AnyArray {
     #[track_caller]
     pub fn flip(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::flipped(node, &axes))
+        self.then(&[], |node, _| views::flip_axes(node, &axes))
     }
 
     /// Permutes the axes: axis `n` of the result is axis `order[n]`.
@@ -161,7 +161,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn t(&self) -> AnyArray {
-        self.then(&[], |node, _| Ok(views::transposed(node)))
+        self.then(&[], |node, _| Ok(views::transpose_node(node)))
     }
 
     /// Swaps the last two axes, which transposes each matrix of a stack.
@@ -185,7 +185,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn swapaxes(&self, one: isize, other: isize) -> AnyArray {
-        self.then(&[], |node, _| views::swapped(node, one, other))
+        self.then(&[], |node, _| views::swap_axes(node, one, other))
     }
 
     /// Moves axis `from` to position `to`. The other axes keep their order.
@@ -197,7 +197,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn moveaxis(&self, from: isize, to: isize) -> AnyArray {
-        self.then(&[], |node, _| views::moved(node, from, to))
+        self.then(&[], |node, _| views::move_axis(node, from, to))
     }
 
     /// Removes these axes, which must have length 1. [`All`](crate::All) removes every axis of length 1.
@@ -210,7 +210,7 @@ impl AnyArray {
     #[track_caller]
     pub fn squeeze(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::squeezed(node, &axes))
+        self.then(&[], |node, _| views::squeeze_axes(node, &axes))
     }
 
     /// Inserts axes of length 1 at these positions of the result: one, or a list. -1 is the last axis.
@@ -239,7 +239,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn broadcast_to(&self, shape: impl AsRef<[usize]>) -> AnyArray {
-        self.then(&[], |node, _| repeated_to(node, shape.as_ref()))
+        self.then(&[], |node, _| broadcast_node(node, shape.as_ref()))
     }
 
     /// The diagonals of the matrices along the last two axes, as a last axis. `offset` counts to the right of the main
@@ -287,8 +287,8 @@ impl<T: Element> Array<T> {
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
-    /// # async fn run(x: Array<f64>, places: Array<i64>) -> Result<(), ArrayError> {
-    /// let rows = x.take_array(&places, 0).await?;
+    /// # async fn run(x: Array<f64>, indices: Array<i64>) -> Result<(), ArrayError> {
+    /// let rows = x.take_array(&indices, 0).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -331,26 +331,27 @@ impl<T: Element> Array<T> {
 }
 
 /// The elements at these indices of an axis.
-fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
+fn take_node(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let cuts = &node.grid.axes[axis];
-    let places = indices.iter().map(|index| place(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
-    if let Some(steps) = steady(&places) {
-        return Ok(ranged(node, axis, steps));
+    let selected =
+        indices.iter().map(|index| resolve_index(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
+    if let Some(steps) = as_strided(&selected) {
+        return Ok(slice_axis_node(node, axis, steps));
     }
     let mut grid = node.grid.clone();
-    grid.axes[axis] = Cuts::regular(places.len(), cuts.longest());
+    grid.axes[axis] = Cuts::regular(selected.len(), cuts.longest());
     let mut maps = vec![AxisMap::Same; grid.axes.len()];
-    maps[axis] = AxisMap::List(places.into());
-    Ok(arranged(node, maps, grid))
+    maps[axis] = AxisMap::List(selected.into());
+    Ok(gather_node(node, maps, grid))
 }
 
 /// The indices as a strided range, if they are evenly spaced.
-fn steady(places: &[usize]) -> Option<Steps> {
-    let (start, len) = (places.first().copied().unwrap_or_default(), places.len());
-    let step = places.get(1).map_or(1, |second| *second as isize - start as isize);
-    let is_steady = places.windows(2).all(|pair| pair[1] as isize - pair[0] as isize == step);
-    (is_steady && step != 0).then_some(Steps { start, step, len })
+fn as_strided(selected: &[usize]) -> Option<Steps> {
+    let (start, len) = (selected.first().copied().unwrap_or_default(), selected.len());
+    let step = selected.get(1).map_or(1, |second| *second as isize - start as isize);
+    let is_strided = selected.windows(2).all(|pair| pair[1] as isize - pair[0] as isize == step);
+    (is_strided && step != 0).then_some(Steps { start, step, len })
 }
 
 /// The diagonals of the last two axes. Between two block boundaries the diagonal crosses a square within one block; in
@@ -363,20 +364,20 @@ fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let mut pieces = Vec::new();
     let mut done = 0;
     while done < len || pieces.is_empty() {
-        let left = |cuts: &Cuts, place: usize| {
-            let span = cuts.span(cuts.block_of(place));
-            span.start + span.len - place
+        let left = |cuts: &Cuts, index: usize| {
+            let span = cuts.span(cuts.block_of(index));
+            span.start + span.len - index
         };
         let (down, across) = (below + done, right + done);
         let side = if len == 0 { 0 } else { left(rows, down).min(left(columns, across)).min(len - done) };
-        let run = |place: usize| Steps { start: if side == 0 { 0 } else { place }, step: 1, len: side };
-        let square = ranged(&Arc::new(ranged(node, row, run(down))), column, run(across));
+        let run = |index: usize| Steps { start: if side == 0 { 0 } else { index }, step: 1, len: side };
+        let square = slice_axis_node(&Arc::new(slice_axis_node(node, row, run(down))), column, run(across));
         let mut shape = square.shape();
         shape.truncate(row);
         shape.push(side * side);
         let line = Arc::new(reshaped(&Arc::new(square), &shape)?);
-        pieces.push(Arc::new(ranged(&line, row, Steps { start: 0, step: side as isize + 1, len: side })));
+        pieces.push(Arc::new(slice_axis_node(&line, row, Steps { start: 0, step: side as isize + 1, len: side })));
         done += side;
     }
-    concatenated(pieces, row)
+    concatenate_nodes(pieces, row)
 }

@@ -11,7 +11,7 @@ use starling_runtime::value::Data;
 
 use crate::block::AnyBlock;
 use crate::error::BuildError;
-use crate::products::matrices::{Stack, stackable};
+use crate::products::matrices::{Stack, to_matrix_layout};
 use crate::sorting::blocks::TaskError;
 
 /// An element type that decompositions support.
@@ -52,13 +52,13 @@ pub(super) fn check_dtype(found: DType) -> Result<(), BuildError> {
 }
 
 /// The machine epsilon of the dtype, or of its components if it is complex.
-pub(super) fn precision(dtype: DType) -> f64 {
+pub(super) fn machine_epsilon(dtype: DType) -> f64 {
     if dtype.part() == DType::Float32 { f32::EPSILON.into() } else { f64::EPSILON }
 }
 
 /// The chunk in a layout that [`matrix`] accepts. Copies only if necessary.
-pub(super) fn plain(chunk: &Chunk) -> Chunk {
-    stackable(chunk.clone(), 0, 1)
+pub(super) fn to_matrix_chunk(chunk: &Chunk) -> Chunk {
+    to_matrix_layout(chunk.clone(), 0, 1)
 }
 
 /// Views a two-dimensional chunk as a matrix.

@@ -3,23 +3,23 @@
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Kind, Op, Reduction, Scalar};
 
-use super::blocks::precision;
-use super::each::{MatrixOp, each_matrix, is_large, no_matrix};
-use super::tall::{TallOp, tall};
+use super::blocks::machine_epsilon;
+use super::each::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
+use super::tall::{TsqrOp, tsqr};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::node::views::ranged;
+use crate::node::views::slice_axis_node;
 use crate::random;
 use crate::sizes::Blocks;
-use crate::typed_methods::known;
+use crate::typed_methods::typed_result;
 use crate::types::Inexact;
 use crate::view::Steps;
 
 /// The oversampling of [`AnyArray::svd_compressed`]: random vectors beyond the requested rank.
-const FURTHER: usize = 10;
+const OVERSAMPLING: usize = 10;
 
 /// The number of power iterations of [`AnyArray::svd_compressed`].
-const TURNS: usize = 2;
+const POWER_ITERATIONS: usize = 2;
 
 /// Decompositions of the matrices in the last two axes. The factors share one computation if they are computed
 /// together, as by [`compute_all`](crate::compute_all). Otherwise each repeats the decomposition, unless it is
@@ -38,14 +38,14 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn qr(&self) -> (AnyArray, AnyArray) {
-        let [rows, columns] = self.sides();
+        let [rows, columns] = self.matrix_shape();
         let factors = self.then(&[], |node, _| match is_large(node) && rows >= columns {
-            true => tall(node, None, TallOp::Qr),
-            false => each_matrix(node, None, MatrixOp::Qr),
+            true => tsqr(node, None, TsqrOp::Qr),
+            false => map_matrices(node, None, MatrixOp::Qr),
         });
         // If there are more columns than rows, the factors are side by side.
         let axis = if rows >= columns { -2 } else { -1 };
-        (factors.places(axis, 0, rows), factors.places(axis, rows, columns))
+        (factors.slice_axis(axis, 0, rows), factors.slice_axis(axis, rows, columns))
     }
 
     /// The thin singular value decomposition: the left singular vectors as columns, the singular values in descending
@@ -59,17 +59,17 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn svd(&self) -> (AnyArray, AnyArray, AnyArray) {
-        let [rows, columns] = self.sides();
+        let [rows, columns] = self.matrix_shape();
         if rows < columns {
             let (left, values, right) = self.matrix_transpose().svd();
             return (right.matrix_transpose(), values, left.matrix_transpose());
         }
         let factors = self.then(&[], |node, _| match is_large(node) {
-            true => tall(node, None, TallOp::Svd),
-            false => each_matrix(node, None, MatrixOp::Svd),
+            true => tsqr(node, None, TsqrOp::Svd),
+            false => map_matrices(node, None, MatrixOp::Svd),
         });
-        let values = factors.places(-2, rows, 1).at(-2, 0).real_part();
-        (factors.places(-2, 0, rows), values, factors.places(-2, rows + 1, columns))
+        let values = factors.slice_axis(-2, rows, 1).at(-2, 0).real_part();
+        (factors.slice_axis(-2, 0, rows), values, factors.slice_axis(-2, rows + 1, columns))
     }
 
     /// The singular values, the largest first. This is faster than [`svd`](AnyArray::svd).
@@ -81,13 +81,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn svdvals(&self) -> AnyArray {
-        let [rows, columns] = self.sides();
+        let [rows, columns] = self.matrix_shape();
         if rows < columns {
             return self.matrix_transpose().svdvals();
         }
         let values = self.then(&[], |node, _| match is_large(node) {
-            true => tall(node, None, TallOp::SingularValues),
-            false => each_matrix(node, None, MatrixOp::SingularValues),
+            true => tsqr(node, None, TsqrOp::SingularValues),
+            false => map_matrices(node, None, MatrixOp::SingularValues),
         });
         values.at(-2, 0).real_part()
     }
@@ -108,20 +108,20 @@ impl AnyArray {
     pub fn svd_compressed(&self, rank: usize, seed: u64) -> (AnyArray, AnyArray, AnyArray) {
         let shape = self.shape();
         let [rows, columns] = shape[..] else {
-            let none = self.then(&[], |_, _| Err(no_matrix("svd_compressed", &shape)));
+            let none = self.then(&[], |_, _| Err(not_a_matrix_error("svd_compressed", &shape)));
             return (none.clone(), none.clone(), none);
         };
         let least = rows.min(columns);
-        let start = [columns, least.min(rank.saturating_add(FURTHER))];
+        let start = [columns, least.min(rank.saturating_add(OVERSAMPLING))];
         let start = random::normal(self.cluster(), start, 0.0, 1.0, seed, Blocks::Auto);
         let adjoint = self.adjoint();
         let mut basis = self.matmul(&start.untyped().astype(self.dtype())).qr().0;
-        for _ in 0..TURNS {
+        for _ in 0..POWER_ITERATIONS {
             basis = self.matmul(&adjoint.matmul(&basis).qr().0).qr().0;
         }
         let (left, values, right) = basis.adjoint().matmul(self).svd();
         let rank = rank.min(least);
-        (basis.matmul(&left.places(-1, 0, rank)), values.places(-1, 0, rank), right.places(-2, 0, rank))
+        (basis.matmul(&left.slice_axis(-1, 0, rank)), values.slice_axis(-1, 0, rank), right.slice_axis(-2, 0, rank))
     }
 
     /// The eigenvalues of a Hermitian matrix, the smallest first, and its eigenvectors as columns. Only the elements on
@@ -134,9 +134,9 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn eigh(&self) -> (AnyArray, AnyArray) {
-        let [rows, _] = self.sides();
+        let [rows, _] = self.matrix_shape();
         let factors = self.hermitian(MatrixOp::Eigen);
-        (factors.places(-2, 0, 1).at(-2, 0).real_part(), factors.places(-2, 1, rows))
+        (factors.slice_axis(-2, 0, 1).at(-2, 0).real_part(), factors.slice_axis(-2, 1, rows))
     }
 
     /// The eigenvalues of a Hermitian matrix, the smallest first. This is faster than [`eigh`](AnyArray::eigh).
@@ -159,7 +159,7 @@ impl AnyArray {
                 [.., rows, columns] if rows != columns => Err(BuildError::Shape(format!(
                     "only a square matrix can be Hermitian, and not one of shape {shape:?}"
                 ))),
-                _ => each_matrix(node, None, op),
+                _ => map_matrices(node, None, op),
             }
         })
     }
@@ -174,8 +174,8 @@ impl AnyArray {
     #[track_caller]
     pub fn pinv(&self) -> AnyArray {
         let (left, values, right) = self.svd();
-        let inverse = values.number(1.0).apply(Op::Div, &[&values]);
-        let inverse = self.is_counted(&values).apply(Op::Select, &[&inverse, &values.number(0.0)]);
+        let inverse = values.scalar_like(1.0).apply(Op::Div, &[&values]);
+        let inverse = self.is_above_cutoff(&values).apply(Op::Select, &[&inverse, &values.scalar_like(0.0)]);
         let scaled = right.adjoint().apply(Op::Mul, &[&inverse.astype(self.dtype()).expand_dims(-2)]);
         scaled.matmul(&left.adjoint())
     }
@@ -189,7 +189,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn matrix_rank(&self) -> AnyArray {
-        self.is_counted(&self.svdvals()).reduce(Reduction::new(Fold::CountNonzero), -1)
+        self.is_above_cutoff(&self.svdvals()).reduce(Reduction::new(Fold::CountNonzero), -1)
     }
 
     /// The condition number: the largest singular value divided by the smallest.
@@ -207,15 +207,15 @@ impl AnyArray {
 
     /// True for the singular values of this array that are not 0 within the precision of its elements.
     #[track_caller]
-    fn is_counted(&self, values: &AnyArray) -> AnyArray {
-        let [rows, columns] = self.sides();
-        let cutoff = precision(self.dtype()) * rows.max(columns) as f64;
-        let largest = values.places(-1, 0, rows.min(columns).min(1));
-        values.apply(Op::Gt, &[&largest.apply(Op::Mul, &[&values.number(cutoff)])])
+    fn is_above_cutoff(&self, values: &AnyArray) -> AnyArray {
+        let [rows, columns] = self.matrix_shape();
+        let cutoff = machine_epsilon(self.dtype()) * rows.max(columns) as f64;
+        let largest = values.slice_axis(-1, 0, rows.min(columns).min(1));
+        values.apply(Op::Gt, &[&largest.apply(Op::Mul, &[&values.scalar_like(cutoff)])])
     }
 
     /// The numbers of rows and columns; 0 if the array is not a matrix, or its expression is invalid.
-    fn sides(&self) -> [usize; 2] {
+    fn matrix_shape(&self) -> [usize; 2] {
         match self.node().map(|node| node.shape()).unwrap_or_default()[..] {
             [.., rows, columns] => [rows, columns],
             _ => [0, 0],
@@ -224,8 +224,8 @@ impl AnyArray {
 
     /// Slices an axis.
     #[track_caller]
-    fn places(&self, axis: isize, start: usize, len: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, Steps { start, step: 1, len })))
+    fn slice_axis(&self, axis: isize, start: usize, len: usize) -> AnyArray {
+        self.then(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, Steps { start, step: 1, len })))
     }
 
     /// The conjugate transpose.
@@ -241,12 +241,12 @@ impl AnyArray {
     }
 
     /// A scalar of this array's dtype.
-    fn number(&self, value: f64) -> AnyArray {
+    fn scalar_like(&self, value: f64) -> AnyArray {
         AnyArray::scalar(self.cluster(), Scalar::new(value).cast(self.dtype()))
     }
 }
 
-known! { Inexact:
+typed_result! { Inexact:
     svdvals() gives T::Part;
     eigvalsh() gives T::Part;
     pinv() gives T;

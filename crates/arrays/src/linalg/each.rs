@@ -14,14 +14,15 @@ use starling_runtime::task::Future;
 
 use super::blocks::{Field, check_dtype, with_field};
 use super::factors::{
-    backward, cholesky, eigen, eigenvalues, forward, lu, qr, singular, singular_values, svd, zero_on_diagonal,
+    back_substitute, cholesky, eigen, eigenvalues, forward_substitute, lu, qr, singular_error, singular_values, svd,
+    zero_on_diagonal,
 };
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::{in_grid, whole_along};
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::products::matrices::{Stack, stackable};
+use crate::node::rechunk::{rechunk_to, rechunk_whole_axes};
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::products::matrices::{Stack, to_matrix_layout};
 use crate::sizes::auto_len;
 
 /// The size in bytes of the largest matrix that one task decomposes.
@@ -87,12 +88,12 @@ impl MatrixOp {
 ///
 /// # Errors
 /// If there are fewer than two axes, the elements are integers, or a matrix is too large.
-pub(super) fn each_matrix(node: &Arc<Node>, right: Option<&Arc<Node>>, op: MatrixOp) -> Result<Node, BuildError> {
+pub(super) fn map_matrices(node: &Arc<Node>, right: Option<&Arc<Node>>, op: MatrixOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();
-    let [stack @ .., rows, columns] = &shape[..] else { return Err(no_matrix(op.name(), &shape)) };
+    let [stack @ .., rows, columns] = &shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
     check_size(op.name(), [*rows, *columns], node.dtype.nbytes())?;
-    let first = whole_along(node, &[stack.len(), stack.len() + 1]);
+    let first = rechunk_whole_axes(node, &[stack.len(), stack.len() + 1]);
     let with_matrix = |rows: usize, columns: usize| {
         let stack = first.grid.axes[..stack.len()].iter().cloned();
         Grid { axes: stack.chain([Cuts::whole(rows), Cuts::whole(columns)]).collect() }
@@ -100,7 +101,7 @@ pub(super) fn each_matrix(node: &Arc<Node>, right: Option<&Arc<Node>>, op: Matri
     let sides = right.and_then(|right| right.shape().last().copied()).unwrap_or_default();
     let [own_rows, own_columns] = op.shape(*rows, *columns, sides);
     let grid = with_matrix(own_rows, own_columns);
-    let right = right.map(|right| in_grid(right, with_matrix(*rows, sides)));
+    let right = right.map(|right| rechunk_to(right, with_matrix(*rows, sides)));
     let inputs = std::iter::once(Arc::clone(&first)).chain(right).collect();
     Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(EachMatrix(op)) } })
 }
@@ -112,7 +113,7 @@ pub(super) fn is_large(node: &Node) -> bool {
 }
 
 /// The mistake of an array that has fewer than two axes.
-pub(super) fn no_matrix(name: &str, shape: &[usize]) -> BuildError {
+pub(super) fn not_a_matrix_error(name: &str, shape: &[usize]) -> BuildError {
     BuildError::Shape(format!("{name} takes a matrix, and not an array of shape {shape:?}"))
 }
 
@@ -144,7 +145,7 @@ impl Algorithm for EachMatrix {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let count = inputs.first().map_or(0, |input| input.blocks.len());
         let blocks = (0..count).map(|number| {
@@ -160,12 +161,12 @@ impl Algorithm for EachMatrix {
 fn decompose(blocks: &[Arc<AnyBlock>], op: MatrixOp) -> Result<AnyBlock, KernelError> {
     let Some((matrices, right)) = blocks.split_first() else { return Err(KernelError::Empty(op.name())) };
     let right = right.first().map(|right| &right.0);
-    with_field!(matrices.0.dtype(), T => decomposed::<T>(&matrices.0, right, op)).map(AnyBlock)
+    with_field!(matrices.0.dtype(), T => decompose_stack::<T>(&matrices.0, right, op)).map(AnyBlock)
 }
 
-fn decomposed<T: Field>(matrices: &Chunk, right: Option<&Chunk>, op: MatrixOp) -> Result<Chunk, KernelError> {
-    let unfit = || KernelError::Argument(format!("{} takes no block of shape {:?}", op.name(), matrices.shape()));
-    let [stack @ .., rows, columns] = matrices.shape() else { return Err(unfit()) };
+fn decompose_stack<T: Field>(matrices: &Chunk, right: Option<&Chunk>, op: MatrixOp) -> Result<Chunk, KernelError> {
+    let mismatch = || KernelError::Argument(format!("{} takes no block of shape {:?}", op.name(), matrices.shape()));
+    let [stack @ .., rows, columns] = matrices.shape() else { return Err(mismatch()) };
     let right = right.filter(|right| right.shape().len() == stack.len() + 2);
     let sides = right.and_then(|right| right.shape().last().copied()).unwrap_or_default();
     let own = op.shape(*rows, *columns, sides);
@@ -174,20 +175,20 @@ fn decomposed<T: Field>(matrices: &Chunk, right: Option<&Chunk>, op: MatrixOp) -
     if elements.is_empty() {
         return Chunk::new::<T>(&shape, elements);
     }
-    let matrices = stackable(matrices.clone(), stack.len(), 1);
-    let right = right.map(|right| stackable(right.clone(), stack.len(), 1));
+    let matrices = to_matrix_layout(matrices.clone(), stack.len(), 1);
+    let right = right.map(|right| to_matrix_layout(right.clone(), stack.len(), 1));
     let matrices = Stack::of::<T>(&matrices, stack.len(), 1)?;
     let right = right.as_ref().map(|right| Stack::of::<T>(right, stack.len(), 1)).transpose()?;
     for (number, out) in elements.chunks_exact_mut(own[0] * own[1]).enumerate() {
         let right = right.as_ref().map(|right| right.matrix(number).view());
         let out = MatMut::from_row_major_slice_mut(out, own[0], own[1]);
-        fill(op, matrices.matrix(number).view(), right, out)?;
+        apply_op(op, matrices.matrix(number).view(), right, out)?;
     }
     Chunk::new::<T>(&shape, elements)
 }
 
 /// Writes the result of `op` for one matrix.
-fn fill<T: Field>(
+fn apply_op<T: Field>(
     op: MatrixOp,
     matrix: MatRef<'_, T>,
     right: Option<MatRef<'_, T>>,
@@ -197,14 +198,14 @@ fn fill<T: Field>(
         MatrixOp::Qr => {
             let (basis, triangle) = qr(matrix);
             if matrix.nrows() >= matrix.ncols() {
-                put(&[basis.as_ref(), triangle.as_ref()], out);
+                stack_rows(&[basis.as_ref(), triangle.as_ref()], out);
             } else {
-                put(&[basis.transpose(), triangle.transpose()], out.transpose_mut());
+                stack_rows(&[basis.transpose(), triangle.transpose()], out.transpose_mut());
             }
         }
-        MatrixOp::Svd => put(&svd(matrix)?.each_ref().map(|part| part.as_ref()), out),
+        MatrixOp::Svd => stack_rows(&svd(matrix)?.each_ref().map(|part| part.as_ref()), out),
         MatrixOp::SingularValues => out.copy_from(singular_values(matrix)?),
-        MatrixOp::Eigen => put(&eigen(matrix)?.each_ref().map(|part| part.as_ref()), out),
+        MatrixOp::Eigen => stack_rows(&eigen(matrix)?.each_ref().map(|part| part.as_ref()), out),
         MatrixOp::Eigenvalues => out.copy_from(eigenvalues(matrix)?),
         MatrixOp::Cholesky => out.copy_from(cholesky(matrix, 0)?),
         MatrixOp::Pivots => {
@@ -216,7 +217,7 @@ fn fill<T: Field>(
         MatrixOp::Inverse | MatrixOp::Solve => {
             let panel = lu(matrix, 0);
             if let Some(pivot) = zero_on_diagonal(panel.upper.as_ref()) {
-                return Err(singular(pivot));
+                return Err(singular_error(pivot));
             }
             for (row, from) in panel.order.iter().enumerate() {
                 match right {
@@ -224,24 +225,28 @@ fn fill<T: Field>(
                     None => out[(row, *from)] = T::of_i64(1),
                 }
             }
-            forward(panel.lower.as_ref(), true, out.as_mut());
-            backward(panel.upper.as_ref(), out);
+            forward_substitute(panel.lower.as_ref(), true, out.as_mut());
+            back_substitute(panel.upper.as_ref(), out);
         }
         MatrixOp::SolveLower | MatrixOp::SolveUpper => {
             if let Some(pivot) = zero_on_diagonal(matrix) {
-                return Err(singular(pivot));
+                return Err(singular_error(pivot));
             }
             if let Some(right) = right {
                 out.copy_from(right);
             }
-            if op == MatrixOp::SolveLower { forward(matrix, false, out) } else { backward(matrix, out) }
+            if op == MatrixOp::SolveLower {
+                forward_substitute(matrix, false, out)
+            } else {
+                back_substitute(matrix, out)
+            }
         }
     }
     Ok(())
 }
 
 /// Stacks matrices vertically into `out`.
-fn put<T: Field>(parts: &[MatRef<'_, T>], mut out: MatMut<'_, T>) {
+fn stack_rows<T: Field>(parts: &[MatRef<'_, T>], mut out: MatMut<'_, T>) {
     for part in parts {
         let (mut here, rest) = out.split_at_row_mut(part.nrows());
         here.copy_from(part);

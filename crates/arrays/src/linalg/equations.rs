@@ -5,15 +5,15 @@ use std::sync::Arc;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Dims, Op, Reduction};
 
-use super::each::{MatrixOp, each_matrix, is_large, no_matrix};
-use super::panels::{PanelOp, in_panels, width};
-use super::tall::{TallOp, tall};
+use super::each::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
+use super::panels::{PanelOp, panel_node, panel_width};
+use super::tall::{TsqrOp, tsqr};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::{Node, broadcast};
 use crate::sizes::Blocks;
-use crate::sorting::blocks::only;
-use crate::typed_methods::known;
+use crate::sorting::blocks::only_input;
+use crate::typed_methods::typed_result;
 use crate::types::Inexact;
 
 /// Solvers and determinants. The matrices are in the last two axes, and are square unless noted.
@@ -28,7 +28,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn solve(&self, right: &AnyArray) -> AnyArray {
-        self.solved(right, MatrixOp::Solve, PanelOp::Solve)
+        self.solve_with(right, MatrixOp::Solve, PanelOp::Solve)
     }
 
     /// As [`solve`](AnyArray::solve), for a lower triangular matrix if `is_lower`, else an upper triangular one. The
@@ -42,14 +42,14 @@ impl AnyArray {
     #[track_caller]
     pub fn solve_triangular(&self, right: &AnyArray, is_lower: bool) -> AnyArray {
         if is_lower {
-            self.solved(right, MatrixOp::SolveLower, PanelOp::SolveLower)
+            self.solve_with(right, MatrixOp::SolveLower, PanelOp::SolveLower)
         } else {
-            self.solved(right, MatrixOp::SolveUpper, PanelOp::SolveUpper)
+            self.solve_with(right, MatrixOp::SolveUpper, PanelOp::SolveUpper)
         }
     }
 
     #[track_caller]
-    fn solved(&self, right: &AnyArray, op: MatrixOp, large: PanelOp) -> AnyArray {
+    fn solve_with(&self, right: &AnyArray, op: MatrixOp, large: PanelOp) -> AnyArray {
         let is_single = right.ndim() == 1;
         let sides = if is_single { right.expand_dims(-1) } else { right.clone() };
         let (own, other) = match equation_shapes(&self.shape(), &sides.shape()) {
@@ -59,14 +59,14 @@ impl AnyArray {
         let matrix = if own == self.shape() { self.clone() } else { self.broadcast_to(own) };
         let sides = if other == sides.shape() { sides } else { sides.broadcast_to(other) };
         let solution = matrix.then(&[&sides], |matrix, others| {
-            let sides = only(others);
+            let sides = only_input(others);
             if sides.dtype != matrix.dtype {
                 return Err(BuildError::DType { expected: matrix.dtype, found: sides.dtype });
             }
             if is_large(matrix) {
-                return in_panels(matrix, Some(&sides), large, width(matrix.grid.axes[0].len(), matrix.dtype));
+                return panel_node(matrix, Some(&sides), large, panel_width(matrix.grid.axes[0].len(), matrix.dtype));
             }
-            each_matrix(matrix, Some(&sides), op)
+            map_matrices(matrix, Some(&sides), op)
         });
         if is_single { solution.at(-1, 0) } else { solution }
     }
@@ -80,14 +80,14 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn inv(&self) -> AnyArray {
-        let large = self.node().ok().and_then(|node| square(node, "inv").ok()).filter(|node| is_large(node));
+        let large = self.node().ok().and_then(|node| require_square(node, "inv").ok()).filter(|node| is_large(node));
         if let Some(node) = large {
             let rows = node.grid.axes[0].len();
             let identity =
                 Array::<f64>::eye(self.cluster(), rows, rows, 0, Blocks::Auto).untyped().astype(self.dtype());
             return self.solve(&identity);
         }
-        self.then(&[], |node, _| each_matrix(square(node, "inv")?, None, MatrixOp::Inverse))
+        self.then(&[], |node, _| map_matrices(require_square(node, "inv")?, None, MatrixOp::Inverse))
     }
 
     /// The determinant; 0 for a singular matrix. It may overflow for a large matrix: see
@@ -123,11 +123,11 @@ impl AnyArray {
     #[track_caller]
     fn pivots(&self) -> AnyArray {
         let pivots = self.then(&[], |node, _| {
-            let node = square(node, "det")?;
+            let node = require_square(node, "det")?;
             if is_large(node) {
-                return in_panels(node, None, PanelOp::Pivots, width(node.grid.axes[0].len(), node.dtype));
+                return panel_node(node, None, PanelOp::Pivots, panel_width(node.grid.axes[0].len(), node.dtype));
             }
-            each_matrix(node, None, MatrixOp::Pivots)
+            map_matrices(node, None, MatrixOp::Pivots)
         });
         pivots.at(-2, 0)
     }
@@ -143,11 +143,11 @@ impl AnyArray {
     #[track_caller]
     pub fn cholesky(&self) -> AnyArray {
         self.then(&[], |node, _| {
-            let node = square(node, "cholesky")?;
+            let node = require_square(node, "cholesky")?;
             if is_large(node) {
-                return in_panels(node, None, PanelOp::Cholesky, width(node.grid.axes[0].len(), node.dtype));
+                return panel_node(node, None, PanelOp::Cholesky, panel_width(node.grid.axes[0].len(), node.dtype));
             }
-            each_matrix(node, None, MatrixOp::Cholesky)
+            map_matrices(node, None, MatrixOp::Cholesky)
         })
     }
 
@@ -168,7 +168,7 @@ impl AnyArray {
         let is_single = right.ndim() == 1;
         let sides = if is_single { right.expand_dims(-1) } else { right.clone() };
         let solution = self.then(&[&sides], |matrix, others| {
-            let sides = only(others);
+            let sides = only_input(others);
             if sides.dtype != matrix.dtype {
                 return Err(BuildError::DType { expected: matrix.dtype, found: sides.dtype });
             }
@@ -179,13 +179,13 @@ impl AnyArray {
                      {other:?}"
                 )));
             }
-            tall(matrix, Some(&sides), TallOp::LeastSquares)
+            tsqr(matrix, Some(&sides), TsqrOp::LeastSquares)
         });
         if is_single { solution.at(-1, 0) } else { solution }
     }
 }
 
-known! { Inexact:
+typed_result! { Inexact:
     solve(right: &Array<T>) gives T;
     solve_triangular(right: &Array<T>, is_lower: bool) gives T;
     inv() gives T;
@@ -204,19 +204,19 @@ impl<T: Inexact> Array<T> {
 }
 
 /// Checks that the node's matrices are square.
-fn square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, BuildError> {
+fn require_square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, BuildError> {
     let shape = node.shape();
     match shape[..] {
         [.., rows, columns] if rows == columns => Ok(node),
         [.., _, _] => Err(BuildError::Shape(format!("{name} takes a square matrix, and not one of shape {shape:?}"))),
-        _ => Err(no_matrix(name, &shape)),
+        _ => Err(not_a_matrix_error(name, &shape)),
     }
 }
 
 /// Broadcasts the batch axes of the matrices and the right-hand sides, and returns both shapes.
 fn equation_shapes(matrix: &[usize], right: &[usize]) -> Result<(Dims, Dims), BuildError> {
     let ([own @ .., rows, columns], [other @ .., sides, count]) = (matrix, right) else {
-        return Err(no_matrix("solve", if matrix.len() < 2 { matrix } else { right }));
+        return Err(not_a_matrix_error("solve", if matrix.len() < 2 { matrix } else { right }));
     };
     if rows != columns || rows != sides {
         return Err(BuildError::Shape(format!(

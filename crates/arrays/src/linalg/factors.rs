@@ -100,7 +100,7 @@ impl<T: Field> Panel<T> {
     /// The pivots. The first includes the sign of the permutation, so that their product is the determinant's factor.
     pub(super) fn pivots(&self) -> Vec<T> {
         let start = self.upper.nrows() - self.upper.ncols();
-        let mut pivots: Vec<T> = (0..self.upper.ncols()).map(|place| self.upper[(start + place, place)]).collect();
+        let mut pivots: Vec<T> = (0..self.upper.ncols()).map(|index| self.upper[(start + index, index)]).collect();
         if let Some(first) = pivots.first_mut().filter(|_| is_odd(&self.order)) {
             *first = -*first;
         }
@@ -113,10 +113,10 @@ fn is_odd(order: &[usize]) -> bool {
     let mut is_seen = vec![false; order.len()];
     let mut is_odd = false;
     for start in 0..order.len() {
-        let mut place = start;
-        while !std::mem::replace(&mut is_seen[place], true) {
-            place = order[place];
-            is_odd ^= place != start;
+        let mut index = start;
+        while !std::mem::replace(&mut is_seen[index], true) {
+            index = order[index];
+            is_odd ^= index != start;
         }
     }
     is_odd
@@ -141,7 +141,7 @@ pub(super) fn lu<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Panel<T> {
 }
 
 /// The error for a singular matrix.
-pub(super) fn singular(pivot: usize) -> KernelError {
+pub(super) fn singular_error(pivot: usize) -> KernelError {
     KernelError::Argument(format!(
         "the matrix is singular: pivot {pivot} is 0. The method lstsq finds the best solution of such equations"
     ))
@@ -149,11 +149,11 @@ pub(super) fn singular(pivot: usize) -> KernelError {
 
 /// The first zero on the diagonal.
 pub(super) fn zero_on_diagonal<T: Field>(matrix: MatRef<'_, T>) -> Option<usize> {
-    (0..matrix.nrows().min(matrix.ncols())).find(|place| matrix[(*place, *place)] == T::of_i64(0))
+    (0..matrix.nrows().min(matrix.ncols())).find(|index| matrix[(*index, *index)] == T::of_i64(0))
 }
 
 /// Forward substitution with a lower triangular block column, and the update of the rows below.
-pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
+pub(super) fn forward_substitute<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
     let (square, below) = lower.split_at_row(lower.ncols());
     let (mut unknowns, rest) = right.split_at_row_mut(lower.ncols());
     if is_unit {
@@ -165,7 +165,7 @@ pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatM
 }
 
 /// Back substitution with an upper triangular block column, and the update of the rows above.
-pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
+pub(super) fn back_substitute<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     let start = upper.nrows() - upper.ncols();
     let (above, square) = upper.split_at_row(start);
     let (rest, right) = right.split_at_row_mut(start);
@@ -175,7 +175,7 @@ pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
 }
 
 /// The Cholesky trailing update of a later block column, whose diagonal block starts at row `start`.
-pub(super) fn take_out<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
+pub(super) fn cholesky_update<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
     let below = finished.subrows(start, finished.nrows() - start);
     let own = below.subrows(0, later.ncols());
     let later = later.split_at_row_mut(start).1;
@@ -196,11 +196,11 @@ pub(super) fn least_squares<T: Field>(
     let rows = matrix.nrows().min(unknowns);
     let [left, values, rest] = svd(matrix.subrows(0, rows))?;
     let mut parts = left.adjoint() * right.subrows(0, rows);
-    let magnitude = |place: usize| values[(0, place)].cast::<f64>();
-    for place in 0..parts.nrows() {
-        let is_zero = magnitude(place) <= cutoff * magnitude(0);
-        for part in parts.as_mut().row_mut(place).iter_mut() {
-            *part = if is_zero { T::of_i64(0) } else { *part / values[(0, place)] };
+    let magnitude = |index: usize| values[(0, index)].cast::<f64>();
+    for index in 0..parts.nrows() {
+        let is_zero = magnitude(index) <= cutoff * magnitude(0);
+        for part in parts.as_mut().row_mut(index).iter_mut() {
+            *part = if is_zero { T::of_i64(0) } else { *part / values[(0, index)] };
         }
     }
     Ok(rest.adjoint() * parts)

@@ -88,14 +88,14 @@ impl AnyArray {
         let extreme = |order: f64| Reduction::new(if order > 0.0 { Fold::Max } else { Fold::Min });
         match norm {
             MatrixNorm::Frobenius => self.vector_norm(2.0, [-2, -1]),
-            MatrixNorm::Nuclear => self.stretches().reduce(Reduction::new(Fold::Sum), -1),
+            MatrixNorm::Nuclear => self.singular_values().reduce(Reduction::new(Fold::Sum), -1),
             MatrixNorm::Order(order) if order.abs() == 1.0 => {
                 self.magnitudes().reduce(Reduction::new(Fold::Sum), -2).reduce(extreme(order), -1)
             }
             MatrixNorm::Order(order) if order.is_infinite() => {
                 self.magnitudes().reduce(Reduction::new(Fold::Sum), -1).reduce(extreme(order), -1)
             }
-            MatrixNorm::Order(order) if order.abs() == 2.0 => self.stretches().reduce(extreme(order), -1),
+            MatrixNorm::Order(order) if order.abs() == 2.0 => self.singular_values().reduce(extreme(order), -1),
             MatrixNorm::Order(order) => {
                 let problem =
                     format!("matrices have no norm of order {order}: give 1, 2 or infinity, or their negatives");
@@ -113,14 +113,14 @@ impl AnyArray {
     /// The singular values.
     #[cfg(feature = "linalg")]
     #[track_caller]
-    fn stretches(&self) -> AnyArray {
+    fn singular_values(&self) -> AnyArray {
         self.inexact().svdvals()
     }
 
     /// An error, since singular values need the feature `linalg`.
     #[cfg(not(feature = "linalg"))]
     #[track_caller]
-    fn stretches(&self) -> AnyArray {
+    fn singular_values(&self) -> AnyArray {
         let problem = "this norm needs singular values: build starling with the feature `linalg`";
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }

@@ -15,14 +15,16 @@ use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
-use super::blocks::{Field, block, check_dtype, matrix, part, pick, plain, with_field};
-use super::factors::{backward, cholesky, forward, lu, singular, take_out, zero_on_diagonal};
+use super::blocks::{Field, block, check_dtype, matrix, part, pick, to_matrix_chunk, with_field};
+use super::factors::{
+    back_substitute, cholesky, cholesky_update, forward_substitute, lu, singular_error, zero_on_diagonal,
+};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::products::suited;
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::products::fit_chunks;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::TaskError;
 
@@ -45,7 +47,7 @@ pub(super) enum PanelOp {
 }
 
 /// The panel width for a matrix with this many rows.
-pub(super) fn width(rows: usize, dtype: DType) -> usize {
+pub(super) fn panel_width(rows: usize, dtype: DType) -> usize {
     (auto_len(dtype) / rows.max(1)).max(WIDTH_MIN)
 }
 
@@ -53,7 +55,7 @@ pub(super) fn width(rows: usize, dtype: DType) -> usize {
 ///
 /// # Errors
 /// If the elements are integers.
-pub(super) fn in_panels(
+pub(super) fn panel_node(
     node: &Arc<Node>,
     right: Option<&Arc<Node>>,
     op: PanelOp,
@@ -63,13 +65,13 @@ pub(super) fn in_panels(
     let rows = node.grid.axes[0].len();
     let grid = |columns: Cuts| Grid { axes: [Cuts::whole(rows), columns].into_iter().collect() };
     let own = Cuts::regular(rows, width);
-    let right = right.map(|right| in_grid(right, grid(suited(&right.grid.axes[1], width))));
+    let right = right.map(|right| rechunk_to(right, grid(fit_chunks(&right.grid.axes[1], width))));
     let result = match &right {
         Some(right) => right.grid.clone(),
         None if op == PanelOp::Pivots => Grid { axes: [Cuts::whole(1), own.clone()].into_iter().collect() },
         None => grid(own.clone()),
     };
-    let inputs = std::iter::once(in_grid(node, grid(own))).chain(right).collect();
+    let inputs = std::iter::once(rechunk_to(node, grid(own))).chain(right).collect();
     Ok(Node { dtype: node.dtype, grid: result, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(op) } })
 }
 
@@ -86,20 +88,20 @@ struct Panel {
 }
 
 /// The first column of each block.
-fn starts(matrix: &Held) -> Vec<usize> {
+fn starts(matrix: &Materialized) -> Vec<usize> {
     let columns = &matrix.grid.axes[1];
     (0..columns.count()).map(|number| columns.span(number).start).collect()
 }
 
 /// Submits the LU factorization of all panels. A zero pivot fails its task, unless `may_be_singular`.
-fn factored(cluster: &Cluster, matrix: &Held, may_be_singular: bool) -> Vec<Panel> {
+fn submit_lu(cluster: &Cluster, matrix: &Materialized, may_be_singular: bool) -> Vec<Panel> {
     let mut columns = matrix.blocks.to_vec();
     let mut panels = Vec::with_capacity(columns.len());
     for (number, start) in starts(matrix).into_iter().enumerate() {
         let factors = cluster.submit(factor::task(&columns[number], start, may_be_singular));
         let panel = Panel { factors, start };
         for column in &mut columns[number + 1..] {
-            *column = panel.eliminated(cluster, column);
+            *column = panel.eliminate_with(cluster, column);
         }
         panels.push(panel);
     }
@@ -108,7 +110,7 @@ fn factored(cluster: &Cluster, matrix: &Held, may_be_singular: bool) -> Vec<Pane
 
 impl Panel {
     /// Submits the update of a later panel, or of right-hand sides, with this panel.
-    fn eliminated(&self, cluster: &Cluster, block: &Future<AnyBlock>) -> Future<AnyBlock> {
+    fn eliminate_with(&self, cluster: &Cluster, block: &Future<AnyBlock>) -> Future<AnyBlock> {
         cluster.submit(eliminate::task(&self.factors, block, self.start).part(0, FACTORS, 0))
     }
 }
@@ -139,7 +141,7 @@ impl Algorithm for PanelOp {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let matrix = &inputs[0];
         let starts = starts(matrix);
@@ -147,7 +149,7 @@ impl Algorithm for PanelOp {
         let columns = || matrix.blocks.iter().zip(&starts);
         let blocks = match self {
             PanelOp::Pivots => {
-                let panels = factored(cluster, matrix, true).into_iter();
+                let panels = submit_lu(cluster, matrix, true).into_iter();
                 panels.map(|panel| cluster.submit(pick::task(&panel.factors, 2).part(2, FACTORS, 0))).collect()
             }
             PanelOp::Cholesky => {
@@ -162,9 +164,9 @@ impl Algorithm for PanelOp {
                 columns
             }
             PanelOp::Solve => {
-                let panels = factored(cluster, matrix, false);
+                let panels = submit_lu(cluster, matrix, false);
                 let solved = sides.map(|sides| {
-                    let sides = panels.iter().fold(sides, |sides, panel| panel.eliminated(cluster, &sides));
+                    let sides = panels.iter().fold(sides, |sides, panel| panel.eliminate_with(cluster, &sides));
                     panels.iter().rev().fold(sides, |sides, panel| {
                         cluster.submit(substitute::task(&panel.factors, &sides).part(1, FACTORS, 0))
                     })
@@ -194,67 +196,67 @@ fn factor(column: &AnyBlock, start: usize, may_be_singular: bool) -> Result<Part
     fn parts<T: Field>(column: &Chunk, start: usize, may_be_singular: bool) -> Result<Parts, KernelError> {
         let panel = lu(matrix::<T>(column)?, start);
         let pivots = panel.pivots();
-        if let Some(place) = pivots.iter().position(|pivot| *pivot == T::of_i64(0)).filter(|_| !may_be_singular) {
-            return Err(singular(start + place));
+        if let Some(index) = pivots.iter().position(|pivot| *pivot == T::of_i64(0)).filter(|_| !may_be_singular) {
+            return Err(singular_error(start + index));
         }
         let lower: Lower = (panel.order, block(panel.lower.as_ref())?);
         let pivots = Chunk::new::<T>(&[1, pivots.len()], pivots)?;
         let upper = block(panel.upper.as_ref())?;
         Ok(Parts::new(vec![Value::live(lower), Value::live(upper), Value::live(AnyBlock(pivots))]))
     }
-    let column = plain(&column.0);
+    let column = to_matrix_chunk(&column.0);
     with_field!(column.dtype(), T => parts::<T>(&column, start, may_be_singular))
 }
 
 /// Applies a panel's row permutation, then forward substitution and the update of the rows below.
 #[task(crate = starling_runtime, json = false)]
 fn eliminate(factors: &Parts, rows: &AnyBlock, start: usize) -> Result<AnyBlock, TaskError> {
-    fn eliminated<T: Field>(lower: &Lower, rows: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
-        let (order, factor) = (&lower.0, plain(&lower.1.0));
+    fn eliminate_with<T: Field>(lower: &Lower, rows: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
+        let (order, factor) = (&lower.0, to_matrix_chunk(&lower.1.0));
         let from = matrix::<T>(rows)?;
-        let origin = |row: usize| row.checked_sub(start).map_or(row, |place| start + order[place]);
+        let origin = |row: usize| row.checked_sub(start).map_or(row, |index| start + order[index]);
         let mut rows = Mat::from_fn(from.nrows(), from.ncols(), |row, column| from[(origin(row), column)]);
-        forward(matrix::<T>(&factor)?, true, rows.as_mut().split_at_row_mut(start).1);
+        forward_substitute(matrix::<T>(&factor)?, true, rows.as_mut().split_at_row_mut(start).1);
         block(rows.as_ref())
     }
-    let (lower, rows) = (part::<Lower>(factors, 0)?, plain(&rows.0));
-    Ok(with_field!(rows.dtype(), T => eliminated::<T>(&lower, &rows, start))?)
+    let (lower, rows) = (part::<Lower>(factors, 0)?, to_matrix_chunk(&rows.0));
+    Ok(with_field!(rows.dtype(), T => eliminate_with::<T>(&lower, &rows, start))?)
 }
 
 /// Back substitution with a factored panel.
 #[task(crate = starling_runtime, json = false)]
 fn substitute(factors: &Parts, rows: &AnyBlock) -> Result<AnyBlock, TaskError> {
-    let (upper, rows) = (plain(&part::<AnyBlock>(factors, 1)?.0), plain(&rows.0));
-    Ok(with_field!(rows.dtype(), T => solved::<T>(&upper, &rows, None))?)
+    let (upper, rows) = (to_matrix_chunk(&part::<AnyBlock>(factors, 1)?.0), to_matrix_chunk(&rows.0));
+    Ok(with_field!(rows.dtype(), T => substitute_panel::<T>(&upper, &rows, None))?)
 }
 
 /// Forward substitution with a panel of a lower triangular matrix, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn solve_lower(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     let column = column.0.select(0, start, 1, column.0.shape()[0] - start)?;
-    let rows = plain(&rows.0);
-    with_field!(rows.dtype(), T => solved::<T>(&plain(&column), &rows, Some(start)))
+    let rows = to_matrix_chunk(&rows.0);
+    with_field!(rows.dtype(), T => substitute_panel::<T>(&to_matrix_chunk(&column), &rows, Some(start)))
 }
 
 /// Back substitution with a panel of an upper triangular matrix, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn solve_upper(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     let column = column.0.select(0, 0, 1, start + column.0.shape()[1])?;
-    let rows = plain(&rows.0);
-    with_field!(rows.dtype(), T => solved::<T>(&plain(&column), &rows, None))
+    let rows = to_matrix_chunk(&rows.0);
+    with_field!(rows.dtype(), T => substitute_panel::<T>(&to_matrix_chunk(&column), &rows, None))
 }
 
 /// Substitutes with a triangular panel: forward from row `lower` if it is given, else backward.
-fn solved<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Result<AnyBlock, KernelError> {
+fn substitute_panel<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Result<AnyBlock, KernelError> {
     let (column, mut rows) = (matrix::<T>(column)?, matrix::<T>(rows)?.to_owned());
     let start = lower.unwrap_or(column.nrows() - column.ncols());
     let square = if lower.is_some() { column } else { column.split_at_row(start).1 };
-    if let Some(place) = zero_on_diagonal(square) {
-        return Err(singular(start + place));
+    if let Some(index) = zero_on_diagonal(square) {
+        return Err(singular_error(start + index));
     }
     match lower {
-        Some(start) => forward(column, false, rows.as_mut().split_at_row_mut(start).1),
-        None => backward(column, rows.as_mut()),
+        Some(start) => forward_substitute(column, false, rows.as_mut().split_at_row_mut(start).1),
+        None => back_substitute(column, rows.as_mut()),
     }
     block(rows.as_ref())
 }
@@ -262,18 +264,18 @@ fn solved<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Resul
 /// Cholesky-factors a panel whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn cholesky_column(column: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
-    let column = plain(&column.0);
+    let column = to_matrix_chunk(&column.0);
     with_field!(column.dtype(), T => block(cholesky(matrix::<T>(&column)?, start)?.as_ref()))
 }
 
 /// The Cholesky trailing update of a later panel, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn reduce_column(finished: &AnyBlock, later: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
-    fn reduced<T: Field>(finished: &Chunk, later: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
+    fn update<T: Field>(finished: &Chunk, later: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
         let mut rows = matrix::<T>(later)?.to_owned();
-        take_out(matrix::<T>(finished)?, start, rows.as_mut());
+        cholesky_update(matrix::<T>(finished)?, start, rows.as_mut());
         block(rows.as_ref())
     }
-    let (finished, later) = (plain(&finished.0), plain(&later.0));
-    with_field!(later.dtype(), T => reduced::<T>(&finished, &later, start))
+    let (finished, later) = (to_matrix_chunk(&finished.0), to_matrix_chunk(&later.0));
+    with_field!(later.dtype(), T => update::<T>(&finished, &later, start))
 }

@@ -22,21 +22,21 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{Field, block, check_dtype, matrix, part, pick, plain, precision, with_field};
-use super::each::{check_size, no_matrix};
+use super::blocks::{Field, block, check_dtype, machine_epsilon, matrix, part, pick, to_matrix_chunk, with_field};
+use super::each::{check_size, not_a_matrix_error};
 use super::factors::{least_squares, qr, singular_values, svd, triangle};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::products::suited;
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::products::fit_chunks;
 use crate::sizes::auto_len;
-use crate::sorting::blocks::{FAN_IN, TaskError, joined};
+use crate::sorting::blocks::{FAN_IN, TaskError, concatenate_chunks};
 
 /// The decomposition to compute. Several results are stacked vertically in one array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TallOp {
+pub(super) enum TsqrOp {
     /// `Q` stacked above `R`.
     Qr,
     /// `U`, the singular values as a row, and `Vh`, stacked vertically.
@@ -51,31 +51,31 @@ pub(super) enum TallOp {
 ///
 /// # Errors
 /// If the elements are integers, the array is not a matrix, or it has too many columns.
-pub(super) fn tall(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TallOp) -> Result<Node, BuildError> {
+pub(super) fn tsqr(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TsqrOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();
-    let [rows, columns] = shape[..] else { return Err(no_matrix(op.name(), &shape)) };
+    let [rows, columns] = shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
     check_size(op.name(), [rows.min(columns), columns], node.dtype.nbytes())?;
     let sides = right.and_then(|right| right.shape().get(1).copied()).unwrap_or_default();
     let width = (columns + sides).max(1);
     let elements = auto_len(node.dtype);
     // Blocks that are not taller than wide would leave all work to the tree.
-    let cuts = suited(&node.grid.axes[0], (elements / width).max(2 * width));
+    let cuts = fit_chunks(&node.grid.axes[0], (elements / width).max(2 * width));
     let fan_in = (elements / width.saturating_mul(width)).clamp(2, FAN_IN);
-    Ok(tall_in_blocks(node, right, op, cuts, fan_in))
+    Ok(tsqr_in_blocks(node, right, op, cuts, fan_in))
 }
 
 /// As [`tsqr`], with explicit row blocks and tree fan-in.
-pub(super) fn tall_in_blocks(
+pub(super) fn tsqr_in_blocks(
     node: &Arc<Node>,
     right: Option<&Arc<Node>>,
-    op: TallOp,
+    op: TsqrOp,
     cuts: Cuts,
     fan_in: usize,
 ) -> Node {
     let in_rows = |node: &Arc<Node>| {
         let columns = node.grid.axes[1].len();
-        in_grid(node, Grid { axes: [cuts.clone(), Cuts::whole(columns)].into_iter().collect() })
+        rechunk_to(node, Grid { axes: [cuts.clone(), Cuts::whole(columns)].into_iter().collect() })
     };
     let columns = node.grid.axes[1].len();
     let inputs: Vec<Arc<Node>> = std::iter::once(node).chain(right).map(in_rows).collect();
@@ -85,47 +85,47 @@ pub(super) fn tall_in_blocks(
         Grid { axes: [rows, Cuts::whole(columns)].into_iter().collect() }
     };
     let grid = match op {
-        TallOp::Qr => result(&[columns], columns),
-        TallOp::Svd => result(&[1, columns], columns),
-        TallOp::SingularValues => Grid::whole(&[1, columns.min(cuts.len())]),
-        TallOp::LeastSquares => Grid::whole(&[columns, inputs.get(1).map_or(0, |right| right.grid.axes[1].len())]),
+        TsqrOp::Qr => result(&[columns], columns),
+        TsqrOp::Svd => result(&[1, columns], columns),
+        TsqrOp::SingularValues => Grid::whole(&[1, columns.min(cuts.len())]),
+        TsqrOp::LeastSquares => Grid::whole(&[columns, inputs.get(1).map_or(0, |right| right.grid.axes[1].len())]),
     };
-    let algorithm = Arc::new(Tall { op, fan_in, shape: [cuts.len(), columns] });
+    let algorithm = Arc::new(Tsqr { op, fan_in, shape: [cuts.len(), columns] });
     Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm } }
 }
 
 /// TSQR over blocks of complete rows.
-struct Tall {
-    op: TallOp,
+struct Tsqr {
+    op: TsqrOp,
     /// The number of `R` factors that each tree task combines.
     fan_in: usize,
     /// The shape of the matrix, without right sides.
     shape: [usize; 2],
 }
 
-impl TallOp {
+impl TsqrOp {
     fn name(self) -> &'static str {
         match self {
-            TallOp::Qr => "qr",
-            TallOp::Svd | TallOp::SingularValues => "svd",
-            TallOp::LeastSquares => "lstsq",
+            TsqrOp::Qr => "qr",
+            TsqrOp::Svd | TsqrOp::SingularValues => "svd",
+            TsqrOp::LeastSquares => "lstsq",
         }
     }
 
     /// True if the result needs `Q`.
     fn keeps_basis(self) -> bool {
-        matches!(self, TallOp::Qr | TallOp::Svd)
+        matches!(self, TsqrOp::Qr | TsqrOp::Svd)
     }
 }
 
-impl Tall {
+impl Tsqr {
     /// The number of parts of a tree task's output: `R`, and the rows of `Q` for each child.
     fn parts(&self) -> usize {
         self.fan_in + 1
     }
 
     /// Submits the tree, and returns its levels from the leaves to the root.
-    fn factored(&self, cluster: &Cluster, inputs: &[Held]) -> Vec<Vec<Future<Parts>>> {
+    fn factor_qr(&self, cluster: &Cluster, inputs: &[Materialized]) -> Vec<Vec<Future<Parts>>> {
         let keeps_basis = self.op.keeps_basis();
         let count = inputs.first().map_or(0, |input| input.blocks.len());
         let of_blocks = (0..count).map(|number| {
@@ -144,7 +144,7 @@ impl Tall {
     }
 
     /// Submits the reconstruction of `Q`, multiplied by `start` if it is given.
-    fn expanded(
+    fn reconstruct_q(
         &self,
         cluster: &Cluster,
         levels: &[Vec<Future<Parts>>],
@@ -169,7 +169,7 @@ impl Tall {
     }
 }
 
-impl Algorithm for Tall {
+impl Algorithm for Tsqr {
     fn name(&self) -> String {
         self.op.name().to_owned()
     }
@@ -182,35 +182,35 @@ impl Algorithm for Tall {
             factors += level;
         }
         match self.op {
-            TallOp::Qr => 2 * factors + blocks,
-            TallOp::Svd => 2 * factors + blocks + 3,
-            TallOp::SingularValues | TallOp::LeastSquares => factors + 1,
+            TsqrOp::Qr => 2 * factors + blocks,
+            TsqrOp::Svd => 2 * factors + blocks + 3,
+            TsqrOp::SingularValues | TsqrOp::LeastSquares => factors + 1,
         }
     }
 
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let levels = self.factored(cluster, &inputs);
+        let levels = self.factor_qr(cluster, &inputs);
         let Some(root) = levels.last().and_then(|level| level.first()) else { unreachable!("an array has a block") };
         let blocks = match self.op {
-            TallOp::Qr => {
-                let mut blocks = self.expanded(cluster, &levels, None);
+            TsqrOp::Qr => {
+                let mut blocks = self.reconstruct_q(cluster, &levels, None);
                 blocks.push(cluster.submit(pick::task(root, 0).part(0, self.parts(), 0)));
                 blocks
             }
-            TallOp::Svd => {
+            TsqrOp::Svd => {
                 let factors = cluster.submit(vectors_of_triangle::task(root).part(0, self.parts(), 0));
                 let [left, values, right] =
                     [0, 1, 2].map(|part| cluster.submit(pick::task(&factors, part).part(part, 3, 0)));
-                let mut blocks = self.expanded(cluster, &levels, Some(left));
+                let mut blocks = self.reconstruct_q(cluster, &levels, Some(left));
                 blocks.extend([values, right]);
                 blocks
             }
-            TallOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
-            TallOp::LeastSquares => {
+            TsqrOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
+            TsqrOp::LeastSquares => {
                 let [rows, columns] = self.shape;
                 vec![cluster.submit(solve_triangle::task(root, columns, rows).part(0, self.parts(), 0))]
             }
@@ -223,8 +223,8 @@ impl Algorithm for Tall {
 #[task(crate = starling_runtime, json = false)]
 fn factor_rows(rows: &[Arc<AnyBlock>], keeps_basis: bool) -> Result<Parts, KernelError> {
     let rows: Vec<&Chunk> = rows.iter().map(|rows| &rows.0).collect();
-    let matrix = joined(&rows, 1)?;
-    with_field!(matrix.dtype(), T => factored::<T>(&matrix, &[matrix.shape()[0]], keeps_basis))
+    let matrix = concatenate_chunks(&rows, 1)?;
+    with_field!(matrix.dtype(), T => factor_qr::<T>(&matrix, &[matrix.shape()[0]], keeps_basis))
 }
 
 /// Factors vertically stacked `R` factors.
@@ -233,13 +233,13 @@ fn factor_triangles(factors: &[Arc<Parts>], keeps_basis: bool) -> Result<Parts, 
     let triangles = factors.iter().map(|factor| part::<AnyBlock>(factor, 0)).collect::<Result<Vec<_>, _>>()?;
     let triangles: Vec<&Chunk> = triangles.iter().map(|triangle| &triangle.0).collect();
     let heights: Vec<usize> = triangles.iter().map(|triangle| triangle.shape()[0]).collect();
-    let matrix = joined(&triangles, 0)?;
-    Ok(with_field!(matrix.dtype(), T => factored::<T>(&matrix, &heights, keeps_basis))?)
+    let matrix = concatenate_chunks(&triangles, 0)?;
+    Ok(with_field!(matrix.dtype(), T => factor_qr::<T>(&matrix, &heights, keeps_basis))?)
 }
 
 /// Returns `R`, followed if `keeps_basis` by `Q` in parts of these heights.
-fn factored<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Result<Parts, KernelError> {
-    let chunk = plain(chunk);
+fn factor_qr<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Result<Parts, KernelError> {
+    let chunk = to_matrix_chunk(chunk);
     let matrix = matrix::<T>(&chunk)?;
     if !keeps_basis {
         return Ok(Parts::live([block(triangle(matrix).as_ref())?]));
@@ -263,7 +263,7 @@ fn rows_of_basis(factor: &Parts, number: usize, start: &[Arc<AnyBlock>]) -> Resu
 }
 
 fn product<T: Field>(left: &Chunk, right: &Chunk) -> Result<AnyBlock, KernelError> {
-    let (left, right) = (plain(left), plain(right));
+    let (left, right) = (to_matrix_chunk(left), to_matrix_chunk(right));
     let product: Mat<T> = matrix::<T>(&left)? * matrix::<T>(&right)?;
     block(product.as_ref())
 }
@@ -275,22 +275,22 @@ fn vectors_of_triangle(factor: &Parts) -> Result<Parts, TaskError> {
         let [left, values, right] = svd(matrix::<T>(triangle)?)?;
         Ok(Parts::live([block(left.as_ref())?, block(values.as_ref())?, block(right.as_ref())?]))
     }
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
     Ok(with_field!(triangle.dtype(), T => parts::<T>(&triangle))?)
 }
 
 /// The singular values of a triangular factor.
 #[task(crate = starling_runtime, json = false)]
 fn values_of_triangle(factor: &Parts) -> Result<AnyBlock, TaskError> {
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
     Ok(with_field!(triangle.dtype(), T => block(singular_values(matrix::<T>(&triangle)?)?.as_ref()))?)
 }
 
 /// The least-squares solution from the `R` factor of `[A | B]`, where `A` has `rows` rows and `unknowns` columns.
 #[task(crate = starling_runtime, json = false)]
 fn solve_triangle(factor: &Parts, unknowns: usize, rows: usize) -> Result<AnyBlock, TaskError> {
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
-    let cutoff = precision(triangle.dtype()) * rows.max(unknowns) as f64;
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
+    let cutoff = machine_epsilon(triangle.dtype()) * rows.max(unknowns) as f64;
     let solved = with_field!(triangle.dtype(), T => {
         block(least_squares(matrix::<T>(&triangle)?, unknowns, cutoff)?.as_ref())
     });

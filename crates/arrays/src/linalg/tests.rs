@@ -3,9 +3,9 @@
 use ndarray::{Array2, ArrayD, IxDyn, arr1, arr2, arr3};
 use starling_client::Cluster;
 
-use super::panels::{PanelOp, in_panels};
-use super::tall::{TallOp, tall_in_blocks};
-use crate::node::views::ranged;
+use super::panels::{PanelOp, panel_node};
+use super::tall::{TsqrOp, tsqr_in_blocks};
+use crate::node::views::slice_axis_node;
 use crate::view::Steps;
 use crate::{All, AnyArray, Array, Blocks, Complex32, Complex64, Cuts, Element, Inexact, Number};
 
@@ -39,7 +39,7 @@ fn identity<T: Inexact>(cluster: &Cluster, rows: usize) -> Array<T> {
 
 /// The rows of a result from `start` on.
 fn rows(array: &AnyArray, start: usize, len: usize) -> AnyArray {
-    array.then(&[], |node, _| Ok(ranged(node, 0, Steps { start, step: 1, len })))
+    array.then(&[], |node, _| Ok(slice_axis_node(node, 0, Steps { start, step: 1, len })))
 }
 
 async fn check_factors<T: Inexact>(cluster: &Cluster) {
@@ -75,7 +75,7 @@ async fn check_factors<T: Inexact>(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn factors_give_the_matrix_again() {
+async fn factors_reconstruct_the_matrix() {
     let cluster = Cluster::local(2).await.unwrap();
     check_factors::<f64>(&cluster).await;
     check_factors::<f32>(&cluster).await;
@@ -86,7 +86,7 @@ async fn factors_give_the_matrix_again() {
 /// The result of `op` in blocks of three columns.
 fn narrow<T: Inexact>(matrix: &Array<T>, right: Option<&Array<T>>, op: PanelOp) -> Array<T> {
     let others: Vec<&AnyArray> = right.into_iter().map(Array::untyped).collect();
-    Array::of(matrix.untyped().then(&others, |node, others| in_panels(node, others.first(), op, 3)))
+    Array::of(matrix.untyped().then(&others, |node, others| panel_node(node, others.first(), op, 3)))
 }
 
 async fn check_panels<T: Inexact>(cluster: &Cluster) {
@@ -110,7 +110,7 @@ async fn check_panels<T: Inexact>(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn block_columns_give_the_same() {
+async fn panel_algorithms_match_the_single_task_ones() {
     let cluster = Cluster::local(2).await.unwrap();
     check_panels::<f64>(&cluster).await;
     check_panels::<Complex64>(&cluster).await;
@@ -119,26 +119,26 @@ async fn block_columns_give_the_same() {
 async fn check_tall<T: Inexact>(cluster: &Cluster) {
     let x = numbers::<T>(cluster, &[43, 4], [10, 3]);
     // 15 blocks, some of them with fewer rows than columns, and a tree of four levels.
-    let narrow = |right: Option<&Array<T>>, op: TallOp| {
+    let narrow = |right: Option<&Array<T>>, op: TsqrOp| {
         let others: Vec<&AnyArray> = right.into_iter().map(Array::untyped).collect();
         let cuts = Cuts::regular(43, 3);
-        x.untyped().then(&others, |node, others| Ok(tall_in_blocks(node, others.first(), op, cuts, 2)))
+        x.untyped().then(&others, |node, others| Ok(tsqr_in_blocks(node, others.first(), op, cuts, 2)))
     };
-    let factors = narrow(None, TallOp::Qr);
+    let factors = narrow(None, TsqrOp::Qr);
     let (q, r) = (Array::<T>::of(rows(&factors, 0, 43)), Array::<T>::of(rows(&factors, 43, 4)));
     assert_near(&q.matmul(&r), &x).await;
     assert_near(&adjoint(&q).matmul(&q), &identity(cluster, 4)).await;
-    let factors = narrow(None, TallOp::Svd);
+    let factors = narrow(None, TsqrOp::Svd);
     let [u, s, vh] = [(0, 43), (43, 1), (44, 4)].map(|(start, len)| Array::<T>::of(rows(&factors, start, len)));
     assert_near(&(&u * &s).matmul(&vh), &x).await;
-    assert_near(&Array::of(narrow(None, TallOp::SingularValues)), &s).await;
+    assert_near(&Array::of(narrow(None, TsqrOp::SingularValues)), &s).await;
     let right = numbers::<T>(cluster, &[43, 2], [0, 1]);
-    let solution = Array::<T>::of(narrow(Some(&right), TallOp::LeastSquares));
+    let solution = Array::<T>::of(narrow(Some(&right), TsqrOp::LeastSquares));
     assert_near(&solution, &x.pinv().matmul(&right)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_of_rows_meet_in_a_tree() {
+async fn tsqr_reduces_row_blocks_in_a_tree() {
     let cluster = Cluster::local(2).await.unwrap();
     check_tall::<f64>(&cluster).await;
     check_tall::<Complex32>(&cluster).await;
@@ -157,9 +157,10 @@ async fn stacks_are_solved_one_by_one() {
     let one = x.at(0, 4);
     assert_near(&x.det().at(0, 4), &one.det()).await;
     assert_near(&x.svdvals().at(0, 4), &one.svdvals()).await;
-    let known = Array::from_ndarray(&cluster, arr3(&[[[0.0, 2.0], [3.0, 1.0]], [[1.0, 2.0], [2.0, 4.0]]]), [1, 1, 1]);
-    assert_eq!(known.det().compute().await.unwrap(), arr1(&[-6.0, 0.0]).into_dyn());
-    let logarithms = known.slogdet().1.compute().await.unwrap();
+    let typed_result =
+        Array::from_ndarray(&cluster, arr3(&[[[0.0, 2.0], [3.0, 1.0]], [[1.0, 2.0], [2.0, 4.0]]]), [1, 1, 1]);
+    assert_eq!(typed_result.det().compute().await.unwrap(), arr1(&[-6.0, 0.0]).into_dyn());
+    let logarithms = typed_result.slogdet().1.compute().await.unwrap();
     assert!((logarithms[[0]] - 6_f64.ln()).abs() < 1e-12 && logarithms[[1]] == f64::NEG_INFINITY);
 }
 
@@ -183,7 +184,7 @@ async fn matrices_of_low_rank() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_no_result_is_told_with_its_place() {
+async fn failures_name_their_cause() {
     let cluster = Cluster::local(1).await.unwrap();
     let singular = Array::from_ndarray(&cluster, arr2(&[[1.0, 2.0, 0.0], [2.0, 4.0, 0.0], [0.0, 0.0, 1.0]]), [1, 1]);
     let right = Array::<f64>::ones(&cluster, [3], Blocks::Auto);

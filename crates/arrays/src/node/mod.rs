@@ -18,7 +18,7 @@ use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::formats::FileSource;
 use crate::grid::Grid;
-use crate::sizes::{bounded, grown_len};
+use crate::sizes::{limit_block_size, max_grown_len};
 use crate::view::View;
 
 /// An array in a plan.
@@ -32,11 +32,11 @@ pub(crate) struct Node {
 /// The operation that produces a node's elements.
 pub(crate) enum NodeKind {
     /// Blocks that are materialized on the cluster.
-    Held(Held),
+    Materialized(Materialized),
     /// Every element has this value.
     Full(Scalar),
     /// Each element is its own index along this axis, as `int64`.
-    Place { axis: usize },
+    Index { axis: usize },
     /// Random numbers, each of which depends on the seed and the element's index only.
     Random { seed: u64, distribution: Distribution },
     /// A stored array, from which workers read the regions that they need.
@@ -65,7 +65,7 @@ pub(crate) enum NodeKind {
 
 /// A materialized array: futures of blocks that are on the cluster, or will be when their tasks finish.
 #[derive(Clone)]
-pub(crate) struct Held {
+pub(crate) struct Materialized {
     pub(crate) dtype: DType,
     pub(crate) grid: Grid,
     /// One future for each block of the grid.
@@ -84,7 +84,7 @@ pub(crate) trait Algorithm: Send + Sync {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>>;
 }
 
@@ -126,17 +126,17 @@ impl Node {
         }
         let axes = (0..shape.len()).map(|axis| {
             // Use the chunks of the largest input, since it is the most expensive to transfer.
-            let behind = shape.len() - axis;
+            let from_end = shape.len() - axis;
             let candidates = inputs.iter().filter_map(|input| {
-                let cuts = input.grid.axes.get(input.grid.axes.len().checked_sub(behind)?)?;
+                let cuts = input.grid.axes.get(input.grid.axes.len().checked_sub(from_end)?)?;
                 (cuts.len() == shape[axis]).then_some((input.nbytes(), cuts))
             });
             let largest = candidates.reduce(|best, next| if next.0 > best.0 { next } else { best });
             largest.map_or_else(|| crate::grid::Cuts::whole(shape[axis]), |(_, cuts)| cuts.clone())
         });
         // Broadcasting a long column against a long row must not produce one huge block.
-        let elements = inputs.iter().map(|input| grown_len(&input.grid, dtype)).max().unwrap_or_default();
-        let grid = bounded(Grid { axes: axes.collect() }, &[], elements);
+        let elements = inputs.iter().map(|input| max_grown_len(&input.grid, dtype)).max().unwrap_or_default();
+        let grid = limit_block_size(Grid { axes: axes.collect() }, &[], elements);
         Ok(Node { dtype: op.result(dtype)?, grid, kind: NodeKind::Map { op, inputs } })
     }
 }
@@ -153,9 +153,9 @@ pub(crate) fn inputs_of(node: &Node) -> &[Arc<Node>] {
         | NodeKind::Reduce { input, .. }
         | NodeKind::Arranged { input, .. }
         | NodeKind::Reshaped { input } => std::slice::from_ref(input),
-        NodeKind::Held(_)
+        NodeKind::Materialized(_)
         | NodeKind::Full(_)
-        | NodeKind::Place { .. }
+        | NodeKind::Index { .. }
         | NodeKind::Random { .. }
         | NodeKind::File(_) => &[],
     }
@@ -167,7 +167,7 @@ pub(crate) fn id_of(node: &Arc<Node>) -> usize {
 }
 
 /// A placeholder for an input that was moved out.
-static NOTHING: LazyLock<Arc<Node>> = LazyLock::new(|| {
+static PLACEHOLDER: LazyLock<Arc<Node>> = LazyLock::new(|| {
     let kind = NodeKind::Full(Scalar::new(false));
     Arc::new(Node { dtype: DType::Bool, grid: Grid::default(), kind })
 });
@@ -180,15 +180,15 @@ impl NodeKind {
             | NodeKind::Blocks { inputs, .. }
             | NodeKind::Submitted { inputs, .. } => std::mem::take(inputs),
             NodeKind::Grouped { inputs, .. } => {
-                inputs.iter_mut().map(|input| std::mem::replace(input, Arc::clone(&NOTHING))).collect()
+                inputs.iter_mut().map(|input| std::mem::replace(input, Arc::clone(&PLACEHOLDER))).collect()
             }
             NodeKind::View { input, .. }
             | NodeKind::Reduce { input, .. }
             | NodeKind::Arranged { input, .. }
-            | NodeKind::Reshaped { input } => vec![std::mem::replace(input, Arc::clone(&NOTHING))],
-            NodeKind::Held(_)
+            | NodeKind::Reshaped { input } => vec![std::mem::replace(input, Arc::clone(&PLACEHOLDER))],
+            NodeKind::Materialized(_)
             | NodeKind::Full(_)
-            | NodeKind::Place { .. }
+            | NodeKind::Index { .. }
             | NodeKind::Random { .. }
             | NodeKind::File(_) => Vec::new(),
         }
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_that_do_not_fit_are_named() {
+    fn broadcast_errors_name_the_shapes() {
         let error = Node::map(Op::Add, vec![full(&[365, 721], &[0, 0]), full(&[12], &[0])]).err().unwrap().to_string();
         assert_eq!(error, "shapes [365, 721] and [12] do not broadcast: axis 1 has 721, the other 12");
     }

@@ -11,28 +11,28 @@ use crate::sizes::whole_grid;
 use crate::view::View;
 
 /// Rechunks to `grid`, or returns the same node if it already has that grid.
-pub(crate) fn in_grid(node: &Arc<Node>, grid: Grid) -> Arc<Node> {
-    if node.grid == grid { Arc::clone(node) } else { Arc::new(rechunked(node, grid)) }
+pub(crate) fn rechunk_to(node: &Arc<Node>, grid: Grid) -> Arc<Node> {
+    if node.grid == grid { Arc::clone(node) } else { Arc::new(rechunk_node(node, grid)) }
 }
 
 /// Rechunks so that each of `axes` is in one block. The other axes are split so that blocks do not grow, unless `axes`
 /// alone exceed the largest input block.
-pub(crate) fn whole_along(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
-    in_grid(node, whole_grid(&node.grid, axes))
+pub(crate) fn rechunk_whole_axes(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
+    rechunk_to(node, whole_grid(&node.grid, axes))
 }
 
 /// Rechunks to `grid`. Generated arrays are produced directly in the new blocks.
-pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
+pub(crate) fn rechunk_node(node: &Arc<Node>, grid: Grid) -> Node {
     let kind = match &node.kind {
         NodeKind::Full(value) => NodeKind::Full(*value),
-        NodeKind::Place { axis } => NodeKind::Place { axis: *axis },
+        NodeKind::Index { axis } => NodeKind::Index { axis: *axis },
         NodeKind::Random { seed, distribution } => NodeKind::Random { seed: *seed, distribution: *distribution },
         NodeKind::View { input, view } => NodeKind::View { input: Arc::clone(input), view: view.clone() },
         NodeKind::Arranged { input, axes, fill } => {
             NodeKind::Arranged { input: Arc::clone(input), axes: axes.clone(), fill: *fill }
         }
         // Blocks that are not aligned to the stored chunks would read those several times.
-        NodeKind::File(source) if joins(&grid, &node.grid) => NodeKind::File(Arc::clone(source)),
+        NodeKind::File(source) if is_aligned_to(&grid, &node.grid) => NodeKind::File(Arc::clone(source)),
         _ if node.grid == grid => NodeKind::View { input: Arc::clone(node), view: View::whole(&node.shape()) },
         _ => {
             let axes = vec![AxisMap::Same; grid.axes.len()];
@@ -43,7 +43,7 @@ pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
 }
 
 /// The input of a node that only rechunks it.
-pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
+pub(crate) fn rechunk_input(node: &Node) -> Option<&Arc<Node>> {
     match &node.kind {
         NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => Some(input),
         _ => None,
@@ -51,12 +51,12 @@ pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
 }
 
 /// Unwraps a node, or creates an equivalent one if it is shared.
-pub(crate) fn unshared(node: Arc<Node>) -> Node {
-    Arc::try_unwrap(node).unwrap_or_else(|node| rechunked(&node, node.grid.clone()))
+pub(crate) fn into_owned_node(node: Arc<Node>) -> Node {
+    Arc::try_unwrap(node).unwrap_or_else(|node| rechunk_node(&node, node.grid.clone()))
 }
 
 /// True if each block of `large` is a union of blocks of `small`.
-fn joins(large: &Grid, small: &Grid) -> bool {
+fn is_aligned_to(large: &Grid, small: &Grid) -> bool {
     large.axes.iter().zip(&small.axes).all(|(large, small)| match (large, small) {
         (Cuts::Regular { block: joined, .. }, Cuts::Regular { block, .. }) => {
             large.count() == 1 || joined.is_multiple_of(*block)
@@ -69,16 +69,16 @@ fn joins(large: &Grid, small: &Grid) -> bool {
 }
 
 /// Gathers through the index maps `axes`, into the blocks of `grid`.
-pub(crate) fn arranged(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> Node {
-    filled(node, axes, zero(node), grid)
+pub(crate) fn gather_node(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> Node {
+    gather_with_fill(node, axes, zero(node), grid)
 }
 
 /// Gathers through the index maps `axes`, with `fill` for unmapped indices. A gather of a gather becomes one node,
 /// unless both remap the same axis.
-pub(crate) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
+pub(crate) fn gather_with_fill(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
     if let NodeKind::Arranged { input, axes: inner, fill: inner_fill } = &node.kind
         && (fill == *inner_fill || !has_gaps(inner) || !has_gaps(&axes))
-        && let Some(both) = combined(&axes, inner)
+        && let Some(both) = compose_maps(&axes, inner)
     {
         let fill = if has_gaps(inner) { *inner_fill } else { fill };
         return Node {
@@ -96,7 +96,7 @@ fn has_gaps(axes: &[AxisMap]) -> bool {
 }
 
 /// Composes the maps of each axis; `None` if both remap the same axis.
-fn combined(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
+fn compose_maps(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
     let both = outer.iter().zip(inner).map(|maps| match maps {
         (AxisMap::Same, map) | (map, AxisMap::Same) => Some(map.clone()),
         _ => None,
@@ -120,10 +120,10 @@ mod tests {
         let kind = NodeKind::Full(Scalar::new(0.0));
         let grid = Grid::regular(&[100, 90, 7], &[10, 12, 7]);
         let node = Arc::new(Node { dtype: DType::Float64, grid: grid.clone(), kind });
-        let whole = whole_along(&node, &[0]);
+        let whole = rechunk_whole_axes(&node, &[0]);
         assert_eq!(whole.grid, Grid::regular(&[100, 90, 7], &[0, 2, 3]));
         assert!(whole.grid.largest() <= grid.largest());
-        assert!(Arc::ptr_eq(&whole_along(&node, &[2]), &node));
-        assert_eq!(whole_along(&node, &[0, 1, 2]).grid.count(), 1);
+        assert!(Arc::ptr_eq(&rechunk_whole_axes(&node, &[2]), &node));
+        assert_eq!(rechunk_whole_axes(&node, &[0, 1, 2]).grid.count(), 1);
     }
 }

@@ -12,14 +12,14 @@ use super::axes::Axes;
 use super::{Node, NodeKind};
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid, Span};
-use crate::sizes::{bounded, grown_len};
+use crate::sizes::{limit_block_size, max_grown_len};
 use crate::view::{Steps, View, ViewAxis};
 
 /// The largest number of axes. NumPy has the same limit.
 const AXES_MAX: usize = 64;
 
 /// A view of a node.
-pub(crate) fn viewed(node: &Arc<Node>, view: View) -> Node {
+pub(crate) fn apply_view(node: &Arc<Node>, view: View) -> Node {
     let grid = view_grid(&view, &node.grid, node.dtype);
     let kind = match &node.kind {
         NodeKind::View { input, view: inner } => NodeKind::View { input: Arc::clone(input), view: view.of(inner) },
@@ -31,40 +31,40 @@ pub(crate) fn viewed(node: &Arc<Node>, view: View) -> Node {
 
 /// The blocks of a view of an array with the grid `base`. A broadcast axis is split if blocks would exceed both twice
 /// the largest base block and the default size.
-fn view_grid(view: &View, behind: &Grid, dtype: DType) -> Grid {
+fn view_grid(view: &View, base: &Grid, dtype: DType) -> Grid {
     let mut sliced = Dims::new();
     let mut axes = SmallVec::new();
     for (axis, len) in view.shape.iter().enumerate() {
-        let is_own = |places: &ViewAxis| places.axis == Some(axis as u8) && places.step != 0;
-        match view.axes.iter().zip(&behind.axes).find(|(places, _)| is_own(places)) {
-            Some((places, cuts)) => {
+        let is_own = |indices: &ViewAxis| indices.axis == Some(axis as u8) && indices.step != 0;
+        match view.axes.iter().zip(&base.axes).find(|(indices, _)| is_own(indices)) {
+            Some((indices, cuts)) => {
                 sliced.push(axis);
-                axes.push(falling(cuts, Steps { start: places.start, step: places.step, len: *len }));
+                axes.push(sliced_chunks(cuts, Steps { start: indices.start, step: indices.step, len: *len }));
             }
             None => axes.push(Cuts::whole(*len)),
         }
     }
-    bounded(Grid { axes }, &sliced, grown_len(behind, dtype))
+    limit_block_size(Grid { axes }, &sliced, max_grown_len(base, dtype))
 }
 
 /// The block boundaries that a strided slice inherits from its axis.
-fn falling(cuts: &Cuts, places: Steps) -> Cuts {
-    if places.len == 0 {
+fn sliced_chunks(cuts: &Cuts, indices: Steps) -> Cuts {
+    if indices.len == 0 {
         return Cuts::whole(0);
     }
     if let Cuts::Regular { block, .. } = cuts
-        && places.step == 1
-        && places.start.is_multiple_of(*block)
+        && indices.step == 1
+        && indices.start.is_multiple_of(*block)
     {
-        return Cuts::regular(places.len, *block);
+        return Cuts::regular(indices.len, *block);
     }
     let mut lengths = Vec::new();
     let mut done = 0;
-    while done < places.len {
-        let place = places.start.wrapping_add_signed(done as isize * places.step);
-        let Span { start, len } = cuts.span(cuts.block_of(place));
-        let behind = if places.step > 0 { start + len - 1 - place } else { place - start };
-        let count = (behind / places.step.unsigned_abs() + 1).min(places.len - done);
+    while done < indices.len {
+        let position = indices.start.wrapping_add_signed(done as isize * indices.step);
+        let Span { start, len } = cuts.span(cuts.block_of(position));
+        let base = if indices.step > 0 { start + len - 1 - position } else { position - start };
+        let count = (base / indices.step.unsigned_abs() + 1).min(indices.len - done);
         lengths.push(count);
         done += count;
     }
@@ -75,15 +75,16 @@ fn falling(cuts: &Cuts, places: Steps) -> Cuts {
 ///
 /// # Errors
 /// If it does not exist.
-pub(crate) fn place(index: i64, axis: usize, len: usize) -> Result<usize, BuildError> {
-    let place = if index < 0 { (len as u64).checked_add_signed(index) } else { Some(index as u64) };
-    let place = place.filter(|place| *place < len as u64).ok_or(KernelError::Index { index, axis, len })?;
-    Ok(place as usize)
+pub(crate) fn resolve_index(index: i64, axis: usize, len: usize) -> Result<usize, BuildError> {
+    let position = if index < 0 { (len as u64).checked_add_signed(index) } else { Some(index as u64) };
+    let position = position.filter(|position| *position < len as u64).ok_or(KernelError::Index { index, axis, len })?;
+    Ok(position as usize)
 }
 
 /// Resolves a range as ndarray does: a negative step reverses it. `None` if it is out of bounds, or the step is 0.
-fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<Steps> {
-    let own = |place: isize| if place < 0 { len.checked_add_signed(place) } else { Some(place.unsigned_abs()) };
+fn resolve_range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<Steps> {
+    let own =
+        |position: isize| if position < 0 { len.checked_add_signed(position) } else { Some(position.unsigned_abs()) };
     let (start, end) = (own(start)?, end.map_or(Some(len), own)?);
     if start > len || end > len || step == 0 {
         return None;
@@ -108,21 +109,21 @@ pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(Vi
     // The next axis of the view. The next axis of the input is `taken.len()`.
     let mut axis = 0;
     for part in slice {
-        let behind = taken.len();
+        let base = taken.len();
         match *part {
             SliceInfoElem::NewAxis => view = view.with_axis(axis),
             SliceInfoElem::Index(index) => {
-                let start = place(index as i64, behind, shape[behind])?;
+                let start = resolve_index(index as i64, base, shape[base])?;
                 view = view.at(axis, start);
                 taken.push(Steps { start, step: 1, len: 1 });
             }
             SliceInfoElem::Slice { start, end, step } => {
-                let len = shape[behind];
-                let places = range(start, end, step, len).ok_or_else(|| {
-                    BuildError::Shape(format!("the slice {part} does not fit: axis {behind} has {len} elements"))
+                let len = shape[base];
+                let indices = resolve_range(start, end, step, len).ok_or_else(|| {
+                    BuildError::Shape(format!("the slice {part} does not fit: axis {base} has {len} elements"))
                 })?;
-                view = view.sliced(axis, places.start, places.step, places.len);
-                taken.push(places);
+                view = view.sliced(axis, indices.start, indices.step, indices.len);
+                taken.push(indices);
             }
         }
         axis += usize::from(!part.is_index());
@@ -141,24 +142,24 @@ pub(crate) fn check_axes(axes: usize) -> Result<(), BuildError> {
 
 /// Slices a node.
 pub(crate) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
-    Ok(viewed(node, slice_view(&node.shape(), slice)?.0))
+    Ok(apply_view(node, slice_view(&node.shape(), slice)?.0))
 }
 
 /// Selects one index of an axis, and drops the axis.
 pub(crate) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let shape = node.shape();
-    Ok(viewed(node, View::whole(&shape).at(axis, place(index as i64, axis, shape[axis])?)))
+    Ok(apply_view(node, View::whole(&shape).at(axis, resolve_index(index as i64, axis, shape[axis])?)))
 }
 
 /// Slices one axis. The caller has checked the bounds.
-pub(crate) fn ranged(node: &Arc<Node>, axis: usize, places: Steps) -> Node {
-    let step = if places.len > 1 { places.step } else { 1 };
-    viewed(node, View::whole(&node.shape()).sliced(axis, places.start, step, places.len))
+pub(crate) fn slice_axis_node(node: &Arc<Node>, axis: usize, indices: Steps) -> Node {
+    let step = if indices.len > 1 { indices.step } else { 1 };
+    apply_view(node, View::whole(&node.shape()).sliced(axis, indices.start, step, indices.len))
 }
 
 /// Reverses these axes.
-pub(crate) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
+pub(crate) fn flip_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
     for (axis, is_flipped) in axes.flags(node)?.into_iter().enumerate() {
@@ -166,7 +167,7 @@ pub(crate) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError>
             view = view.sliced(axis, shape[axis] - 1, -1, shape[axis]);
         }
     }
-    Ok(viewed(node, view))
+    Ok(apply_view(node, view))
 }
 
 /// Permutes the axes.
@@ -176,33 +177,33 @@ pub(crate) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildE
     if order.len() != axes || !(0..axes).all(|axis| order.contains(&axis)) {
         return Err(KernelError::Axes { order, axes }.into());
     }
-    Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
+    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
 }
 
 /// The axes in reverse order.
-pub(crate) fn transposed(node: &Arc<Node>) -> Node {
+pub(crate) fn transpose_node(node: &Arc<Node>) -> Node {
     let order: Dims = (0..node.grid.axes.len()).rev().collect();
-    viewed(node, View::whole(&node.shape()).permuted(&order))
+    apply_view(node, View::whole(&node.shape()).permuted(&order))
 }
 
 /// Swaps two axes.
-pub(crate) fn swapped(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
+pub(crate) fn swap_axes(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
     order.swap(node.axis(one)?, node.axis(other)?);
-    Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
+    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
 }
 
 /// Moves one axis. The others keep their order.
-pub(crate) fn moved(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, BuildError> {
+pub(crate) fn move_axis(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
     let (from, to) = (node.axis(from)?, node.axis(to)?);
     let axis = order.remove(from);
     order.insert(to, axis);
-    Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
+    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
 }
 
 /// Removes these axes, which must have length 1. [`Axes::All`] removes every axis of length 1.
-pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
+pub(crate) fn squeeze_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
     for (axis, is_named) in axes.flags(node)?.into_iter().enumerate().rev() {
@@ -215,11 +216,11 @@ pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError
             )));
         }
     }
-    Ok(viewed(node, view))
+    Ok(apply_view(node, view))
 }
 
 /// Inserts an axis of length 1 at position `axis`.
-pub(crate) fn expanded(node: &Arc<Node>, axis: isize) -> Result<Node, BuildError> {
+pub(crate) fn expand_axis(node: &Arc<Node>, axis: isize) -> Result<Node, BuildError> {
     with_new_axes(node, &[axis])
 }
 
@@ -229,28 +230,28 @@ pub(crate) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, Bui
     check_axes(count)?;
     let own = |axis: &isize| {
         let own = if *axis < 0 { count.checked_add_signed(*axis) } else { Some(axis.unsigned_abs()) };
-        let unfit = || BuildError::Shape(format!("a new axis {axis} does not fit the shape {:?}", node.shape()));
-        own.filter(|own| *own < count).ok_or_else(unfit)
+        let mismatch = || BuildError::Shape(format!("a new axis {axis} does not fit the shape {:?}", node.shape()));
+        own.filter(|own| *own < count).ok_or_else(mismatch)
     };
-    let mut places = new.iter().map(own).collect::<Result<Dims, _>>()?;
-    places.sort_unstable();
-    if places.windows(2).any(|pair| pair[0] == pair[1]) {
+    let mut indices = new.iter().map(own).collect::<Result<Dims, _>>()?;
+    indices.sort_unstable();
+    if indices.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(BuildError::Shape(format!("the new axes {new:?} name one of them twice")));
     }
-    let view = places.into_iter().fold(View::whole(&node.shape()), View::with_axis);
-    Ok(viewed(node, view))
+    let view = indices.into_iter().fold(View::whole(&node.shape()), View::with_axis);
+    Ok(apply_view(node, view))
 }
 
 /// Broadcasts to `shape`.
-pub(crate) fn repeated_to(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildError> {
+pub(crate) fn broadcast_node(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildError> {
     check_axes(shape.len())?;
     let from = node.shape();
     let view = View::broadcast(&from, shape).ok_or_else(|| KernelError::Broadcast { from, to: shape.into() })?;
-    Ok(viewed(node, view))
+    Ok(apply_view(node, view))
 }
 
 /// The view that drops the reduced axes of a reduction.
-pub(crate) fn without(reduced: &Node, axes: &[bool]) -> View {
+pub(crate) fn drop_axes_view(reduced: &Node, axes: &[bool]) -> View {
     let folded = (0..axes.len()).rev().filter(|axis| axes[*axis]);
     folded.fold(View::whole(&reduced.shape()), |view, axis| view.at(axis, 0))
 }
@@ -266,24 +267,24 @@ mod tests {
     }
 
     fn node(shape: &[usize], block: &[usize]) -> Arc<Node> {
-        let kind = NodeKind::Place { axis: 0 };
+        let kind = NodeKind::Index { axis: 0 };
         Arc::new(Node { dtype: DType::Int64, grid: Grid::regular(shape, block), kind })
     }
 
     #[test]
-    fn a_slice_keeps_the_cuts_of_its_input() {
+    fn a_slice_keeps_the_block_boundaries_of_its_input() {
         let cuts = Cuts::regular(20, 6);
-        let fall = |start, step, len| lengths(&falling(&cuts, Steps { start, step, len }));
-        assert_eq!(falling(&cuts, Steps { start: 6, step: 1, len: 9 }), Cuts::regular(9, 6));
+        let fall = |start, step, len| lengths(&sliced_chunks(&cuts, Steps { start, step, len }));
+        assert_eq!(sliced_chunks(&cuts, Steps { start: 6, step: 1, len: 9 }), Cuts::regular(9, 6));
         assert_eq!(fall(4, 1, 10), [2, 6, 2]);
         assert_eq!(fall(19, -1, 20), [2, 6, 6, 6]);
         assert_eq!(fall(1, 7, 3), [1, 1, 1]);
         assert_eq!(fall(0, 2, 10), [3, 3, 3, 1]);
         assert_eq!(
-            falling(&Cuts::of_lengths([2, 0, 5]), Steps { start: 1, step: 2, len: 3 }),
+            sliced_chunks(&Cuts::of_lengths([2, 0, 5]), Steps { start: 1, step: 2, len: 3 }),
             Cuts::of_lengths([1, 2])
         );
-        assert_eq!(falling(&cuts, Steps { start: 3, step: 1, len: 0 }), Cuts::whole(0));
+        assert_eq!(sliced_chunks(&cuts, Steps { start: 3, step: 1, len: 0 }), Cuts::whole(0));
     }
 
     #[test]
@@ -291,38 +292,38 @@ mod tests {
         let inner = Arc::new(sliced(&node(&[9, 8], &[3, 4]), s![2..;2, NewAxis, 3].as_ref()).unwrap());
         let outer = sliced(&inner, s![1..3, ..].as_ref()).unwrap();
         let NodeKind::View { input, .. } = &outer.kind else { panic!("a slice is a view") };
-        assert!(matches!(input.kind, NodeKind::Place { .. }));
+        assert!(matches!(input.kind, NodeKind::Index { .. }));
         assert_eq!(outer.shape().as_slice(), [2, 1]);
     }
 
     #[test]
-    fn repeated_axes_are_cut_to_the_usual_size() {
+    fn broadcast_axes_are_split_to_the_default_block_size() {
         let row = node(&[1 << 20], &[1 << 18]);
-        let grid = repeated_to(&row, &[1000, 1 << 20]).unwrap().grid;
+        let grid = broadcast_node(&row, &[1000, 1 << 20]).unwrap().grid;
         assert_eq!(grid.axes[1], row.grid.axes[0]);
         assert!(grid.largest() <= auto_len(DType::Int64), "{grid:?}");
-        assert_eq!(repeated_to(&node(&[], &[]), &[30, 40]).unwrap().grid, Grid::whole(&[30, 40]));
+        assert_eq!(broadcast_node(&node(&[], &[]), &[30, 40]).unwrap().grid, Grid::whole(&[30, 40]));
     }
 
     #[test]
-    fn what_does_not_exist_is_refused() {
+    fn invalid_indices_and_axes_are_rejected() {
         let x = node(&[9, 8], &[3, 4]);
         let text = |result: Result<Node, BuildError>| result.err().map(|error| error.to_string()).unwrap_or_default();
         assert_eq!(text(sliced(&x, s![-10, ..].as_ref())), "index -10 is out of range: axis 0 has 9 elements");
         assert_eq!(text(sliced(&x, s![.., 2..9].as_ref())), "the slice 2..9 does not fit: axis 1 has 8 elements");
         assert_eq!(text(sliced(&x, s![0, 0, 0].as_ref())), "a slice of 3 axes does not fit the shape [9, 8]");
         assert_eq!(
-            text(squeezed(&x, &Axes::from(1))),
+            text(squeeze_axes(&x, &Axes::from(1))),
             "axis 1 has 8 elements: only an axis of length 1 can be squeezed"
         );
         assert_eq!(text(permuted(&x, &[1])), "[1] does not name each of 2 axes once");
         assert_eq!(text(permuted(&x, &[1, -1])), "[1, 1] does not name each of 2 axes once");
-        assert_eq!(text(repeated_to(&x, &[9])), "shape [9, 8] does not broadcast to [9]");
-        assert_eq!(text(expanded(&x, -4)), "a new axis -4 does not fit the shape [9, 8]");
+        assert_eq!(text(broadcast_node(&x, &[9])), "shape [9, 8] does not broadcast to [9]");
+        assert_eq!(text(expand_axis(&x, -4)), "a new axis -4 does not fit the shape [9, 8]");
         let mut many = Arc::clone(&x);
         for _ in 2..AXES_MAX {
-            many = Arc::new(expanded(&many, 0).unwrap());
+            many = Arc::new(expand_axis(&many, 0).unwrap());
         }
-        assert_eq!(text(expanded(&many, 0)), "65 axes are too many: an array has at most 64");
+        assert_eq!(text(expand_axis(&many, 0)), "65 axes are too many: an array has at most 64");
     }
 }

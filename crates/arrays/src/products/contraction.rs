@@ -17,24 +17,24 @@ use super::matrices::{ProductAxes, sum_of_blocks, sum_of_products};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::sizes::divided;
-use crate::sorting::blocks::{FAN_IN, tree};
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::sizes::split_chunks;
+use crate::sorting::blocks::{FAN_IN, tree_reduce};
 use crate::view::View;
 
 /// The number of pairs of blocks that a task multiplies.
-const PAIRS: usize = 4;
+const PAIRS_PER_TASK: usize = 4;
 
 /// The target number of concurrent tasks.
-const PARALLEL: usize = 64;
+const TARGET_PARALLELISM: usize = 64;
 
 /// Contracts two arrays. The result has the batch axes, then the row axes, then the column axes. No input or output
 /// block has more than `elements`.
 ///
 /// # Errors
 /// If the arrays have different types.
-pub(super) fn contracted(
+pub(super) fn contract_nodes(
     left: &Arc<Node>,
     right: &Arc<Node>,
     axes: &ProductAxes,
@@ -51,8 +51,8 @@ pub(super) fn contracted(
     // Shared axes use the chunks of the larger array, which is the most expensive to transfer.
     let is_left_larger = left.nbytes() >= right.nbytes();
     let shared = |left: &Cuts, right: &Cuts| if is_left_larger { left.clone() } else { right.clone() };
-    let side = |cuts: Cuts, parts: [bool; 3]| Side { len: cuts.len().max(1), cuts, parts };
-    let mut sides: Vec<Side> = Vec::with_capacity(stack + rows + right_cuts.len());
+    let side = |cuts: Cuts, parts: [bool; 3]| ProductAxis { len: cuts.len().max(1), cuts, parts };
+    let mut sides: Vec<ProductAxis> = Vec::with_capacity(stack + rows + right_cuts.len());
     sides.extend(
         left_cuts.iter().zip(&right_cuts).take(stack).map(|(left, right)| side(shared(left, right), [true; 3])),
     );
@@ -61,26 +61,26 @@ pub(super) fn contracted(
     let result = sides.len();
     let inner = left_cuts[stack + rows..].iter().zip(&right_cuts[stack..]);
     sides.extend(inner.map(|(left, right)| side(shared(left, right), [true, true, false])));
-    shorten(&mut sides, elements);
+    shrink_blocks(&mut sides, elements);
 
-    let cuts: Vec<Cuts> = sides.iter().map(|side| suited(&side.cuts, side.len)).collect();
+    let cuts: Vec<Cuts> = sides.iter().map(|side| fit_chunks(&side.cuts, side.len)).collect();
     let (result, inner) = (grid(&cuts[..result]), grid(&cuts[result..]));
     let of_left = || result.axes[..stack + rows].iter().chain(&inner.axes);
     let of_right = || result.axes[..stack].iter().chain(&inner.axes).chain(&result.axes[stack + rows..]);
-    let (left, left_order) = behind(left, &axes.left);
-    let (right, right_order) = behind(right, &axes.right);
-    let (left_grid, right_grid) = (placed(of_left(), &left_order), placed(of_right(), &right_order));
-    let first = in_grid(&left, left_grid);
+    let (left, left_order) = strip_permutation(left, &axes.left);
+    let (right, right_order) = strip_permutation(right, &axes.right);
+    let (left_grid, right_grid) = (input_grid(of_left(), &left_order), input_grid(of_right(), &right_order));
+    let first = rechunk_to(&left, left_grid);
     // The product of an array and its own transpose needs its blocks only once.
     let is_same = Arc::ptr_eq(&left, &right) && first.grid == right_grid;
-    let second = if is_same { Arc::clone(&first) } else { in_grid(&right, right_grid) };
+    let second = if is_same { Arc::clone(&first) } else { rechunk_to(&right, right_grid) };
     let axes = ProductAxes { left: left_order, right: right_order, stack, summed };
     let algorithm = Arc::new(Contraction { axes, result: result.clone(), inner });
     Ok(Node { dtype, grid: result, kind: NodeKind::Submitted { inputs: vec![first, second], algorithm } })
 }
 
 /// An axis of a product.
-struct Side {
+struct ProductAxis {
     cuts: Cuts,
     /// The length of a block.
     len: usize,
@@ -89,7 +89,7 @@ struct Side {
 }
 
 /// Shrinks the blocks until none has more than `elements`, keeping them roughly square.
-fn shorten(sides: &mut [Side], elements: usize) {
+fn shrink_blocks(sides: &mut [ProductAxis], elements: usize) {
     let elements = elements.max(1);
     loop {
         let size = |part: usize| {
@@ -105,10 +105,10 @@ fn shorten(sides: &mut [Side], elements: usize) {
 }
 
 /// Chunks of at most `most` indices. The current chunks are kept unless they are too long or much shorter.
-pub(crate) fn suited(cuts: &Cuts, most: usize) -> Cuts {
+pub(crate) fn fit_chunks(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest > most {
-        return divided(cuts, most);
+        return split_chunks(cuts, most);
     }
     if longest.saturating_mul(4) >= most.min(cuts.len()) {
         return cuts.clone();
@@ -122,7 +122,7 @@ fn grid(cuts: &[Cuts]) -> Grid {
 }
 
 /// The grid of an input, from its chunks in contraction order.
-fn placed<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
+fn input_grid<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
     let mut axes: SmallVec<[Cuts; 4]> = order.iter().map(|_| Cuts::whole(0)).collect();
     for (axis, cuts) in order.iter().zip(cuts) {
         axes[*axis] = cuts.clone();
@@ -132,9 +132,9 @@ fn placed<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
 
 /// Looks through a view that only permutes axes, so that blocks need not be copied. Returns the base array, and `order`
 /// in terms of its axes.
-fn behind(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
+fn strip_permutation(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
     if let NodeKind::View { input, view } = &node.kind
-        && let Some(own) = order_behind(view, &input.shape())
+        && let Some(own) = base_axis_order(view, &input.shape())
     {
         return (Arc::clone(input), order.iter().map(|axis| own[*axis]).collect());
     }
@@ -142,14 +142,14 @@ fn behind(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
 }
 
 /// The base axis for each axis of a view; `None` unless the view is a pure permutation.
-fn order_behind(view: &View, behind: &[usize]) -> Option<Dims> {
+fn base_axis_order(view: &View, base: &[usize]) -> Option<Dims> {
     if view.axes.len() != view.shape.len() {
         return None;
     }
     let axes = view.shape.iter().enumerate().map(|(axis, len)| {
         let is_same = |own: &usize| {
-            let places = view.axes[*own];
-            places.axis == Some(axis as u8) && (places.start, places.step) == (0, 1) && behind[*own] == *len
+            let indices = view.axes[*own];
+            indices.axis == Some(axis as u8) && (indices.start, indices.step) == (0, 1) && base[*own] == *len
         };
         (0..view.axes.len()).find(is_same)
     });
@@ -167,12 +167,12 @@ struct Contraction {
 impl Contraction {
     /// The number of multiplication tasks per output block, and the number of independent chains that they form.
     fn steps(&self) -> (usize, usize) {
-        let steps = self.inner.count().div_ceil(PAIRS);
-        (steps, (PARALLEL / self.result.count().max(1)).clamp(1, steps))
+        let steps = self.inner.count().div_ceil(PAIRS_PER_TASK);
+        (steps, (TARGET_PARALLELISM / self.result.count().max(1)).clamp(1, steps))
     }
 
     /// The left and right block for an output block and a position along the contracted axes.
-    fn pair(&self, inputs: [&Held; 2], result: usize, inner: usize) -> (Future<AnyBlock>, Future<AnyBlock>) {
+    fn pair(&self, inputs: [&Materialized; 2], result: usize, inner: usize) -> (Future<AnyBlock>, Future<AnyBlock>) {
         let (result, inner) = (self.result.position(result), self.inner.position(inner));
         let [left, right] = inputs;
         let rows = self.axes.left.len() - self.axes.summed;
@@ -183,7 +183,7 @@ impl Contraction {
 }
 
 /// The block at a position that is given in contraction order.
-fn block<'a>(held: &Held, order: &[usize], at: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
+fn block<'a>(held: &Materialized, order: &[usize], at: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
     let mut position = Dims::from_elem(0, order.len());
     for (axis, at) in order.iter().zip(at) {
         position[*axis] = *at;
@@ -209,7 +209,7 @@ impl Algorithm for Contraction {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [left, right] = &inputs[..] else { unreachable!("a product has two inputs") };
         let (steps, sums) = self.steps();
@@ -218,14 +218,14 @@ impl Algorithm for Contraction {
             let sums = (0..sums).filter_map(|sum| {
                 let steps = sum * steps / sums..(sum + 1) * steps / sums;
                 steps.fold(None, |before: Option<Future<AnyBlock>>, step| {
-                    let inner = step * PAIRS..self.inner.count().min((step + 1) * PAIRS);
+                    let inner = step * PAIRS_PER_TASK..self.inner.count().min((step + 1) * PAIRS_PER_TASK);
                     let (left, right): (Vec<_>, Vec<_>) =
                         inner.map(|inner| self.pair([left, right], result, inner)).unzip();
                     let before: Vec<_> = before.into_iter().collect();
                     Some(cluster.submit(multiply::task(before, left, right, &self.axes, &shape)))
                 })
             });
-            tree(sums.collect(), FAN_IN, |sums| cluster.submit(add::task(sums)))
+            tree_reduce(sums.collect(), FAN_IN, |sums| cluster.submit(add::task(sums)))
         });
         let blocks = blocks.collect();
         Box::pin(std::future::ready(Ok(blocks)))
@@ -261,9 +261,9 @@ mod tests {
 
     fn sides(lens: [usize; 3], elements: usize) -> Vec<usize> {
         let parts = [[true, false, true], [false, true, true], [true, true, false]];
-        let side = |(len, parts)| Side { cuts: Cuts::whole(len), len, parts };
-        let mut sides: Vec<Side> = lens.into_iter().zip(parts).map(side).collect();
-        shorten(&mut sides, elements);
+        let side = |(len, parts)| ProductAxis { cuts: Cuts::whole(len), len, parts };
+        let mut sides: Vec<ProductAxis> = lens.into_iter().zip(parts).map(side).collect();
+        shrink_blocks(&mut sides, elements);
         sides.into_iter().map(|side| side.len).collect()
     }
 
@@ -277,11 +277,11 @@ mod tests {
     }
 
     #[test]
-    fn present_blocks_stay_unless_they_are_too_long_or_much_too_short() {
-        assert_eq!(suited(&Cuts::regular(9000, 1500), 2048), Cuts::regular(9000, 1500));
-        assert_eq!(suited(&Cuts::regular(9000, 100), 2048), Cuts::regular(9000, 1800));
-        assert_eq!(suited(&Cuts::regular(9000, 3000), 2048), Cuts::regular(9000, 1500));
-        assert_eq!(suited(&Cuts::regular(90, 30), 2048), Cuts::regular(90, 30));
-        assert_eq!(suited(&Cuts::whole(0), 1), Cuts::whole(0));
+    fn current_chunks_are_kept_unless_too_long_or_much_too_short() {
+        assert_eq!(fit_chunks(&Cuts::regular(9000, 1500), 2048), Cuts::regular(9000, 1500));
+        assert_eq!(fit_chunks(&Cuts::regular(9000, 100), 2048), Cuts::regular(9000, 1800));
+        assert_eq!(fit_chunks(&Cuts::regular(9000, 3000), 2048), Cuts::regular(9000, 1500));
+        assert_eq!(fit_chunks(&Cuts::regular(90, 30), 2048), Cuts::regular(90, 30));
+        assert_eq!(fit_chunks(&Cuts::whole(0), 1), Cuts::whole(0));
     }
 }

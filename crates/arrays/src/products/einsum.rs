@@ -2,14 +2,14 @@
 
 use starling_kernels::Dims;
 
-use super::named::{Name, UNNAMED, unnamed};
+use super::named::{AxisLabel, FIRST_ELLIPSIS_LABEL, ellipsis_labels};
 use crate::error::BuildError;
 
 /// The axis labels of the inputs and of the result.
 #[derive(Debug, PartialEq)]
 pub(super) struct Subscripts {
-    pub(super) arrays: Vec<Vec<Name>>,
-    pub(super) result: Vec<Name>,
+    pub(super) arrays: Vec<Vec<AxisLabel>>,
+    pub(super) result: Vec<AxisLabel>,
 }
 
 impl Subscripts {
@@ -33,31 +33,31 @@ impl Subscripts {
         let mut arrays = Vec::with_capacity(terms.len());
         let mut rest = 0;
         for (term, shape) in terms.into_iter().zip(shapes) {
-            let (before, has_rest, behind) = letters(term).map_err(problem)?;
-            let named = before.len() + behind.len();
-            let open = shape.len().checked_sub(named).filter(|open| has_rest || *open == 0);
+            let (before, has_ellipsis, after) = letters(term).map_err(problem)?;
+            let named = before.len() + after.len();
+            let open = shape.len().checked_sub(named).filter(|open| has_ellipsis || *open == 0);
             let Some(open) = open else {
                 return Err(problem(format!("`{term}` names {named} axes, but that array has the shape {shape:?}")));
             };
             rest = rest.max(open);
-            arrays.push([before, unnamed(open), behind].concat());
+            arrays.push([before, ellipsis_labels(open), after].concat());
         }
         let Some(result) = result else {
             let all = arrays.concat();
-            let mut once: Vec<Name> = all.iter().copied().filter(|name| *name < UNNAMED).collect();
+            let mut once: Vec<AxisLabel> = all.iter().copied().filter(|name| *name < FIRST_ELLIPSIS_LABEL).collect();
             once.sort_unstable();
-            let is_single = |name: &Name| all.iter().filter(|other| *other == name).count() == 1;
+            let is_single = |name: &AxisLabel| all.iter().filter(|other| *other == name).count() == 1;
             once.retain(is_single);
-            return Ok(Subscripts { arrays, result: [unnamed(rest), once].concat() });
+            return Ok(Subscripts { arrays, result: [ellipsis_labels(rest), once].concat() });
         };
-        let (before, has_rest, behind) = letters(result).map_err(problem)?;
-        if rest > 0 && !has_rest {
+        let (before, has_ellipsis, after) = letters(result).map_err(problem)?;
+        if rest > 0 && !has_ellipsis {
             return Err(problem("the result lacks the axes of `...`: write `...` there, too".to_owned()));
         }
-        let result = [before, unnamed(rest), behind].concat();
-        for (place, name) in result.iter().enumerate().filter(|(_, name)| **name < UNNAMED) {
+        let result = [before, ellipsis_labels(rest), after].concat();
+        for (position, name) in result.iter().enumerate().filter(|(_, name)| **name < FIRST_ELLIPSIS_LABEL) {
             let letter = char::from_u32(*name).unwrap_or_default();
-            if result[..place].contains(name) {
+            if result[..position].contains(name) {
                 return Err(problem(format!("the result has `{letter}` twice")));
             }
             if !arrays.iter().any(|names| names.contains(name)) {
@@ -69,15 +69,15 @@ impl Subscripts {
 }
 
 /// The letters before `...`, whether it is present, and the letters after it.
-fn letters(term: &str) -> Result<(Vec<Name>, bool, Vec<Name>), String> {
-    let names = |part: &str| -> Result<Vec<Name>, String> {
+fn letters(term: &str) -> Result<(Vec<AxisLabel>, bool, Vec<AxisLabel>), String> {
+    let names = |part: &str| -> Result<Vec<AxisLabel>, String> {
         if let Some(other) = part.chars().find(|letter| !letter.is_alphabetic()) {
             return Err(format!("`{term}` has `{other}`: each axis is one letter, and `...` stands for any others"));
         }
-        Ok(part.chars().map(Name::from).collect())
+        Ok(part.chars().map(AxisLabel::from).collect())
     };
     match term.split_once("...") {
-        Some((before, behind)) => Ok((names(before)?, true, names(behind)?)),
+        Some((before, after)) => Ok((names(before)?, true, names(after)?)),
         None => Ok((names(term)?, false, Vec::new())),
     }
 }
@@ -88,10 +88,12 @@ mod tests {
 
     fn parse(text: &str, shapes: &[&[usize]]) -> Result<(Vec<String>, String), String> {
         let shapes: Vec<Dims> = shapes.iter().map(|shape| Dims::from(*shape)).collect();
-        let words = |names: &Vec<Name>| -> String {
+        let words = |names: &Vec<AxisLabel>| -> String {
             names
                 .iter()
-                .map(|name| char::from_u32(*name).unwrap_or_else(|| char::from(b'0' + (name - UNNAMED) as u8)))
+                .map(|name| {
+                    char::from_u32(*name).unwrap_or_else(|| char::from(b'0' + (name - FIRST_ELLIPSIS_LABEL) as u8))
+                })
                 .collect()
         };
         let found = Subscripts::parse(text, &shapes).map_err(|problem| problem.to_string())?;
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_subscripts_give_the_reason() {
         let error = |text: &str, shapes: &[&[usize]]| parse(text, shapes).unwrap_err();
         let square: &[usize] = &[2, 2];
         assert!(error("ij,jk", &[square]).ends_with("name the axes of 2 arrays, but there are 1"));

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use starling_kernels::{Chunk, Complex32, Complex64, Dims, Element, KernelError};
 
 /// Up to this many multiplications, the naive loop beats the setup cost of an optimized kernel.
-const SMALL: usize = 512;
+const NAIVE_MULTIPLICATIONS_MAX: usize = 512;
 
 /// The tile of the right matrix that the naive loop keeps in the cache.
-const CACHED: (usize, usize) = (64, 1024);
+const CACHE_TILE: (usize, usize) = (64, 1024);
 
 /// The roles of two blocks' axes in a batched matrix product.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,20 +37,21 @@ pub(super) fn sum_of_products<T: Multiply>(
     axes: &ProductAxes,
     shape: &[usize],
 ) -> Result<Chunk, KernelError> {
-    let unfit = || KernelError::Argument("the blocks of a product do not fit each other".to_owned());
+    let mismatch = || KernelError::Argument("the blocks of a product do not fit each other".to_owned());
     let mut sums = match before {
-        Some(before) => before.to_contiguous().elements::<T>().ok_or_else(unfit)?.to_vec(),
+        Some(before) => before.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec(),
         None => vec![T::Stored::default(); shape.iter().product()],
     };
     for (left, right) in pairs {
         let (left, right) = (left.permuted(&axes.left)?, right.permuted(&axes.right)?);
         let rows = left.shape().len().saturating_sub(axes.stack + axes.summed);
-        let (left, right) = (stackable(left, axes.stack, rows), stackable(right, axes.stack, axes.summed));
+        let (left, right) =
+            (to_matrix_layout(left, axes.stack, rows), to_matrix_layout(right, axes.stack, axes.summed));
         let left = Stack::of::<T>(&left, axes.stack, rows)?;
         let right = Stack::of::<T>(&right, axes.stack, axes.summed)?;
         let ([count, rows, inner], [others, terms, columns]) = (left.lens, right.lens);
         if (count, inner) != (others, terms) || count * rows * columns != sums.len() {
-            return Err(unfit());
+            return Err(mismatch());
         }
         if sums.is_empty() || inner == 0 {
             continue;
@@ -68,11 +69,11 @@ pub(super) fn sum_of_products<T: Multiply>(
 /// If their shapes or types differ.
 pub(super) fn sum_of_blocks<T: Multiply>(blocks: &[&Chunk]) -> Result<Chunk, KernelError> {
     let Some((first, others)) = blocks.split_first() else { return Err(KernelError::Empty("a sum of blocks")) };
-    let unfit = || KernelError::Argument("the blocks of a sum do not fit each other".to_owned());
-    let mut sums = first.to_contiguous().elements::<T>().ok_or_else(unfit)?.to_vec();
+    let mismatch = || KernelError::Argument("the blocks of a sum do not fit each other".to_owned());
+    let mut sums = first.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec();
     for other in others {
         let other = other.to_contiguous();
-        let terms = other.elements::<T>().filter(|_| other.shape() == first.shape()).ok_or_else(unfit)?;
+        let terms = other.elements::<T>().filter(|_| other.shape() == first.shape()).ok_or_else(mismatch)?;
         for (sum, term) in sums.iter_mut().zip(terms) {
             *sum = T::plus(*sum, *term);
         }
@@ -134,7 +135,7 @@ pub(crate) struct Stack<'a, S> {
 }
 
 /// The chunk in a layout that [`Stack::of`] accepts. Copies only if necessary.
-pub(crate) fn stackable(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
+pub(crate) fn to_matrix_layout(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
     if steps(&chunk, stack, rows).is_some() { chunk } else { chunk.to_contiguous() }
 }
 
@@ -148,9 +149,9 @@ impl<'a, S> Stack<'a, S> {
         stack: usize,
         rows: usize,
     ) -> Result<Stack<'a, S>, KernelError> {
-        let unfit =
+        let mismatch =
             || KernelError::Argument(format!("a block of shape {:?} is not a stack of matrices", chunk.shape()));
-        let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(unfit)?;
+        let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(mismatch)?;
         Ok(Stack {
             elements: chunk.buffer::<T>()?,
             offset: chunk.offset(),
@@ -163,7 +164,7 @@ impl<'a, S> Stack<'a, S> {
     pub(crate) fn matrix(&self, number: usize) -> Matrix<'a, S> {
         let [_, rows, columns] = self.lens;
         let start = self.offset.wrapping_add_signed(number as isize * self.steps[0]);
-        let is_transposed = !is_plain((rows, self.steps[1]), (columns, self.steps[2]));
+        let is_transposed = !is_row_major((rows, self.steps[1]), (columns, self.steps[2]));
         // The stride of a single row is arbitrary.
         let (lines, step, len) =
             if is_transposed { (columns, self.steps[2], rows) } else { (rows, self.steps[1], columns) };
@@ -173,24 +174,24 @@ impl<'a, S> Stack<'a, S> {
 }
 
 /// A length and a stride, in elements.
-type Steps = (usize, isize);
+type LenStride = (usize, isize);
 
 /// True if each row (or column) is contiguous, and they do not overlap.
-fn is_plain(lines: Steps, elements: Steps) -> bool {
+fn is_row_major(lines: LenStride, elements: LenStride) -> bool {
     (elements.0 <= 1 || elements.1 == 1) && (lines.0 <= 1 || lines.1 >= elements.0 as isize)
 }
 
 /// The lengths and strides of the matrices, rows and columns; `None` if the chunk must be copied.
-fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[Steps; 3]> {
-    let axes: Vec<Steps> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
+fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[LenStride; 3]> {
+    let axes: Vec<LenStride> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
     let (stack, matrix) = axes.split_at_checked(stack)?;
     let (rows, columns) = matrix.split_at_checked(rows)?;
-    let (stack, rows, columns) = (as_one(stack)?, as_one(rows)?, as_one(columns)?);
-    (is_plain(rows, columns) || is_plain(columns, rows)).then_some([stack, rows, columns])
+    let (stack, rows, columns) = (coalesce_axes(stack)?, coalesce_axes(rows)?, coalesce_axes(columns)?);
+    (is_row_major(rows, columns) || is_row_major(columns, rows)).then_some([stack, rows, columns])
 }
 
 /// Coalesces axes into one; `None` if they have no common stride.
-fn as_one(axes: &[Steps]) -> Option<Steps> {
+fn coalesce_axes(axes: &[LenStride]) -> Option<LenStride> {
     if axes.iter().any(|axis| axis.0 == 0) {
         return Some((0, 1));
     }
@@ -207,7 +208,7 @@ pub(super) trait Multiply: Element {
 
     /// Adds the product of two matrices to the row-major `sums`.
     fn add_product(left: Matrix<'_, Self::Stored>, right: Matrix<'_, Self::Stored>, sums: &mut [Self::Stored]) {
-        add_plainly::<Self>(left, right, sums);
+        add_product_naive::<Self>(left, right, sums);
     }
 }
 
@@ -241,8 +242,8 @@ macro_rules! inexact {
             }
 
             fn add_product(left: Matrix<'_, $type>, right: Matrix<'_, $type>, sums: &mut [$type]) {
-                if left.rows.saturating_mul(left.columns).saturating_mul(right.columns) <= SMALL {
-                    add_plainly::<$type>(left, right, sums);
+                if left.rows.saturating_mul(left.columns).saturating_mul(right.columns) <= NAIVE_MULTIPLICATIONS_MAX {
+                    add_product_naive::<$type>(left, right, sums);
                 } else {
                     large::add_product(left, right, sums);
                 }
@@ -266,14 +267,14 @@ impl Multiply for bool {
     }
 }
 
-fn add_plainly<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_, T::Stored>, sums: &mut [T::Stored]) {
+fn add_product_naive<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_, T::Stored>, sums: &mut [T::Stored]) {
     let (elements, step) = right.by_rows();
-    for column in (0..right.columns).step_by(CACHED.1) {
-        let columns = column..right.columns.min(column + CACHED.1);
-        for first in (0..right.rows).step_by(CACHED.0) {
+    for column in (0..right.columns).step_by(CACHE_TILE.1) {
+        let columns = column..right.columns.min(column + CACHE_TILE.1);
+        for first in (0..right.rows).step_by(CACHE_TILE.0) {
             for (row, sums) in sums.chunks_exact_mut(right.columns).enumerate() {
                 let sums = &mut sums[columns.clone()];
-                for inner in first..right.rows.min(first + CACHED.0) {
+                for inner in first..right.rows.min(first + CACHE_TILE.0) {
                     let factor = left.at(row, inner);
                     let terms = &elements[inner * step..][columns.clone()];
                     for (sum, term) in sums.iter_mut().zip(terms) {
@@ -310,17 +311,17 @@ mod large {
 
     pub(super) fn add_product<T: Element + LinalgScalar>(left: Matrix<'_, T>, right: Matrix<'_, T>, sums: &mut [T]) {
         let one = T::of_i64(1);
-        let mut sums = ArrayViewMut2::from_shape((left.rows, right.columns), sums).unwrap_or_else(unfit);
+        let mut sums = ArrayViewMut2::from_shape((left.rows, right.columns), sums).unwrap_or_else(mismatch);
         general_mat_mul(one, &view(left), &view(right), one, &mut sums);
     }
 
     fn view<T>(matrix: Matrix<'_, T>) -> ArrayView2<'_, T> {
         let steps = if matrix.is_transposed { (1, matrix.step) } else { (matrix.step, 1) };
         let shape = (matrix.rows, matrix.columns).strides(steps);
-        ArrayView2::from_shape(shape, matrix.elements).unwrap_or_else(unfit)
+        ArrayView2::from_shape(shape, matrix.elements).unwrap_or_else(mismatch)
     }
 
-    fn unfit<T>(error: ShapeError) -> T {
+    fn mismatch<T>(error: ShapeError) -> T {
         unreachable!("a matrix has as many elements as its shape says: {error}")
     }
 }

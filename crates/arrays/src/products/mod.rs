@@ -17,15 +17,15 @@ use starling_kernels::reduce::Fold;
 use starling_kernels::{Element, Kind, Op, Reduction};
 
 use self::einsum::Subscripts;
-use self::named::{Name, Named, product, summed, unnamed};
+use self::named::{AxisLabel, LabelledArray, ellipsis_labels, product, sum_axes};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::broadcast;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 use crate::types::Number;
 
 #[cfg(feature = "linalg")]
-pub(crate) use self::contraction::suited;
+pub(crate) use self::contraction::fit_chunks;
 
 /// Products of matrices. The results have the type of the elements: integers wrap around, and booleans are combined
 /// by *and* and *or*. With the feature `linalg`, large matrices of floating-point numbers are multiplied two to four
@@ -44,7 +44,7 @@ impl AnyArray {
     #[track_caller]
     pub fn matmul(&self, other: &AnyArray) -> AnyArray {
         match matmul_names(&self.shape(), &other.shape()) {
-            Ok((left, right, result)) => self.multiplied(other, left, right, &result),
+            Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
             Err(problem) => self.then(&[other], |_, _| Err(problem)),
         }
     }
@@ -78,7 +78,7 @@ impl AnyArray {
     #[track_caller]
     pub fn tensordot(&self, other: &AnyArray, axes: impl AsRef<[isize]>, others: impl AsRef<[isize]>) -> AnyArray {
         match tensordot_names(&self.shape(), &other.shape(), axes.as_ref(), others.as_ref()) {
-            Ok((left, right, result)) => self.multiplied(other, left, right, &result),
+            Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
             Err(problem) => self.then(&[other], |_, _| Err(problem)),
         }
     }
@@ -104,7 +104,7 @@ impl AnyArray {
         match Subscripts::parse(subscripts, &shapes) {
             Ok(Subscripts { arrays: names, result }) => {
                 let factors = arrays.into_iter().zip(names);
-                product(factors.map(|(array, names)| Named { array: array.clone(), names }).collect(), &result)
+                product(factors.map(|(array, names)| LabelledArray { array: array.clone(), names }).collect(), &result)
             }
             Err(problem) => self.then(others, |_, _| Err(problem)),
         }
@@ -134,7 +134,7 @@ impl AnyArray {
     pub fn vecdot(&self, other: &AnyArray, axis: isize) -> AnyArray {
         let is_complex = self.dtype().kind() == Kind::Complex;
         let own = if is_complex { self.apply(Op::Conj, &[]) } else { self.clone() };
-        summed(&own.apply(Op::Mul, &[other]), vec![axis])
+        sum_axes(&own.apply(Op::Mul, &[other]), vec![axis])
     }
 
     /// The Kronecker product: this array, with each element replaced by its product with all of `other`.
@@ -177,9 +177,15 @@ impl AnyArray {
     }
 
     #[track_caller]
-    fn multiplied(&self, other: &AnyArray, left: Vec<Name>, right: Vec<Name>, result: &[Name]) -> AnyArray {
-        let left = Named { array: self.clone(), names: left };
-        product(vec![left, Named { array: other.clone(), names: right }], result)
+    fn multiply_labelled(
+        &self,
+        other: &AnyArray,
+        left: Vec<AxisLabel>,
+        right: Vec<AxisLabel>,
+        result: &[AxisLabel],
+    ) -> AnyArray {
+        let left = LabelledArray { array: self.clone(), names: left };
+        product(vec![left, LabelledArray { array: other.clone(), names: right }], result)
     }
 }
 
@@ -192,7 +198,7 @@ typed! {
     kron(other: &Array<T>);
 }
 
-known! { Number:
+typed_result! { Number:
     trace(offset: isize) gives T::Sum;
 }
 
@@ -206,7 +212,7 @@ impl<T: Element> Array<T> {
 }
 
 /// The einsum labels of two inputs and of their product.
-type PairNames = (Vec<Name>, Vec<Name>, Vec<Name>);
+type PairNames = (Vec<AxisLabel>, Vec<AxisLabel>, Vec<AxisLabel>);
 
 /// The einsum labels for `matmul`.
 fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError> {
@@ -221,14 +227,14 @@ fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError
              right one {rows} rows"
         )));
     }
-    let (before, behind) = (&left[..left.len().saturating_sub(2)], &right[..right.len().saturating_sub(2)]);
-    let stack = broadcast(before, behind)?.len();
-    let [row, inner, column] = ['r', 'i', 'c'].map(|letter| [Name::from(letter)]);
+    let (left_batch, right_batch) = (&left[..left.len().saturating_sub(2)], &right[..right.len().saturating_sub(2)]);
+    let stack = broadcast(left_batch, right_batch)?.len();
+    let [row, inner, column] = ['r', 'i', 'c'].map(|letter| [AxisLabel::from(letter)]);
     let (row, column) = (&row[..usize::from(left.len() > 1)], &column[..usize::from(right.len() > 1)]);
     Ok((
-        [&unnamed(before.len())[..], row, &inner].concat(),
-        [&unnamed(behind.len())[..], &inner, column].concat(),
-        [&unnamed(stack)[..], row, column].concat(),
+        [&ellipsis_labels(left_batch.len())[..], row, &inner].concat(),
+        [&ellipsis_labels(right_batch.len())[..], &inner, column].concat(),
+        [&ellipsis_labels(stack)[..], row, column].concat(),
     ))
 }
 
@@ -238,15 +244,15 @@ fn tensordot_names(left: &[usize], right: &[usize], axes: &[isize], others: &[is
         let (own, other) = (axes.len(), others.len());
         return Err(BuildError::Shape(format!("tensordot takes pairs of axes, but {own} and {other} were named")));
     }
-    let place = |shape: &[usize], axis: isize| {
+    let resolve_axis = |shape: &[usize], axis: isize| {
         let own = if axis < 0 { shape.len().checked_add_signed(axis) } else { Some(axis.unsigned_abs()) };
         own.filter(|own| *own < shape.len()).ok_or_else(|| BuildError::Axis { axis, shape: shape.into() })
     };
-    let own: Vec<Name> = (0..left.len() as Name).collect();
-    let mut names: Vec<Name> = (left.len() as Name..).take(right.len()).collect();
+    let own: Vec<AxisLabel> = (0..left.len() as AxisLabel).collect();
+    let mut names: Vec<AxisLabel> = (left.len() as AxisLabel..).take(right.len()).collect();
     let mut summed = Vec::with_capacity(axes.len());
     for (axis, other) in axes.iter().zip(others) {
-        let (axis, other) = (place(left, *axis)?, place(right, *other)?);
+        let (axis, other) = (resolve_axis(left, *axis)?, resolve_axis(right, *other)?);
         if left[axis] != right[other] {
             return Err(BuildError::Shape(format!(
                 "axis {axis} of shape {left:?} and axis {other} of shape {right:?} differ in length"

@@ -17,7 +17,7 @@ fn numbers<T: Number>(shape: &[usize], seed: usize) -> ArrayD<T> {
 }
 
 /// A naive einsum, one element at a time.
-fn plain_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>>(
+fn naive_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>>(
     text: &str,
     arrays: &[&ArrayD<T>],
 ) -> ArrayD<T> {
@@ -30,9 +30,9 @@ fn plain_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T
             *known = (*known).max(*len);
         }
     }
-    let place =
+    let index =
         |letters: &str, at: &BTreeMap<char, usize>| letters.chars().map(|letter| at[&letter]).collect::<Vec<_>>();
-    let mut sums = ArrayD::from_elem(IxDyn(&place(result, &lens)), T::of_i64(0));
+    let mut sums = ArrayD::from_elem(IxDyn(&index(result, &lens)), T::of_i64(0));
     for mut number in 0..lens.values().product() {
         let mut at = BTreeMap::new();
         for (letter, len) in &lens {
@@ -40,14 +40,14 @@ fn plain_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T
             number /= len;
         }
         let product = inputs.iter().zip(arrays).fold(T::of_i64(1), |product, (letters, array)| {
-            let own: Vec<usize> = place(letters, &at)
+            let own: Vec<usize> = index(letters, &at)
                 .iter()
                 .zip(array.shape())
                 .map(|(at, len)| if *len == 1 { 0 } else { *at })
                 .collect();
             product * array[&own[..]]
         });
-        let own = &mut sums[&place(result, &at)[..]];
+        let own = &mut sums[&index(result, &at)[..]];
         *own = *own + product;
     }
     sums
@@ -72,7 +72,7 @@ async fn check<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>
     ];
     for (text, shapes) in equations {
         let plain: Vec<ArrayD<T>> = shapes.iter().enumerate().map(|(seed, shape)| numbers(shape, seed + 5)).collect();
-        let expected = plain_einsum(text, &plain.iter().collect::<Vec<_>>());
+        let expected = naive_einsum(text, &plain.iter().collect::<Vec<_>>());
         for block in [0, 3, 2] {
             let arrays: Vec<Array<T>> = plain
                 .iter()
@@ -86,7 +86,7 @@ async fn check<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn einsum_equals_plain_sums() {
+async fn einsum_matches_the_naive_sums() {
     let cluster = Cluster::local(2).await.unwrap();
     check::<f64>(&cluster).await;
     check::<i32>(&cluster).await;
@@ -94,7 +94,7 @@ async fn einsum_equals_plain_sums() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_matrices_equal_those_of_ndarray() {
+async fn large_products_match_ndarray() {
     let cluster = Cluster::local(2).await.unwrap();
     let whole =
         |shape: [usize; 2], seed: usize| numbers::<f64>(&shape, seed).into_dimensionality::<ndarray::Ix2>().unwrap();
@@ -118,42 +118,42 @@ async fn long_sums_are_split_and_added() {
     assert_eq!(x.matmul(&x.t()).compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
     // 20 blocks along the contracted axis: 5 tasks, and one that adds their sums.
     let product = x.untyped().then(&[], |node, _| {
-        let node = crate::node::rechunk::in_grid(node, crate::Grid::regular(&[3, 400], &[3, 20]));
+        let node = crate::node::rechunk::rechunk_to(node, crate::Grid::regular(&[3, 400], &[3, 20]));
         let axes = super::matrices::ProductAxes {
             left: [0, 1].into_iter().collect(),
             right: [1, 0].into_iter().collect(),
             stack: 0,
             summed: 1,
         };
-        super::contraction::contracted(&node, &node, &axes, 60)
+        super::contraction::contract_nodes(&node, &node, &axes, 60)
     });
     assert_eq!(product.typed::<i64>().unwrap().compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn matmul_broadcasts_and_takes_single_axes() {
+async fn matmul_broadcasts_and_accepts_vectors() {
     let cluster = Cluster::local(2).await.unwrap();
     let give = |shape: &[usize], seed: usize| {
         let plain = numbers::<f64>(shape, seed);
         (Array::from_ndarray(&cluster, plain.view(), vec![2; shape.len()]), plain)
     };
     let ((x, a), (y, b), (z, c)) = (give(&[4, 3, 5], 1), give(&[5, 6], 2), give(&[5], 3));
-    assert_eq!(x.matmul(&y).compute().await.unwrap(), plain_einsum("bij,jk->bik", &[&a, &b]));
-    assert_eq!(x.matmul(&z).compute().await.unwrap(), plain_einsum("bij,j->bi", &[&a, &c]));
-    assert_eq!(z.matmul(&y).compute().await.unwrap(), plain_einsum("j,jk->k", &[&c, &b]));
+    assert_eq!(x.matmul(&y).compute().await.unwrap(), naive_einsum("bij,jk->bik", &[&a, &b]));
+    assert_eq!(x.matmul(&z).compute().await.unwrap(), naive_einsum("bij,j->bi", &[&a, &c]));
+    assert_eq!(z.matmul(&y).compute().await.unwrap(), naive_einsum("j,jk->k", &[&c, &b]));
     assert_eq!(z.matmul(&z).value().await.unwrap(), c.iter().map(|c| c * c).sum::<f64>());
     let (several, d) = give(&[2, 1, 5, 3], 4);
-    assert_eq!(x.matmul(&several).compute().await.unwrap(), plain_einsum("bij,abjk->abik", &[&a, &d]));
+    assert_eq!(x.matmul(&several).compute().await.unwrap(), naive_einsum("bij,abjk->abik", &[&a, &d]));
     // Unlike matmul, dot pairs every matrix of one array with every matrix of the other.
-    assert_eq!(x.dot(&several).compute().await.unwrap(), plain_einsum("bij,acjk->biack", &[&a, &d]));
+    assert_eq!(x.dot(&several).compute().await.unwrap(), naive_einsum("bij,acjk->biack", &[&a, &d]));
     assert_eq!(x.dot(&y).compute().await.unwrap(), x.matmul(&y).compute().await.unwrap());
-    assert_eq!(y.tensordot(&x, [0], [-1]).compute().await.unwrap(), plain_einsum("jk,bij->kbi", &[&b, &a]));
+    assert_eq!(y.tensordot(&x, [0], [-1]).compute().await.unwrap(), naive_einsum("jk,bij->kbi", &[&b, &a]));
     let no_axes: [isize; 0] = [];
     assert_eq!(z.tensordot(&z, no_axes, no_axes).compute().await.unwrap(), z.outer(&z).compute().await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn vectors_diagonals_and_tiles() {
+async fn vector_products_trace_and_kron() {
     let cluster = Cluster::local(2).await.unwrap();
     let i = Complex64::new(0.0, 1.0);
     let z = Array::from_ndarray(&cluster, arr2(&[[i, 2.0 * i], [1.0 + i, i]]), [1, 1]);
@@ -186,7 +186,7 @@ async fn empty_axes_give_zeros_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shapes_that_do_not_fit_are_mistakes_of_the_caller() {
+async fn incompatible_shapes_are_build_errors() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::<f64>::zeros(&cluster, [3, 4], Blocks::Auto);
     let error = |array: &Array<f64>| array.check().unwrap_err().to_string();

@@ -27,12 +27,12 @@ use starling_kernels::{Chunk, Element, Kernel, KernelError, Operand, Program, Sr
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
-use crate::node::views::viewed;
+use crate::node::views::apply_view;
 use crate::sizes::Blocks;
 use crate::view::View;
 
 /// The longest axis for which the client computes a permutation. That takes about a second.
-const ORDER_MAX: usize = 1 << 23;
+const PERMUTATION_LEN_MAX: usize = 1 << 23;
 
 /// Uniform numbers in `low..high`.
 #[track_caller]
@@ -44,8 +44,8 @@ pub fn uniform(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = drawn(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
-    stretched(numbers, high - low, low)
+    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
+    scale_and_shift(numbers, high - low, low)
 }
 
 /// Numbers of the normal distribution with this mean and standard deviation.
@@ -58,8 +58,8 @@ pub fn normal(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = drawn(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
-    stretched(numbers, deviation, mean)
+    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
+    scale_and_shift(numbers, deviation, mean)
 }
 
 /// Numbers of the exponential distribution with this mean, which NumPy calls its scale.
@@ -71,7 +71,7 @@ pub fn exponential(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    stretched(drawn(cluster, shape.as_ref(), Distribution::Exponential, seed.into(), blocks), mean, 0.0)
+    scale_and_shift(sample_array(cluster, shape.as_ref(), Distribution::Exponential, seed.into(), blocks), mean, 0.0)
 }
 
 /// Numbers of the gamma distribution with this shape parameter and scale, whose product is their mean.
@@ -85,7 +85,7 @@ pub fn gamma(
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
     let distribution = Distribution::Gamma { shape: parameter };
-    stretched(drawn(cluster, shape.as_ref(), distribution, seed.into(), blocks), scale, 0.0)
+    scale_and_shift(sample_array(cluster, shape.as_ref(), distribution, seed.into(), blocks), scale, 0.0)
 }
 
 /// Uniform integers in `low..high`.
@@ -98,7 +98,7 @@ pub fn integers(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Integers { low, high }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Integers { low, high }, seed.into(), blocks)
 }
 
 /// Samples of the Poisson distribution with this mean.
@@ -110,7 +110,7 @@ pub fn poisson(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
 }
 
 /// Samples of the binomial distribution with this number of trials and success probability `chance`.
@@ -123,7 +123,7 @@ pub fn binomial(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
 }
 
 /// Samples of the geometric distribution: the number of trials up to the first success, with success probability
@@ -136,7 +136,7 @@ pub fn geometric(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
 }
 
 /// A random permutation of `0..len`, which the workers compute by sorting random keys.
@@ -147,7 +147,7 @@ pub fn permutation(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    let keys = drawn::<f64>(cluster, &[len], Distribution::Uniform, seed.into(), blocks);
+    let keys = sample_array::<f64>(cluster, &[len], Distribution::Uniform, seed.into(), blocks);
     Array::of(keys.untyped().argsort(0))
 }
 
@@ -165,7 +165,7 @@ pub fn permutation(
 #[track_caller]
 pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option<u64>>) -> Array<T> {
     let seed = seed.into();
-    picked(array, axis, |len| order(len, seed))
+    take_random(array, axis, |len| local_permutation(len, seed))
 }
 
 /// Samples `count` elements along the first axis, in random order: with replacement if `repeats`.
@@ -182,16 +182,16 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
 #[track_caller]
 pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: impl Into<Option<u64>>) -> Array<T> {
     let seed = seed.into();
-    picked(array, 0, |len| {
+    take_random(array, 0, |len| {
         if repeats && count > 0 {
-            return numbers(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(places);
+            return sample_locally(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(to_indices);
         }
         if count > len {
-            return Err(argument(format!(
+            return Err(argument_error(format!(
                 "{count} distinct indices cannot be chosen out of {len}: sample with replacement"
             )));
         }
-        let mut chosen = order(len, seed)?;
+        let mut chosen = local_permutation(len, seed)?;
         chosen.truncate(count);
         Ok(chosen)
     })
@@ -199,7 +199,7 @@ pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: i
 
 /// Samples of a distribution whose dtype is `T`.
 #[track_caller]
-fn drawn<T: Element>(
+fn sample_array<T: Element>(
     cluster: &Cluster,
     shape: &[usize],
     distribution: Distribution,
@@ -208,18 +208,18 @@ fn drawn<T: Element>(
 ) -> Array<T> {
     let seed = seed.unwrap_or_else(new_seed);
     let kind = distribution.check().map(|()| NodeKind::Random { seed, distribution }).map_err(BuildError::from);
-    Array::of(AnyArray::made(cluster, distribution.dtype(), shape, blocks, kind))
+    Array::of(AnyArray::new_leaf(cluster, distribution.dtype(), shape, blocks, kind))
 }
 
 /// `numbers * scale + offset`, omitting identity operations. A negative or non-finite scale is an error.
 #[track_caller]
-fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
+fn scale_and_shift(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if !(scale >= 0.0 && scale.is_finite() && offset.is_finite()) {
         let problem = format!(
             "random numbers cannot have the offset {offset} and the scale {scale}: give finite ones, and no negative \
              scale"
         );
-        return Array::of(numbers.untyped().then(&[], |_, _| Err(argument(problem))));
+        return Array::of(numbers.untyped().then(&[], |_, _| Err(argument_error(problem))));
     }
     let numbers = if scale == 1.0 { numbers } else { numbers * scale };
     if offset == 0.0 { numbers } else { numbers + offset }
@@ -227,7 +227,7 @@ fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
 
 /// Takes the indices along an axis that `pick` returns for the axis's length.
 #[track_caller]
-fn picked<T: Element>(
+fn take_random<T: Element>(
     array: &Array<T>,
     axis: isize,
     pick: impl FnOnce(usize) -> Result<Vec<i64>, BuildError>,
@@ -235,29 +235,29 @@ fn picked<T: Element>(
     let mut picked = Vec::new();
     let checked = array.untyped().then(&[], |node, _| {
         picked = pick(node.grid.axes[node.axis(axis)?].len())?;
-        Ok(viewed(node, View::whole(&node.shape())))
+        Ok(apply_view(node, View::whole(&node.shape())))
     });
     Array::of(checked.take(picked, axis))
 }
 
 /// A random permutation of `0..len`.
-fn order(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
-    if len > ORDER_MAX {
-        return Err(argument(format!(
+fn local_permutation(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
+    if len > PERMUTATION_LEN_MAX {
+        return Err(argument_error(format!(
             "an axis of length {len} is too long for a random permutation, which the client computes: reshape it so \
              that several elements stay together"
         )));
     }
-    Ok(places(argsort(&numbers(len, Distribution::Uniform, seed)?, 0, false)?))
+    Ok(to_indices(argsort(&sample_locally(len, Distribution::Uniform, seed)?, 0, false)?))
 }
 
 /// The elements of a chunk of `int64` in order.
-fn places(chunk: Chunk) -> Vec<i64> {
+fn to_indices(chunk: Chunk) -> Vec<i64> {
     chunk.elements::<i64>().unwrap_or_default().to_vec()
 }
 
 /// Generates a one-dimensional random array locally.
-fn numbers(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<Chunk, BuildError> {
+fn sample_locally(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<Chunk, BuildError> {
     distribution.check()?;
     let program = Program { inputs: vec![distribution.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
     let steps = [1].into_iter().collect();
@@ -265,7 +265,7 @@ fn numbers(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<
     Ok(Kernel::new(&program)?.map(&[len], &[Operand::Random(source)])?.remove(0))
 }
 
-fn argument(problem: String) -> BuildError {
+fn argument_error(problem: String) -> BuildError {
     KernelError::Argument(problem).into()
 }
 

@@ -6,7 +6,7 @@ use starling_kernels::{DType, Op, Reduction, Scalar};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::axes::Axes;
-use crate::node::views::viewed;
+use crate::node::views::apply_view;
 use crate::types::Number;
 use crate::view::View;
 
@@ -18,13 +18,13 @@ impl AnyArray {
     pub fn average(&self, weights: &AnyArray, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
         let mut uses = 1;
-        let placed = weights.then(&[self], |weights, others| {
-            let (view, elements) = fitted(&weights.shape(), &others[0].shape(), &axes.flags(&others[0])?)?;
+        let aligned = weights.then(&[self], |weights, others| {
+            let (view, elements) = align_weights(&weights.shape(), &others[0].shape(), &axes.flags(&others[0])?)?;
             uses = elements;
-            Ok(viewed(weights, view))
+            Ok(apply_view(weights, view))
         });
         let dtype = if self.dtype().is_inexact() { self.dtype() } else { DType::Float64 };
-        let (weights, sum) = (placed.astype(dtype), Reduction::new(Fold::Sum));
+        let (weights, sum) = (aligned.astype(dtype), Reduction::new(Fold::Sum));
         let uses = AnyArray::scalar(self.cluster(), Scalar::new(uses as f64).cast(dtype));
         let whole = weights.reduce(sum, axes.clone()).apply(Op::Mul, &[&uses]);
         self.astype(dtype).apply(Op::Mul, &[&weights]).reduce(sum, axes).apply(Op::Div, &[&whole])
@@ -48,11 +48,11 @@ impl<T: Number> Array<T> {
 }
 
 /// Aligns the weights with the array's axes. Returns that view, and the number of reduced elements per weight.
-fn fitted(weights: &[usize], shape: &[usize], is_folded: &[bool]) -> Result<(View, usize), BuildError> {
-    let folded = shape.iter().zip(is_folded).filter(|(_, is_folded)| **is_folded).map(|(len, _)| len);
+fn align_weights(weights: &[usize], shape: &[usize], is_reduced: &[bool]) -> Result<(View, usize), BuildError> {
+    let folded = shape.iter().zip(is_reduced).filter(|(_, is_reduced)| **is_reduced).map(|(len, _)| len);
     let mut view = View::whole(weights);
     if weights.iter().eq(folded) {
-        let others = (0..shape.len()).filter(|axis| !is_folded[*axis]);
+        let others = (0..shape.len()).filter(|axis| !is_reduced[*axis]);
         view = others.fold(view, View::with_axis);
     }
     while view.shape.len() < shape.len() {
@@ -65,7 +65,7 @@ fn fitted(weights: &[usize], shape: &[usize], is_folded: &[bool]) -> Result<(Vie
              axes, or for each element"
         )));
     }
-    let shared = lens().zip(is_folded).filter(|((own, len), is_folded)| **is_folded && own != len);
+    let shared = lens().zip(is_reduced).filter(|((own, len), is_reduced)| **is_reduced && own != len);
     let elements = shared.map(|((_, len), _)| len).product();
     Ok((view, elements))
 }

@@ -16,7 +16,7 @@ use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
 use crate::node::axes::Axes;
-use crate::node::views::{viewed, without};
+use crate::node::views::{apply_view, drop_axes_view};
 use crate::node::{Node, NodeKind};
 use crate::types::{Float, Number, Real};
 use crate::view::View;
@@ -36,9 +36,9 @@ impl AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
             let axes = axes.flags(node)?;
-            let reduced = Arc::new(reduced(node, reduction, &axes)?);
-            let view = without(&reduced, &axes);
-            Ok(viewed(&reduced, view))
+            let reduced = Arc::new(reduce_node(node, reduction, &axes)?);
+            let view = drop_axes_view(&reduced, &axes);
+            Ok(apply_view(&reduced, view))
         })
     }
 
@@ -49,9 +49,9 @@ impl AnyArray {
         self.then(&[], |node, _| {
             if let NodeKind::View { input, view } = &node.kind
                 && let NodeKind::Reduce { axes, .. } = &input.kind
-                && *view == without(input, axes)
+                && *view == drop_axes_view(input, axes)
             {
-                return Ok(viewed(input, View::whole(&input.shape())));
+                return Ok(apply_view(input, View::whole(&input.shape())));
             }
             let problem = "keepdims must directly follow a reduction, as in x.mean(0).keepdims()";
             Err(BuildError::Shape(problem.to_owned()))
@@ -60,10 +60,10 @@ impl AnyArray {
 }
 
 /// Builds a reduction along the axes that are true, which are kept with length 1.
-fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
+fn reduce_node(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
     let dtype = reduction.result(node.dtype)?;
-    let is_folded = |axis: &usize| axes.get(*axis) == Some(&true);
-    let folded = (0..axes.len()).filter(is_folded).count();
+    let is_reduced = |axis: &usize| axes.get(*axis) == Some(&true);
+    let folded = (0..axes.len()).filter(is_reduced).count();
     match reduction.fold {
         Fold::ArgMin | Fold::ArgMax if folded != 1 && folded != axes.len() => {
             let name = reduction.name();
@@ -71,14 +71,14 @@ fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node
         }
         Fold::ArgMin | Fold::ArgMax | Fold::Min | Fold::Max => {
             let shape = node.shape();
-            if (0..axes.len()).filter(is_folded).any(|axis| shape[axis] == 0) {
+            if (0..axes.len()).filter(is_reduced).any(|axis| shape[axis] == 0) {
                 return Err(KernelError::Empty(reduction.name()).into());
             }
         }
         _ => {}
     }
     let cuts = node.grid.axes.iter().zip(axes);
-    let cuts = cuts.map(|(cuts, is_folded)| if *is_folded { Cuts::whole(1) } else { cuts.clone() });
+    let cuts = cuts.map(|(cuts, is_reduced)| if *is_reduced { Cuts::whole(1) } else { cuts.clone() });
     let kind = NodeKind::Reduce { input: Arc::clone(node), reduction, axes: axes.to_vec() };
     Ok(Node { dtype, grid: Grid { axes: cuts.collect() }, kind })
 }

@@ -6,7 +6,7 @@ use starling_client::Cluster;
 use crate::{All, Array, Blocks};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reductions_are_those_of_ndarray_whatever_the_blocks() {
+async fn reductions_match_ndarray_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = Array3::from_shape_fn((4, 5, 6), |(a, b, c)| ((a * 30 + b * 6 + c) * 7 % 120) as f64);
     for blocks in [[0, 0, 0], [3, 2, 4], [1, 5, 1]] {
@@ -19,11 +19,11 @@ async fn reductions_are_those_of_ndarray_whatever_the_blocks() {
         assert_eq!(x.mean([0, -1]).compute().await.unwrap(), means.into_dyn());
         let deviation = x.std_with(All, 1.0).value().await.unwrap();
         assert!((deviation - plain.std(1.0)).abs() < 1e-12, "{deviation}");
-        let place = plain.iter().position(|x| *x == 119.0).unwrap() as i64;
-        assert_eq!(x.argmax(All).value().await.unwrap(), place);
-        let places =
+        let index = plain.iter().position(|x| *x == 119.0).unwrap() as i64;
+        assert_eq!(x.argmax(All).value().await.unwrap(), index);
+        let indices =
             plain.map_axis(Axis(0), |line| (0..4).min_by(|a, b| line[*a].total_cmp(&line[*b])).unwrap() as i64);
-        assert_eq!(x.argmin(0).compute().await.unwrap(), places.into_dyn());
+        assert_eq!(x.argmin(0).compute().await.unwrap(), indices.into_dyn());
         let centred = (&x - x.mean(0).keepdims()).sum(0).abs().max(All);
         assert!(centred.value().await.unwrap() < 1e-12);
     }
@@ -46,14 +46,14 @@ async fn types_of_results_follow_numpy() {
 
 /// A test of type inference: the literals have no suffix.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_type_of_a_result_follows_from_numbers_without_a_suffix() {
+async fn result_types_are_inferred_from_unsuffixed_literals() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr1(&[1.0, 2.0]), Blocks::Auto);
     assert!(x.mean(All).value().await.unwrap() + x.norm().value().await.unwrap() > 3.7);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn weights_belong_to_the_places_of_the_reduced_axis() {
+async fn weights_apply_along_the_reduced_axis() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr2(&[[1, 2], [3, 5]]), [1, 2]);
     let weights = Array::from_ndarray(&cluster, arr1(&[1.0, 3.0]), Blocks::Auto);
@@ -61,7 +61,7 @@ async fn weights_belong_to_the_places_of_the_reduced_axis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn weights_of_one_axis_count_for_all_places_of_the_others() {
+async fn weights_broadcast_over_other_axes() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr2(&[[1.0, 2.0], [3.0, 5.0]]), [1, 2]);
     let weights = Array::from_ndarray(&cluster, arr1(&[1.0, 3.0]), Blocks::Auto);
@@ -69,7 +69,7 @@ async fn weights_of_one_axis_count_for_all_places_of_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn weights_that_do_not_fit_are_a_mistake() {
+async fn mismatched_weights_are_an_error() {
     let cluster = Cluster::local(1).await.unwrap();
     let (x, weights) = (Array::<f64>::ones(&cluster, [4, 5], [0, 0]), Array::ones(&cluster, [4], [0]));
     let error = x.average(&weights, 1).check().unwrap_err().to_string();
@@ -77,7 +77,7 @@ async fn weights_that_do_not_fit_are_a_mistake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nan_counts_or_is_left_out() {
+async fn nan_propagates_or_is_skipped() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr2(&[[1.0, f64::NAN], [3.0, 7.0], [f64::NAN, 2.0]]), [1, 2]);
     assert!(x.sum(All).value().await.unwrap().is_nan() && x.min(All).value().await.unwrap().is_nan());
@@ -91,7 +91,7 @@ async fn nan_counts_or_is_left_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reductions_of_nothing_have_their_first_value_or_are_mistakes() {
+async fn empty_reductions_return_the_identity_or_fail() {
     let cluster = Cluster::local(1).await.unwrap();
     let empty = Array::from_ndarray(&cluster, Array2::<f64>::zeros((0, 3)), Blocks::Auto);
     assert_eq!(empty.sum(0).compute().await.unwrap(), arr1(&[0.0; 3]).into_dyn());
@@ -107,7 +107,7 @@ async fn reductions_of_nothing_have_their_first_value_or_are_mistakes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_correction_lessens_the_divisor_of_a_variance() {
+async fn correction_reduces_the_variance_divisor() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr1(&[1_i32, 3, 5, 7]), [2]);
     for (correction, expected) in [(0.0, 5.0), (1.5, 8.0), (2.0, 10.0)] {
@@ -116,7 +116,7 @@ async fn a_correction_lessens_the_divisor_of_a_variance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sum_of_integers_that_does_not_fit_is_an_error_whatever_the_blocks() {
+async fn integer_overflow_is_an_error_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     for block in [1, 2, 3] {
         let x = Array::from_ndarray(&cluster, arr1(&[i64::MAX, 0, 1]), [block]);

@@ -22,39 +22,39 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use starling_client::Cluster;
 
-pub(crate) use self::plan::{Merging, Plan, PlanConfig, Step, plan};
+pub(crate) use self::plan::{MergeLevel, Plan, PlanConfig, PlanStep, plan};
 
 use self::submit::Submission;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::node::{Held, Node, id_of};
+use crate::node::{Materialized, Node, id_of};
 
 /// One computation, in which each array is computed at most once.
 pub(crate) struct Run {
     cluster: Cluster,
     /// The materialized arrays by node id. The nodes are kept alive, so that their ids are not reused.
-    held: Mutex<HashMap<usize, (Arc<Node>, Held)>>,
+    held: Mutex<HashMap<usize, (Arc<Node>, Materialized)>>,
 }
 
 /// Submits the tasks of an array. Does not wait for them.
 ///
 /// # Errors
 /// If the expression is invalid, or an algorithm in it cannot submit its tasks.
-pub(crate) async fn held(array: &AnyArray) -> Result<Held, ArrayError> {
+pub(crate) async fn materialize(array: &AnyArray) -> Result<Materialized, ArrayError> {
     let node = array.node()?;
-    Run::new(array.cluster()).held(node).await
+    Run::new(array.cluster()).materialize(node).await
 }
 
 /// Submits the tasks of several arrays, those of each cluster together. Does not wait for them.
 ///
 /// # Errors
-/// As [`held`].
-pub(crate) async fn held_all(arrays: &[&AnyArray]) -> Result<Vec<Held>, ArrayError> {
-    let mut all: Vec<Option<Held>> = vec![None; arrays.len()];
+/// As [`materialize`].
+pub(crate) async fn materialize_all(arrays: &[&AnyArray]) -> Result<Vec<Materialized>, ArrayError> {
+    let mut all: Vec<Option<Materialized>> = vec![None; arrays.len()];
     while let Some(first) = all.iter().position(Option::is_none) {
-        let own: Vec<usize> = (first..arrays.len()).filter(|at| arrays[*at].is_beside(arrays[first])).collect();
+        let own: Vec<usize> = (first..arrays.len()).filter(|at| arrays[*at].has_same_client(arrays[first])).collect();
         let nodes = own.iter().map(|at| arrays[*at].node()).collect::<Result<Vec<_>, _>>()?;
-        let blocks = Run::new(arrays[first].cluster()).held_all(&nodes).await?;
+        let blocks = Run::new(arrays[first].cluster()).materialize_all(&nodes).await?;
         own.into_iter().zip(blocks).for_each(|(at, blocks)| all[at] = Some(blocks));
     }
     Ok(all.into_iter().flatten().collect())
@@ -66,7 +66,7 @@ impl PlanConfig {
         // If no worker has a limit, everything fits.
         let memory = cluster.memory_per_thread().map(|nbytes| nbytes.saturating_mul(cluster.nthreads().into()));
         let cache_bytes = memory.map_or(usize::MAX, |nbytes| usize::try_from(nbytes / 4).unwrap_or(usize::MAX));
-        PlanConfig { workers: cluster.workers(), saved_bytes: 64 << 10, folded_bytes: 32 << 20, cache_bytes }
+        PlanConfig { workers: cluster.workers(), saved_bytes: 64 << 10, reduced_bytes: 32 << 20, cache_bytes }
     }
 }
 
@@ -79,8 +79,8 @@ impl Run {
     ///
     /// # Errors
     /// If the plan is not valid, or an algorithm within it cannot submit its tasks.
-    pub(crate) async fn held(&self, node: &Arc<Node>) -> Result<Held, ArrayError> {
-        let mut held = self.held_all(&[node]).await?;
+    pub(crate) async fn materialize(&self, node: &Arc<Node>) -> Result<Materialized, ArrayError> {
+        let mut held = self.materialize_all(&[node]).await?;
         held.pop().ok_or_else(|| ArrayError::Data("an array has no blocks".to_owned()))
     }
 
@@ -88,8 +88,8 @@ impl Run {
     /// share a pass.
     ///
     /// # Errors
-    /// As [`held`](Run::held).
-    pub(crate) async fn held_all(&self, nodes: &[&Arc<Node>]) -> Result<Vec<Held>, ArrayError> {
+    /// As [`materialize`](Run::materialize).
+    pub(crate) async fn materialize_all(&self, nodes: &[&Arc<Node>]) -> Result<Vec<Materialized>, ArrayError> {
         let plan = {
             let known = self.known();
             let held = |node: &Arc<Node>| known.get(&id_of(node)).map(|(_, held)| held.clone());
@@ -97,10 +97,10 @@ impl Run {
         };
         let mut submission = Submission::new(&self.cluster, &plan);
         for (number, step) in plan.steps.iter().enumerate() {
-            let Step::Submitted { node, inputs, algorithm } = step else { continue };
+            let PlanStep::Submitted { node, inputs, algorithm } = step else { continue };
             let mut blocks = Vec::with_capacity(inputs.len());
             for input in inputs {
-                blocks.push(submission.held(*input).await?);
+                blocks.push(submission.materialize(*input).await?);
             }
             let outputs = algorithm.submit(&self.cluster, blocks).await?;
             let (found, expected) = (outputs.len(), node.grid.count());
@@ -108,24 +108,24 @@ impl Run {
                 let name = algorithm.name();
                 return Err(ArrayError::Data(format!("{name} has submitted {found} blocks instead of {expected}")));
             }
-            let held = Held { dtype: node.dtype, grid: node.grid.clone(), blocks: outputs.into() };
+            let held = Materialized { dtype: node.dtype, grid: node.grid.clone(), blocks: outputs.into() };
             self.remember(node, &held);
             submission.hold(number, held);
         }
         let mut results = Vec::with_capacity(nodes.len());
         for (node, result) in nodes.iter().zip(&plan.results) {
-            let held = submission.held(*result).await?;
+            let held = submission.materialize(*result).await?;
             self.remember(node, &held);
             results.push(held);
         }
         Ok(results)
     }
 
-    fn remember(&self, node: &Arc<Node>, held: &Held) {
+    fn remember(&self, node: &Arc<Node>, held: &Materialized) {
         self.known().insert(id_of(node), (Arc::clone(node), held.clone()));
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<usize, (Arc<Node>, Held)>> {
+    fn known(&self) -> MutexGuard<'_, HashMap<usize, (Arc<Node>, Materialized)>> {
         self.held.lock()
     }
 }

@@ -10,9 +10,9 @@ use starling_kernels::{KernelError, Reduction};
 
 use super::splits;
 use crate::grid::Grid;
-use crate::node::views::without;
-use crate::node::{Algorithm, Held, Node, NodeKind, id_of, inputs_of};
-use crate::stage::{Draft, Roles, Stage, StageOutput, draft, order_nodes};
+use crate::node::views::drop_axes_view;
+use crate::node::{Algorithm, Materialized, Node, NodeKind, id_of, inputs_of};
+use crate::stage::{Draft, NodeRoles, Stage, StageOutput, draft, order_nodes};
 use crate::tasks::{Ending, Splitting};
 
 /// The fan-in of the reduction tree.
@@ -35,7 +35,7 @@ pub(crate) struct PlanConfig {
     /// The average transfer that splitting must save per task, to be worth the additional tasks.
     pub(crate) saved_bytes: usize,
     /// The number of input bytes that one task folds.
-    pub(crate) folded_bytes: usize,
+    pub(crate) reduced_bytes: usize,
     /// The memory budget for materializing shared nodes instead of recomputing them.
     pub(crate) cache_bytes: usize,
 }
@@ -43,21 +43,21 @@ pub(crate) struct PlanConfig {
 /// The steps that compute some arrays.
 pub(crate) struct Plan<'a> {
     /// The steps in topological order.
-    pub(crate) steps: Vec<Step<'a>>,
+    pub(crate) steps: Vec<PlanStep<'a>>,
     /// The step that produces each requested array.
     pub(crate) results: Vec<usize>,
 }
 
 /// Tasks of one kind, or blocks that already exist.
-pub(crate) enum Step<'a> {
+pub(crate) enum PlanStep<'a> {
     /// The cluster has the blocks.
-    Held(Held),
+    Materialized(Materialized),
     /// The tasks of a stage. `inputs` are the steps that give the blocks of its inputs.
     Stage { stage: Arc<Stage>, inputs: Vec<usize>, node: &'a Node },
     /// Merges the partial results of an earlier step.
-    Merge { partials: Merging, reductions: Vec<Reduction> },
+    Merge { partials: MergeLevel, reductions: Vec<Reduction> },
     /// Merges the last partial results, and gives a block of the result.
-    Finish { partials: Merging, ending: Ending, node: &'a Node },
+    Finish { partials: MergeLevel, ending: Ending, node: &'a Node },
     /// Splits the blocks of step `from` into pieces for the tasks of a stage, with one task per needed block.
     Split { stage: Arc<Stage>, from: usize, blocks: Vec<Option<Splitting>> },
     /// Tasks that an algorithm submits itself.
@@ -66,7 +66,7 @@ pub(crate) enum Step<'a> {
 
 /// One level of a reduction tree.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Merging {
+pub(crate) struct MergeLevel {
     /// The step that produces the partial results.
     pub(crate) from: usize,
     /// The number of blocks of the result.
@@ -79,7 +79,7 @@ pub(crate) struct Merging {
     pub(crate) nbytes: usize,
 }
 
-impl Merging {
+impl MergeLevel {
     /// The number of merge tasks per output block.
     pub(crate) fn merges(self) -> usize {
         self.count.div_ceil(self.fan_in)
@@ -97,23 +97,25 @@ impl Plan<'_> {
     /// The number of tasks of a step, or of its blocks if it has no tasks of its own.
     pub(crate) fn tasks(&self, step: usize) -> usize {
         match &self.steps[step] {
-            Step::Held(held) => held.blocks.len(),
-            Step::Stage { stage, .. } => stage.tasks(),
-            Step::Merge { partials, .. } | Step::Finish { partials, .. } => partials.results * partials.merges(),
-            Step::Split { blocks, .. } => blocks.len(),
-            Step::Submitted { node, .. } => node.grid.count(),
+            PlanStep::Materialized(held) => held.blocks.len(),
+            PlanStep::Stage { stage, .. } => stage.tasks(),
+            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => {
+                partials.results * partials.merges()
+            }
+            PlanStep::Split { blocks, .. } => blocks.len(),
+            PlanStep::Submitted { node, .. } => node.grid.count(),
         }
     }
 
     /// The dependencies of a task as `(step, task)`, in the order of its inputs.
     pub(crate) fn needs(&self, step: usize, task: usize) -> Vec<(usize, usize)> {
         match &self.steps[step] {
-            Step::Held(_) | Step::Submitted { .. } => Vec::new(),
-            Step::Stage { stage, inputs, .. } => {
+            PlanStep::Materialized(_) | PlanStep::Submitted { .. } => Vec::new(),
+            PlanStep::Stage { stage, inputs, .. } => {
                 stage.needs(task).into_iter().map(|(input, block)| (inputs[input as usize], block)).collect()
             }
-            Step::Merge { partials, .. } | Step::Finish { partials, .. } => partials.needs(task).collect(),
-            Step::Split { from, .. } => vec![(*from, task)],
+            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => partials.needs(task).collect(),
+            PlanStep::Split { from, .. } => vec![(*from, task)],
         }
     }
 
@@ -129,15 +131,15 @@ impl Plan<'_> {
         }
         for (number, step) in self.steps.iter().enumerate().rev() {
             match step {
-                Step::Held(_) => {}
-                Step::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
+                PlanStep::Materialized(_) => {}
+                PlanStep::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
                 // Materialized blocks need no use counts.
-                Step::Stage { inputs, .. }
-                    if inputs.iter().all(|input| matches!(self.steps[*input], Step::Held(_))) => {}
-                Step::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
+                PlanStep::Stage { inputs, .. }
+                    if inputs.iter().all(|input| matches!(self.steps[*input], PlanStep::Materialized(_))) => {}
+                PlanStep::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
                     let needed: Vec<usize> = (0..uses[number].len()).filter(|task| uses[number][*task] > 0).collect();
-                    for (input, is_in_step) in inputs.iter().zip(stage.inputs_in_step()) {
-                        if !is_in_step {
+                    for (input, is_blockwise) in inputs.iter().zip(stage.blockwise_inputs()) {
+                        if !is_blockwise {
                             add(&mut uses[*input], UNKNOWN_USES);
                             continue;
                         }
@@ -165,7 +167,7 @@ impl Plan<'_> {
 type FoldKey<'a> = ([usize; 2], &'a [bool], &'a Grid);
 
 /// An item on the planner's explicit stack.
-enum Work<'a> {
+enum PlannerWork<'a> {
     /// Plan the steps for this node.
     Begin(&'a Arc<Node>),
     /// The inputs of this draft are planned.
@@ -176,16 +178,16 @@ enum Work<'a> {
 
 struct Planner<'a> {
     config: PlanConfig,
-    steps: Vec<Step<'a>>,
+    steps: Vec<PlanStep<'a>>,
     /// The step for each planned node.
     known: HashMap<usize, usize>,
     /// The reductions of each pass.
     folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>>,
     /// The partial results of the passes planned so far.
-    passes: HashMap<FoldKey<'a>, Merging>,
+    passes: HashMap<FoldKey<'a>, MergeLevel>,
     /// For reductions that are only used without their reduced axes, the view that drops these. The reduction's last
     /// tasks produce the view's blocks directly.
-    bare: HashMap<usize, &'a Arc<Node>>,
+    dropping_views: HashMap<usize, &'a Arc<Node>>,
 }
 
 /// Plans the computation of some arrays together. `held` gives the blocks of nodes that were computed before.
@@ -194,48 +196,49 @@ struct Planner<'a> {
 /// If the plan of the array is not valid.
 pub(crate) fn plan<'a>(
     roots: &[&'a Arc<Node>],
-    held: &dyn Fn(&Arc<Node>) -> Option<Held>,
+    held: &dyn Fn(&Arc<Node>) -> Option<Materialized>,
     config: PlanConfig,
 ) -> Result<Plan<'a>, KernelError> {
-    let is_held = |node: &Arc<Node>| held(node).is_some();
-    let mut roles = Roles::of(roots, &is_held, config.cache_bytes);
+    let is_materialized = |node: &Arc<Node>| held(node).is_some();
+    let mut roles = NodeRoles::of(roots, &is_materialized, config.cache_bytes);
     let mut folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>> = HashMap::new();
-    let order = order_nodes(roots, &is_held);
-    let bare = bare(roots, &order, &is_held, &roles);
+    let order = order_nodes(roots, &is_materialized);
+    let dropping_views = find_axis_dropping_views(roots, &order, &is_materialized, &roles);
     for node in order {
-        if let Some((key, _)) = fold_of(node).filter(|_| !is_held(node)) {
+        if let Some((key, _)) = fold_of(node).filter(|_| !is_materialized(node)) {
             folds.entry(key).or_default().push(node);
         }
     }
     let (steps, known, passes) = (Vec::new(), HashMap::new(), HashMap::new());
-    let mut planner = Planner { config, steps, known, folds, passes, bare };
-    let mut work: Vec<Work<'a>> = roots.iter().rev().copied().map(Work::Begin).collect();
+    let mut planner = Planner { config, steps, known, folds, passes, dropping_views };
+    let mut work: Vec<PlannerWork<'a>> = roots.iter().rev().copied().map(PlannerWork::Begin).collect();
     while let Some(next) = work.pop() {
         match next {
-            Work::Begin(node) => {
+            PlannerWork::Begin(node) => {
                 let node = planner.reduction_of(node);
                 if planner.known.contains_key(&id_of(node)) || planner.finish(node) {
                     continue;
                 }
                 match (held(node), &node.kind) {
-                    (Some(held), _) => planner.add(node, Step::Held(held)),
-                    (None, NodeKind::Held(held)) => planner.add(node, Step::Held(held.clone())),
+                    (Some(held), _) => planner.add(node, PlanStep::Materialized(held)),
+                    (None, NodeKind::Materialized(held)) => planner.add(node, PlanStep::Materialized(held.clone())),
                     (None, NodeKind::Submitted { inputs, algorithm }) => {
-                        work.push(Work::Submit(node, &**algorithm));
-                        work.extend(inputs.iter().rev().map(Work::Begin));
+                        work.push(PlannerWork::Submit(node, &**algorithm));
+                        work.extend(inputs.iter().rev().map(PlannerWork::Begin));
                     }
                     _ => {
                         let draft = planner.draft(node, &mut roles)?;
-                        let inputs: Vec<Work<'a>> = draft.inputs.iter().rev().copied().map(Work::Begin).collect();
-                        work.push(Work::Stage(node, Box::new(draft)));
+                        let inputs: Vec<PlannerWork<'a>> =
+                            draft.inputs.iter().rev().copied().map(PlannerWork::Begin).collect();
+                        work.push(PlannerWork::Stage(node, Box::new(draft)));
                         work.extend(inputs);
                     }
                 }
             }
-            Work::Stage(node, draft) => planner.stage(node, *draft)?,
-            Work::Submit(node, algorithm) => {
+            PlannerWork::Stage(node, draft) => planner.stage(node, *draft)?,
+            PlannerWork::Submit(node, algorithm) => {
                 let inputs = steps_of(&planner.known, inputs_of(node).iter())?;
-                planner.add(node, Step::Submitted { node, inputs, algorithm });
+                planner.add(node, PlanStep::Submitted { node, inputs, algorithm });
             }
         }
     }
@@ -257,29 +260,29 @@ fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
 }
 
 /// Finds the views that only drop the reduced axes of a reduction without other uses, keyed by the reduction's id.
-fn bare<'a>(
+fn find_axis_dropping_views<'a>(
     roots: &[&'a Arc<Node>],
     order: &[&'a Arc<Node>],
-    is_held: &dyn Fn(&Arc<Node>) -> bool,
-    roles: &Roles,
+    is_materialized: &dyn Fn(&Arc<Node>) -> bool,
+    roles: &NodeRoles,
 ) -> HashMap<usize, &'a Arc<Node>> {
-    let computed = || order.iter().copied().filter(|node| !is_held(node));
+    let computed = || order.iter().copied().filter(|node| !is_materialized(node));
     let mut uses: HashMap<usize, usize> = HashMap::new();
     for node in computed().flat_map(|node| inputs_of(node)).chain(roots.iter().copied()) {
         *uses.entry(id_of(node)).or_default() += 1;
     }
-    let bare = computed().filter_map(|node| {
+    let dropping_views = computed().filter_map(|node| {
         let NodeKind::View { input, view } = &node.kind else { return None };
         let NodeKind::Reduce { axes, .. } = &input.kind else { return None };
-        let kept = input.grid.axes.iter().zip(axes).filter(|(_, is_folded)| !**is_folded).map(|(cuts, _)| cuts);
-        let is_bare = roles.is_kept(node)
-            && !is_held(input)
+        let kept = input.grid.axes.iter().zip(axes).filter(|(_, is_reduced)| !**is_reduced).map(|(cuts, _)| cuts);
+        let only_drops_axes = roles.is_kept(node)
+            && !is_materialized(input)
             && uses.get(&id_of(input)) == Some(&1)
-            && *view == without(input, axes)
+            && *view == drop_axes_view(input, axes)
             && node.grid.axes.iter().eq(kept);
-        is_bare.then_some((id_of(input), node))
+        only_drops_axes.then_some((id_of(input), node))
     });
-    bare.collect()
+    dropping_views.collect()
 }
 
 /// The steps of nodes.
@@ -292,16 +295,16 @@ fn steps_of<'n>(
 }
 
 impl<'a> Planner<'a> {
-    fn push(&mut self, step: Step<'a>) -> usize {
+    fn push(&mut self, step: PlanStep<'a>) -> usize {
         self.steps.push(step);
         self.steps.len() - 1
     }
 
     /// Adds the step that gives a node's blocks.
-    fn add(&mut self, node: &Arc<Node>, step: Step<'a>) {
+    fn add(&mut self, node: &Arc<Node>, step: PlanStep<'a>) {
         let number = self.push(step);
         self.known.insert(id_of(node), number);
-        if let Some(view) = self.bare.get(&id_of(node)) {
+        if let Some(view) = self.dropping_views.get(&id_of(node)) {
             self.known.insert(id_of(view), number);
         }
     }
@@ -310,7 +313,7 @@ impl<'a> Planner<'a> {
     fn reduction_of(&self, node: &'a Arc<Node>) -> &'a Arc<Node> {
         match &node.kind {
             NodeKind::View { input, .. }
-                if self.bare.get(&id_of(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
+                if self.dropping_views.get(&id_of(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
             {
                 input
             }
@@ -319,13 +322,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Builds a node's stage. Nodes that its tasks would recompute too often are marked for materialization.
-    fn draft(&self, node: &'a Arc<Node>, roles: &mut Roles) -> Result<Draft<'a>, KernelError> {
+    fn draft(&self, node: &'a Arc<Node>, roles: &mut NodeRoles) -> Result<Draft<'a>, KernelError> {
         let all = fold_of(node).and_then(|(key, _)| self.folds.get(&key));
         let reductions: Vec<Reduction> =
             all.into_iter().flatten().filter_map(|node| fold_of(node).map(|(_, reduction)| reduction)).collect();
         loop {
-            let draft = draft(node, &reductions, self.config.folded_bytes, roles)?;
-            match draft.repeated(self.config.cache_bytes) {
+            let draft = draft(node, &reductions, self.config.reduced_bytes, roles)?;
+            match draft.find_recomputed(self.config.cache_bytes) {
                 Some(repeated) if roles.keep(repeated) => {}
                 _ => return Ok(draft),
             }
@@ -336,18 +339,18 @@ impl<'a> Planner<'a> {
     fn stage(&mut self, node: &'a Arc<Node>, draft: Draft<'a>) -> Result<(), KernelError> {
         let mut inputs = steps_of(&self.known, draft.inputs.iter().copied())?;
         let mut stage = draft.stage;
-        let view = self.bare.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&id_of(node)).copied();
         if let StageOutput::Reduce(spec) = &mut stage.output {
             spec.drops_axes = view.is_some();
         }
         let PlanConfig { workers, saved_bytes, .. } = self.config;
-        let blocks = if workers > 1 { splits::planned(&mut stage, saved_bytes) } else { Vec::new() };
+        let blocks = if workers > 1 { splits::plan_splits(&mut stage, saved_bytes) } else { Vec::new() };
         let stage = Arc::new(stage);
         for (input, blocks) in blocks {
             let from = inputs[input];
-            inputs[input] = self.push(Step::Split { stage: Arc::clone(&stage), from, blocks });
+            inputs[input] = self.push(PlanStep::Split { stage: Arc::clone(&stage), from, blocks });
         }
-        let step = Step::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
+        let step = PlanStep::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
         let (StageOutput::Reduce(spec), Some((key, _))) = (&stage.output, fold_of(node)) else {
             self.add(node, step);
             return Ok(());
@@ -361,10 +364,10 @@ impl<'a> Planner<'a> {
         let from = self.push(step);
         let (results, count) = (node.grid.count(), spec.runs(&stage.grid));
         let nbytes = result_bytes.saturating_mul(spec.reductions.len());
-        let mut partials = Merging { from, results, count, fan_in, nbytes };
+        let mut partials = MergeLevel { from, results, count, fan_in, nbytes };
         while partials.count > fan_in {
-            let from = self.push(Step::Merge { partials, reductions: spec.reductions.clone() });
-            partials = Merging { from, count: partials.merges(), ..partials };
+            let from = self.push(PlanStep::Merge { partials, reductions: spec.reductions.clone() });
+            partials = MergeLevel { from, count: partials.merges(), ..partials };
         }
         self.passes.insert(key, partials);
         self.finish(node);
@@ -380,10 +383,10 @@ impl<'a> Planner<'a> {
             return false;
         };
         let dtype = inputs_of(node).first().map_or(node.dtype, |input| input.dtype);
-        let view = self.bare.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&id_of(node)).copied();
         let dropped = if view.is_some() { key.1.to_vec() } else { Vec::new() };
         let ending = Ending { number, reduction, dtype, dropped };
-        self.add(node, Step::Finish { partials, ending, node: view.unwrap_or(node) });
+        self.add(node, PlanStep::Finish { partials, ending, node: view.unwrap_or(node) });
         true
     }
 }

@@ -17,8 +17,8 @@ pub(super) type SplitBlocks = Vec<Option<Splitting>>;
 
 /// Chooses the inputs to split, and marks them in the stage. Splitting must save `saved_bytes` per task on average.
 /// Returns the numbers of these inputs, with their blocks.
-pub(super) fn planned(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, SplitBlocks)> {
-    for input in wasteful(stage, saved_bytes) {
+pub(super) fn plan_splits(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, SplitBlocks)> {
+    for input in find_wasteful_inputs(stage, saved_bytes) {
         stage.inputs[input].is_split = true;
     }
     if !stage.inputs.iter().any(|input| input.is_split) {
@@ -51,7 +51,7 @@ pub(super) fn planned(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, Spli
 }
 
 /// The inputs of which tasks would fetch much more than they need.
-fn wasteful(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
+fn find_wasteful_inputs(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
     let sample = if stage.inputs.is_empty() { Vec::new() } else { stage.sample() };
     let mut fetched = vec![(0, 0); stage.inputs.len()];
     for task in &sample {

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use starling_client::Cluster;
 use starling_runtime::task::Future;
 
-use super::plan::{Plan, Step};
+use super::plan::{Plan, PlanStep};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
-use crate::node::Held;
+use crate::node::Materialized;
 use crate::stage::Stage;
 use crate::tasks::{SharedStage, finish_call, merge_call, split_call, stage_call};
 
 /// The number of tasks between two backpressure checkpoints.
-const STEP: usize = 4 * 1024;
+const CHECKPOINT_INTERVAL: usize = 4 * 1024;
 
 /// The number of checkpoints that the scheduler may lag behind.
-const STEPS_MAX: usize = 16;
+const CHECKPOINTS_MAX: usize = 16;
 
 /// The largest step whose dependencies are counted before submission starts, at some microseconds per task. The inputs
 /// of larger steps are kept until all tasks are submitted.
@@ -29,7 +29,7 @@ pub(super) struct Submission<'a> {
     cluster: &'a Cluster,
     plan: &'a Plan<'a>,
     /// For each step, the blocks that its algorithm has submitted.
-    held: Vec<Option<Held>>,
+    held: Vec<Option<Materialized>>,
     /// For each step, the outputs that unsubmitted tasks still need.
     outputs: Vec<HashMap<usize, Future<AnyBlock>>>,
     /// For each task, the number of its unsubmitted dependents.
@@ -42,7 +42,7 @@ pub(super) struct Submission<'a> {
 }
 
 /// A task whose dependencies are being submitted.
-struct Waiting {
+struct PendingTask {
     step: usize,
     task: usize,
     needs: Vec<(usize, usize)>,
@@ -66,7 +66,7 @@ impl<'a> Submission<'a> {
     }
 
     /// Records the blocks that a step's algorithm has submitted.
-    pub(super) fn hold(&mut self, step: usize, held: Held) {
+    pub(super) fn hold(&mut self, step: usize, held: Materialized) {
         self.held[step] = Some(held);
     }
 
@@ -74,49 +74,49 @@ impl<'a> Submission<'a> {
     ///
     /// # Errors
     /// If a stage cannot be encoded.
-    pub(super) async fn held(&mut self, step: usize) -> Result<Held, ArrayError> {
-        if let Some(held) = self.held_by(step) {
+    pub(super) async fn materialize(&mut self, step: usize) -> Result<Materialized, ArrayError> {
+        if let Some(held) = self.materialized_step(step) {
             return Ok(held.clone());
         }
         let plan = self.plan;
-        let (Step::Stage { node, .. } | Step::Finish { node, .. }) = &plan.steps[step] else {
+        let (PlanStep::Stage { node, .. } | PlanStep::Finish { node, .. }) = &plan.steps[step] else {
             return Err(ArrayError::Data("a step of a plan gives no blocks".to_owned()));
         };
         let mut blocks = Vec::with_capacity(node.grid.count());
         for task in 0..plan.tasks(step) {
             self.submit(step, task).await?;
-            blocks.extend(self.taken(step, task));
+            blocks.extend(self.consume_output(step, task));
         }
-        Ok(Held { dtype: node.dtype, grid: node.grid.clone(), blocks: blocks.into() })
+        Ok(Materialized { dtype: node.dtype, grid: node.grid.clone(), blocks: blocks.into() })
     }
 
-    fn held_by(&self, step: usize) -> Option<&Held> {
+    fn materialized_step(&self, step: usize) -> Option<&Materialized> {
         match &self.plan.steps[step] {
-            Step::Held(held) => Some(held),
+            PlanStep::Materialized(held) => Some(held),
             _ => self.held[step].as_ref(),
         }
     }
 
     /// Submits a task after its dependencies, depth-first.
     async fn submit(&mut self, step: usize, task: usize) -> Result<(), ArrayError> {
-        let mut waiting = Vec::new();
+        let mut pending = Vec::new();
         if !self.outputs[step].contains_key(&task) {
-            waiting.push(self.waiting(step, task));
+            pending.push(self.pending(step, task));
         }
-        while let Some(last) = waiting.last_mut() {
+        while let Some(last) = pending.last_mut() {
             if let Some((step, task)) = last.needs.get(last.seen).copied() {
                 last.seen += 1;
-                if self.held_by(step).is_none() && !self.outputs[step].contains_key(&task) {
-                    waiting.push(self.waiting(step, task));
+                if self.materialized_step(step).is_none() && !self.outputs[step].contains_key(&task) {
+                    pending.push(self.pending(step, task));
                 }
                 continue;
             }
-            if let Some(Waiting { step, task, needs, .. }) = waiting.pop() {
+            if let Some(PendingTask { step, task, needs, .. }) = pending.pop() {
                 let output = self.output(step, task, &needs)?;
                 self.outputs[step].insert(task, output);
             }
             // Errors are ignored here, since the task's own future reports them.
-            while self.unaccepted.len() > STEPS_MAX
+            while self.unaccepted.len() > CHECKPOINTS_MAX
                 && let Some(future) = self.unaccepted.pop_front()
             {
                 let _ = future.await;
@@ -125,13 +125,13 @@ impl<'a> Submission<'a> {
         Ok(())
     }
 
-    fn waiting(&self, step: usize, task: usize) -> Waiting {
-        Waiting { step, task, needs: self.plan.needs(step, task), seen: 0 }
+    fn pending(&self, step: usize, task: usize) -> PendingTask {
+        PendingTask { step, task, needs: self.plan.needs(step, task), seen: 0 }
     }
 
     /// Returns a task's output for one dependent, and drops our reference after the last.
-    fn taken(&mut self, step: usize, task: usize) -> Option<Future<AnyBlock>> {
-        if let Some(held) = self.held_by(step) {
+    fn consume_output(&mut self, step: usize, task: usize) -> Option<Future<AnyBlock>> {
+        if let Some(held) = self.materialized_step(step) {
             return held.blocks.get(task).cloned();
         }
         let uses = self.uses[step].get_mut(task)?;
@@ -144,34 +144,34 @@ impl<'a> Submission<'a> {
         let plan = self.plan;
         let mut inputs = Vec::with_capacity(needs.len());
         for (step, task) in needs {
-            let input = self.taken(*step, *task);
+            let input = self.consume_output(*step, *task);
             inputs.push(input.ok_or_else(|| ArrayError::Data("a task needs one that was not submitted".to_owned()))?);
         }
         let call = match &plan.steps[step] {
-            Step::Stage { stage, .. } => {
+            PlanStep::Stage { stage, .. } => {
                 if let [input] = inputs.as_slice()
-                    && stage.passes_on(task)
+                    && stage.is_pass_through(task)
                 {
                     return Ok(input.clone());
                 }
                 // Blocks that were split come last.
-                let is_whole = |(step, _): &&(usize, usize)| !matches!(plan.steps[*step], Step::Split { .. });
+                let is_whole = |(step, _): &&(usize, usize)| !matches!(plan.steps[*step], PlanStep::Split { .. });
                 let split = inputs.split_off(needs.iter().filter(is_whole).count());
                 stage_call(task, stage, self.shared(stage)?, inputs, split)
             }
-            Step::Merge { reductions, .. } => merge_call(reductions, inputs),
-            Step::Finish { ending, .. } => finish_call(ending.clone(), inputs),
-            Step::Split { stage, blocks, .. } => match (blocks.get(task), inputs.pop()) {
+            PlanStep::Merge { reductions, .. } => merge_call(reductions, inputs),
+            PlanStep::Finish { ending, .. } => finish_call(ending.clone(), inputs),
+            PlanStep::Split { stage, blocks, .. } => match (blocks.get(task), inputs.pop()) {
                 (Some(Some(splitting)), Some(block)) => split_call(splitting.clone(), self.shared(stage)?, block),
                 _ => return Err(ArrayError::Data("a block is split for no task".to_owned())),
             },
-            Step::Held(_) | Step::Submitted { .. } => {
+            PlanStep::Materialized(_) | PlanStep::Submitted { .. } => {
                 return Err(ArrayError::Data("a block is computed that the cluster has".to_owned()));
             }
         };
         let output = self.cluster.submit(call);
         self.submitted += 1;
-        if self.submitted.is_multiple_of(STEP) {
+        if self.submitted.is_multiple_of(CHECKPOINT_INTERVAL) {
             self.unaccepted.push_back(output.clone());
         }
         Ok(output)

@@ -6,44 +6,44 @@ const LINE: usize = 75;
 /// The formatted elements of an array, and its shape.
 pub(super) struct Layout<'a> {
     /// One string per element, in C order.
-    words: Vec<String>,
+    items: Vec<String>,
     shape: &'a [usize],
     /// True for each axis that is summarized with `...` after its first `edge` elements.
-    is_cut: &'a [bool],
+    is_summarized: &'a [bool],
     edge: usize,
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn new(words: Vec<String>, shape: &'a [usize], is_cut: &'a [bool], edge: usize) -> Layout<'a> {
-        Layout { words, shape, is_cut, edge }
+    pub(super) fn new(items: Vec<String>, shape: &'a [usize], is_summarized: &'a [bool], edge: usize) -> Layout<'a> {
+        Layout { items, shape, is_summarized, edge }
     }
 
     /// Formats the array, which must have at least one axis and one element.
     pub(super) fn text(&self) -> String {
-        self.part(0, &self.words)
+        self.part(0, &self.items)
     }
 
     /// Formats the subarray whose first axis is `axis`.
-    fn part(&self, axis: usize, words: &[String]) -> String {
-        let behind = self.shape.len() - axis - 1;
-        if behind == 0 {
-            return format!("[{}]", self.row(axis, words));
+    fn part(&self, axis: usize, items: &[String]) -> String {
+        let inner_axes = self.shape.len() - axis - 1;
+        if inner_axes == 0 {
+            return format!("[{}]", self.row(axis, items));
         }
-        let parts = words.chunks(words.len() / self.shape[axis]).map(|words| self.part(axis + 1, words));
+        let parts = items.chunks(items.len() / self.shape[axis]).map(|items| self.part(axis + 1, items));
         let parts = self.with_dots(axis, parts.collect());
         // Each outer axis adds one blank line between its subarrays.
-        format!("[{}]", parts.join(&format!("{}{}", "\n".repeat(behind), " ".repeat(axis + 1))))
+        format!("[{}]", parts.join(&format!("{}{}", "\n".repeat(inner_axes), " ".repeat(axis + 1))))
     }
 
     /// Formats the last axis, with line wrapping.
-    fn row(&self, axis: usize, words: &[String]) -> String {
+    fn row(&self, axis: usize, items: &[String]) -> String {
         let (indent, width) = (axis + 1, LINE - (axis + 1).min(LINE));
         let mut lines = vec![String::new()];
-        for word in self.with_dots(axis, words.to_vec()) {
+        for item in self.with_dots(axis, items.to_vec()) {
             match lines.last_mut() {
-                Some(line) if line.is_empty() => *line = word,
-                Some(line) if indent + line.len() + 1 + word.len() <= width => *line += &format!(" {word}"),
-                _ => lines.push(word),
+                Some(line) if line.is_empty() => *line = item,
+                Some(line) if indent + line.len() + 1 + item.len() <= width => *line += &format!(" {item}"),
+                _ => lines.push(item),
             }
         }
         let last = lines.len() - 1;
@@ -54,7 +54,7 @@ impl<'a> Layout<'a> {
     }
 
     fn with_dots(&self, axis: usize, mut parts: Vec<String>) -> Vec<String> {
-        if self.is_cut[axis] {
+        if self.is_summarized[axis] {
             parts.insert(self.edge, "...".to_owned());
         }
         parts

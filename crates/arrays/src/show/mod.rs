@@ -1,19 +1,19 @@
 //! `show`: formats an array like NumPy. A large array is summarized, and only its edge items are computed.
 
+mod elements;
 mod layout;
 #[cfg(test)]
 mod tests;
-mod words;
 
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, Dims, Scalar};
 
+use self::elements::{format_elements, format_scalar};
 use self::layout::Layout;
-use self::words::{word, words};
 use crate::compute::chunks_of;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::node::views::viewed;
+use crate::node::views::apply_view;
 use crate::view::View;
 
 /// Larger arrays are summarized (NumPy's `threshold`).
@@ -48,19 +48,19 @@ impl AnyArray {
     pub async fn show(&self) -> Result<String, ArrayError> {
         let shape = self.shape();
         let elements = shape.iter().fold(1_usize, |count, len| count.saturating_mul(*len));
-        let is_cut: Vec<bool> = shape.iter().map(|len| elements > ELEMENTS_MAX && *len > 2 * EDGE).collect();
-        Ok(text(&self.edges(&is_cut).await?, &is_cut))
+        let is_summarized: Vec<bool> = shape.iter().map(|len| elements > ELEMENTS_MAX && *len > 2 * EDGE).collect();
+        Ok(text(&self.edges(&is_summarized).await?, &is_summarized))
     }
 
     /// Computes the edge items of the summarized axes, as one chunk.
-    async fn edges(&self, is_cut: &[bool]) -> Result<Chunk, ArrayError> {
+    async fn edges(&self, is_summarized: &[bool]) -> Result<Chunk, ArrayError> {
         // Each corner is a separate slice, so that no other elements are computed.
-        let mut corners = vec![(self.clone(), Dims::from_elem(0, is_cut.len()))];
-        for axis in (0..is_cut.len()).filter(|axis| is_cut[*axis]) {
+        let mut corners = vec![(self.clone(), Dims::from_elem(0, is_summarized.len()))];
+        for axis in (0..is_summarized.len()).filter(|axis| is_summarized[*axis]) {
             let ends = corners.iter().flat_map(|(corner, to)| {
-                let mut behind = to.clone();
-                behind[axis] = EDGE;
-                [(corner.end(axis, false), to.clone()), (corner.end(axis, true), behind)]
+                let mut inner_axes = to.clone();
+                inner_axes[axis] = EDGE;
+                [(corner.end(axis, false), to.clone()), (corner.end(axis, true), inner_axes)]
             });
             corners = ends.collect();
         }
@@ -71,7 +71,11 @@ impl AnyArray {
             .zip(chunks)
             .map(|((_, to), chunk)| Piece { chunk, to: to.iter().map(|start| Target::From(*start)).collect() });
         let shape = self.shape();
-        let shape: Dims = shape.iter().zip(is_cut).map(|(len, is_cut)| if *is_cut { 2 * EDGE } else { *len }).collect();
+        let shape: Dims = shape
+            .iter()
+            .zip(is_summarized)
+            .map(|(len, is_summarized)| if *is_summarized { 2 * EDGE } else { *len })
+            .collect();
         let fill = Scalar::new(false).cast(self.dtype());
         Ok(assemble(self.dtype(), &shape, fill, &pieces.collect::<Vec<_>>())?)
     }
@@ -81,16 +85,16 @@ impl AnyArray {
         self.then(&[], |node, _| {
             let shape = node.shape();
             let start = if is_last { shape[axis] - EDGE } else { 0 };
-            Ok(viewed(node, View::whole(&shape).sliced(axis, start, 1, EDGE)))
+            Ok(apply_view(node, View::whole(&shape).sliced(axis, start, 1, EDGE)))
         })
     }
 }
 
 /// Formats the elements, with `...` in the middle of summarized axes.
-fn text(elements: &Chunk, is_cut: &[bool]) -> String {
+fn text(elements: &Chunk, is_summarized: &[bool]) -> String {
     match elements.shape() {
-        [] => elements.get(&[]).map(word).unwrap_or_default(),
+        [] => elements.get(&[]).map(format_scalar).unwrap_or_default(),
         _ if elements.is_empty() => "[]".to_owned(),
-        shape => Layout::new(words(elements), shape, is_cut, EDGE).text(),
+        shape => Layout::new(format_elements(elements), shape, is_summarized, EDGE).text(),
     }
 }

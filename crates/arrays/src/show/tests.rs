@@ -13,7 +13,7 @@ fn shown<T: Element>(shape: &[usize], elements: impl IntoIterator<Item = T>) -> 
 }
 
 #[test]
-fn points_lie_below_each_other() {
+fn decimal_points_are_aligned() {
     assert_eq!(shown(&[4], [1.5, -2.25, f64::NAN, f64::INFINITY]), "[ 1.5  -2.25   nan   inf]");
     assert_eq!(shown(&[4], (0..4).map(|n| f64::from(n) / 3.0)), "[0.         0.33333333 0.66666667 1.        ]");
     assert_eq!(shown(&[2], [f64::NAN, f64::NAN]), "[nan nan]");
@@ -23,7 +23,7 @@ fn points_lie_below_each_other() {
 }
 
 #[test]
-fn exponents_stand_where_digits_would_be_too_many() {
+fn scientific_notation_follows_numpy() {
     assert_eq!(shown(&[3], [1e-5, 1.0, 123_456.789]), "[1.00000000e-05 1.00000000e+00 1.23456789e+05]");
     assert_eq!(shown(&[2], [1e8, 1.0]), "[1.e+08 1.e+00]");
     assert_eq!(shown(&[2], [1e100, 1e-100]), "[1.e+100 1.e-100]");
@@ -33,7 +33,7 @@ fn exponents_stand_where_digits_would_be_too_many() {
 }
 
 #[test]
-fn long_rows_are_wrapped_and_parts_are_set_apart() {
+fn long_rows_wrap_and_subarrays_are_separated() {
     let expected = "[    0  1000  2000  3000  4000  5000  6000  7000  8000  9000 10000 11000\n 12000 13000 14000]";
     assert_eq!(shown(&[15], (0..15).map(|n| n * 1000)), expected);
     assert_eq!(shown(&[2, 1, 2, 1], [1, 2, 3, 4]), "[[[[1]\n   [2]]]\n\n\n [[[3]\n   [4]]]]");
@@ -42,7 +42,7 @@ fn long_rows_are_wrapped_and_parts_are_set_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_arrays_show_their_ends() {
+async fn large_arrays_are_summarized() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = Array2::from_shape_fn((100, 100), |(row, column)| (row * 100 + column) as i64);
     let expected = "\

@@ -13,7 +13,7 @@ use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
-use crate::node::{Held, Node, NodeKind};
+use crate::node::{Materialized, Node, NodeKind};
 
 /// The fan-in of reduction trees.
 pub(crate) const FAN_IN: usize = 8;
@@ -25,12 +25,12 @@ pub(crate) type TaskError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) fn lanes(grid: &Grid, axis: usize) -> Vec<Vec<usize>> {
     let counts = grid.counts();
     let before: usize = counts[..axis].iter().product();
-    let behind: usize = counts[axis + 1..].iter().product();
+    let after: usize = counts[axis + 1..].iter().product();
     let lane = |number: usize| {
-        let first = number / behind * counts[axis] * behind + number % behind;
-        (0..counts[axis]).map(|at| first + at * behind).collect()
+        let first = number / after * counts[axis] * after + number % after;
+        (0..counts[axis]).map(|at| first + at * after).collect()
     };
-    (0..before * behind).map(lane).collect()
+    (0..before * after).map(lane).collect()
 }
 
 /// The grid with the chunks of one axis replaced.
@@ -42,14 +42,14 @@ pub(crate) fn with_cuts(grid: &Grid, axis: usize, cuts: Cuts) -> Grid {
 
 /// Tree reduction: combines up to `fan_in` outputs at a time, in order, until one is left. Returns `None` if there are
 /// no outputs.
-pub(crate) fn tree<T>(
+pub(crate) fn tree_reduce<T>(
     mut outputs: Vec<Future<T>>,
     fan_in: usize,
-    mut meet: impl FnMut(Vec<Future<T>>) -> Future<T>,
+    mut combine: impl FnMut(Vec<Future<T>>) -> Future<T>,
 ) -> Option<Future<T>> {
     while outputs.len() > 1 {
         let few = outputs.chunks(fan_in.max(2));
-        outputs = few.map(|few| if let [one] = few { one.clone() } else { meet(few.to_vec()) }).collect();
+        outputs = few.map(|few| if let [one] = few { one.clone() } else { combine(few.to_vec()) }).collect();
     }
     outputs.pop()
 }
@@ -60,13 +60,13 @@ pub(crate) fn tree<T>(
 /// # Errors
 /// The first mistake in the expressions, or that of `build`.
 #[track_caller]
-pub(crate) fn planned<T>(
+pub(crate) fn try_build<T>(
     array: &AnyArray,
     others: &[&AnyArray],
     build: impl FnOnce(&Arc<Node>, Vec<Arc<Node>>) -> Result<T, BuildError>,
 ) -> Result<T, ArrayError> {
     let node = array.node()?;
-    let is_foreign = others.iter().any(|other| !array.is_beside(other));
+    let is_foreign = others.iter().any(|other| !array.has_same_client(other));
     let others = others.iter().map(|other| other.node().cloned()).collect::<Result<_, _>>()?;
     let built = if is_foreign { Err(BuildError::Clusters) } else { build(node, others) };
     // `map_err` would lose the caller's location.
@@ -77,20 +77,20 @@ pub(crate) fn planned<T>(
 }
 
 /// The node of an operation's only other input.
-pub(crate) fn only(mut others: Vec<Arc<Node>>) -> Arc<Node> {
+pub(crate) fn only_input(mut others: Vec<Arc<Node>>) -> Arc<Node> {
     others.pop().unwrap_or_else(|| unreachable!("the operation was given another array"))
 }
 
 /// Builds an array from blocks whose lengths along the first axis are not known yet. Waits for the blocks, and drops
 /// empty ones. `others` is the shape of the other axes.
-pub(crate) async fn counted(
+pub(crate) async fn from_unsized_blocks(
     cluster: &Cluster,
     dtype: DType,
     blocks: Vec<Future<AnyBlock>>,
     others: &[usize],
 ) -> Result<AnyArray, ArrayError> {
     let lengths = lengths_of(cluster, &blocks).await?;
-    Ok(measured(cluster, dtype, blocks, &lengths, others))
+    Ok(from_sized_blocks(cluster, dtype, blocks, &lengths, others))
 }
 
 /// The lengths of blocks along their first axis. Waits for the blocks.
@@ -100,7 +100,7 @@ pub(crate) async fn lengths_of(cluster: &Cluster, blocks: &[Future<AnyBlock>]) -
 }
 
 /// Builds an array from blocks with these lengths along the first axis, and drops empty ones.
-pub(crate) fn measured(
+pub(crate) fn from_sized_blocks(
     cluster: &Cluster,
     dtype: DType,
     mut blocks: Vec<Future<AnyBlock>>,
@@ -116,12 +116,12 @@ pub(crate) fn measured(
         blocks.retain(|_| lengths.next().is_some_and(|len| *len > 0));
     }
     let grid = Grid { axes: [cuts].into_iter().chain(others.iter().map(|len| Cuts::whole(*len))).collect() };
-    let held = Held { dtype, grid: grid.clone(), blocks: blocks.into() };
-    AnyArray::new(cluster, dtype, grid, NodeKind::Held(held))
+    let held = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
+    AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(held))
 }
 
 /// Concatenates chunks along an axis. A single chunk is not copied.
-pub(crate) fn joined(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelError> {
+pub(crate) fn concatenate_chunks(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelError> {
     let Some(first) = chunks.first() else { return Err(KernelError::Empty("a block")) };
     let mut shape: Dims = first.shape().into();
     let axes = shape.len();
@@ -137,10 +137,10 @@ pub(crate) fn joined(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelErro
 }
 
 /// Converts an `int64` chunk of indices or counts to `usize`.
-pub(crate) fn places_of(chunk: &Chunk) -> Result<Vec<usize>, KernelError> {
+pub(crate) fn to_indices(chunk: &Chunk) -> Result<Vec<usize>, KernelError> {
     let whole = chunk.to_contiguous();
-    let unfit = KernelError::DType { expected: DType::Int64, found: chunk.dtype() };
-    Ok(whole.elements::<i64>().ok_or(unfit)?.iter().map(|place| *place as usize).collect())
+    let mismatch = KernelError::DType { expected: DType::Int64, found: chunk.dtype() };
+    Ok(whole.elements::<i64>().ok_or(mismatch)?.iter().map(|index| *index as usize).collect())
 }
 
 /// The length of a block's first axis.
@@ -153,7 +153,7 @@ fn length(block: &AnyBlock) -> usize {
 #[task(crate = starling_runtime, json = false)]
 pub(crate) fn join(blocks: &[Arc<AnyBlock>], axis: usize) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
-    joined(&chunks, axis).map(AnyBlock)
+    concatenate_chunks(&chunks, axis).map(AnyBlock)
 }
 
 #[cfg(test)]

@@ -5,15 +5,15 @@ use futures::future::BoxFuture;
 use starling_kernels::{Chunk, DType, Dims, Element, KernelError, order, with_element};
 use starling_macros::task;
 
-use super::blocks::{counted, only, planned};
-use super::flattened;
+use super::blocks::{from_unsized_blocks, only_input, try_build};
+use super::flatten_node;
 use crate::block::AnyBlock;
 use crate::compute::chunk_of;
 use crate::error::{ArrayError, BuildError};
 use crate::handle::AnyArray;
 use crate::node::Node;
-use crate::node::rechunk::in_grid;
-use crate::run::{Run, held};
+use crate::node::rechunk::rechunk_to;
+use crate::run::{Run, materialize};
 
 /// Boolean indexing.
 impl AnyArray {
@@ -35,8 +35,8 @@ impl AnyArray {
     /// If the shapes differ or the mask is not `bool`, and if one of the arrays cannot be computed.
     #[track_caller]
     pub fn compress(&self, mask: &AnyArray) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
-        let plans = planned(self, &[mask], |node, others| {
-            let mask = only(others);
+        let plans = try_build(self, &[mask], |node, others| {
+            let mask = only_input(others);
             if mask.shape() != node.shape() {
                 let (mask, shape) = (mask.shape(), node.shape());
                 return Err(BuildError::Shape(format!(
@@ -45,19 +45,19 @@ impl AnyArray {
                 )));
             }
             check_mask(&mask)?;
-            let values = flattened(node)?;
-            Ok((in_grid(&flattened(&mask)?, values.grid.clone()), values))
+            let values = flatten_node(node)?;
+            Ok((rechunk_to(&flatten_node(&mask)?, values.grid.clone()), values))
         });
         let cluster = self.cluster().clone();
         Box::pin(async move {
             let (mask, values) = plans?;
             let run = Run::new(&cluster);
-            let held = run.held_all(&[&values, &mask]).await?;
+            let held = run.materialize_all(&[&values, &mask]).await?;
             let [blocks, masks] = [&held[0].blocks, &held[1].blocks];
             let chosen = cluster.map(blocks.iter().zip(masks.iter()).map(|(block, mask)| chosen::task(block, mask)));
             // Release the inputs, so that each block is freed once it is filtered.
             drop((held, run));
-            counted(&cluster, values.dtype, chosen, &[]).await
+            from_unsized_blocks(&cluster, values.dtype, chosen, &[]).await
         })
     }
 
@@ -76,8 +76,8 @@ impl AnyArray {
     /// If the mask has another length or is not `bool`, and if it cannot be computed.
     #[track_caller]
     pub fn compress_along(&self, mask: &AnyArray, axis: isize) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
-        let checked = planned(self, &[mask], |node, others| {
-            let (mask, axis) = (only(others), node.axis(axis)?);
+        let checked = try_build(self, &[mask], |node, others| {
+            let (mask, axis) = (only_input(others), node.axis(axis)?);
             let (shape, len) = (mask.shape(), node.grid.axes[axis].len());
             if shape.as_slice() != [len] {
                 return Err(BuildError::Shape(format!(
@@ -92,8 +92,8 @@ impl AnyArray {
             checked?;
             let mask = chunk_of(&mask).await?.to_contiguous();
             let mask = mask.elements::<bool>().unwrap_or_default();
-            let places = (0..).zip(mask).filter(|(_, is_chosen)| **is_chosen != 0);
-            Ok(array.take(places.map(|(place, _)| place).collect::<Vec<i64>>(), axis))
+            let indices = (0..).zip(mask).filter(|(_, is_chosen)| **is_chosen != 0);
+            Ok(array.take(indices.map(|(index, _)| index).collect::<Vec<i64>>(), axis))
         })
     }
 
@@ -104,7 +104,7 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # async fn run(x: starling_arrays::AnyArray) -> Result<(), starling_arrays::ArrayError> {
-    /// let places = x.argwhere().await?;
+    /// let indices = x.argwhere().await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -113,14 +113,14 @@ impl AnyArray {
     /// If the array cannot be computed.
     pub async fn argwhere(&self) -> Result<AnyArray, ArrayError> {
         let (cluster, shape, flat) = (self.cluster(), self.shape(), self.ravel());
-        let held = held(&flat).await?;
-        let places = cluster.map(held.blocks.iter().enumerate().map(|(number, block)| {
+        let held = materialize(&flat).await?;
+        let indices = cluster.map(held.blocks.iter().enumerate().map(|(number, block)| {
             let start = held.grid.spans(number).first().map_or(0, |span| span.start);
             places_in::task(block, start, &shape)
         }));
         // Release the input, so that each block is freed once its indices are known.
         drop(held);
-        counted(cluster, DType::Int64, places, &[shape.len()]).await
+        from_unsized_blocks(cluster, DType::Int64, indices, &[shape.len()]).await
     }
 
     /// The indices of the elements that are not 0: one `int64` array for each axis. NaN is not 0. See
@@ -128,8 +128,8 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # async fn run(x: starling_arrays::AnyArray) -> Result<(), starling_arrays::ArrayError> {
-    /// let places = x.nonzero().await?;
-    /// let (rows, columns) = (&places[0], &places[1]);
+    /// let indices = x.nonzero().await?;
+    /// let (rows, columns) = (&indices[0], &indices[1]);
     /// # Ok(())
     /// # }
     /// ```
@@ -137,8 +137,8 @@ impl AnyArray {
     /// # Errors
     /// If the array cannot be computed.
     pub async fn nonzero(&self) -> Result<Vec<AnyArray>, ArrayError> {
-        let places = self.argwhere().await?;
-        Ok((0..self.ndim()).map(|axis| places.at(1, axis as isize)).collect())
+        let indices = self.argwhere().await?;
+        Ok((0..self.ndim()).map(|axis| indices.at(1, axis as isize)).collect())
     }
 }
 
@@ -165,12 +165,12 @@ fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, K
         let others = elements.filter(|(_, stored)| <T as Element>::of_stored(**stored).cast::<bool>());
         others.map(|(number, _)| number).collect()
     });
-    let mut places = vec![0; numbers.len() * shape.len()];
-    for (place, mut number) in places.chunks_mut(shape.len().max(1)).zip(numbers.iter().copied()) {
-        for (at, len) in place.iter_mut().zip(shape).rev() {
+    let mut indices = vec![0; numbers.len() * shape.len()];
+    for (index, mut number) in indices.chunks_mut(shape.len().max(1)).zip(numbers.iter().copied()) {
+        for (at, len) in index.iter_mut().zip(shape).rev() {
             *at = (number % len) as i64;
             number /= len;
         }
     }
-    Ok(AnyBlock(Chunk::new::<i64>(&[numbers.len(), shape.len()], places)?))
+    Ok(AnyBlock(Chunk::new::<i64>(&[numbers.len(), shape.len()], indices)?))
 }

@@ -12,29 +12,29 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{TaskError, joined, places_of};
-use super::ranks::{SortedRun, cut_places, quantiles};
+use super::blocks::{TaskError, concatenate_chunks, to_indices};
+use super::ranks::{SortedRun, quantiles, submit_split_points};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::{Cuts, Grid};
-use crate::node::{Algorithm, Held};
+use crate::node::{Algorithm, Materialized};
 
 /// Sorts a one-dimensional array of any size, keeping its chunks.
-pub(super) struct LargeSort {
+pub(super) struct DistributedSort {
     /// True for `argsort`.
-    pub(super) gives_places: bool,
+    pub(super) returns_indices: bool,
     pub(super) is_descending: bool,
 }
 
 /// Finds quantiles of all elements of an array of any size.
-pub(super) struct LargeQuantiles {
+pub(super) struct DistributedQuantiles {
     pub(super) at: Vec<f64>,
     pub(super) skips_nan: bool,
 }
 
-impl Algorithm for LargeSort {
+impl Algorithm for DistributedSort {
     fn name(&self) -> String {
-        let name = if self.gives_places { "argsort" } else { "sort" };
+        let name = if self.returns_indices { "argsort" } else { "sort" };
         format!("{name} of many blocks")
     }
 
@@ -46,19 +46,20 @@ impl Algorithm for LargeSort {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let outputs = inputs.iter().filter_map(|input| Some(self.sorted(cluster, input, input.grid.axes.first()?)));
+        let outputs =
+            inputs.iter().filter_map(|input| Some(self.submit_sort(cluster, input, input.grid.axes.first()?)));
         Box::pin(std::future::ready(Ok(outputs.flatten().collect())))
     }
 }
 
-impl LargeSort {
-    fn sorted(&self, cluster: &Cluster, input: &Held, cuts: &Cuts) -> Vec<Future<AnyBlock>> {
+impl DistributedSort {
+    fn submit_sort(&self, cluster: &Cluster, input: &Materialized, cuts: &Cuts) -> Vec<Future<AnyBlock>> {
         let mut runs = cluster.map(input.blocks.iter().enumerate().map(|(number, block)| {
             let span = cuts.span(number);
             let first = if self.is_descending { span.start + span.len.saturating_sub(1) } else { span.start };
-            sorted_run::task(block, self.gives_places.then_some(first), self.is_descending)
+            sorted_run::task(block, self.returns_indices.then_some(first), self.is_descending)
         }));
         let len = cuts.len();
         let mut ends: Vec<usize> = (1..cuts.count()).map(|number| cuts.span(number).start).collect();
@@ -68,10 +69,10 @@ impl LargeSort {
             ends = ends.iter().rev().map(|end| len - end).collect();
         }
         let count = runs.len();
-        let places = (!ends.is_empty()).then(|| cut_places(cluster, &runs, ends));
+        let offsets = (!ends.is_empty()).then(|| submit_split_points(cluster, &runs, ends));
         let parts = cluster.map(runs.iter().enumerate().map(|(number, run)| {
-            let places: Vec<Future<AnyBlock>> = places.iter().cloned().collect();
-            split::task(run, places, number)
+            let offsets: Vec<Future<AnyBlock>> = offsets.iter().cloned().collect();
+            split::task(run, offsets, number)
         }));
         let merged = (0..count).map(|part| {
             let call = merged::task(parts.clone(), part, self.is_descending);
@@ -85,7 +86,7 @@ impl LargeSort {
     }
 }
 
-impl Algorithm for LargeQuantiles {
+impl Algorithm for DistributedQuantiles {
     fn name(&self) -> String {
         "quantiles of many blocks".to_owned()
     }
@@ -98,7 +99,7 @@ impl Algorithm for LargeQuantiles {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().map(|input| {
             let runs = cluster.map(input.blocks.iter().map(|block| sorted_run::task(block, None, false)));
@@ -120,19 +121,19 @@ fn sorted_run(block: &AnyBlock, first: Option<usize>, is_reversed: bool) -> Resu
     let Some(first) = first else {
         return Ok(SortedRun { values: AnyBlock(order::sort(&elements, 0, false)?), numbers: None });
     };
-    let order = places_of(&order::argsort(&elements, 0, false)?)?;
-    let place = |at: &usize| if is_reversed { first as i64 - *at as i64 } else { (first + at) as i64 };
-    let numbers = Chunk::new::<i64>(&[len], order.iter().map(place).collect())?;
+    let order = to_indices(&order::argsort(&elements, 0, false)?)?;
+    let index = |at: &usize| if is_reversed { first as i64 - *at as i64 } else { (first + at) as i64 };
+    let numbers = Chunk::new::<i64>(&[len], order.iter().map(index).collect())?;
     Ok(SortedRun { values: AnyBlock(take(&elements, 0, &order)?), numbers: Some(AnyBlock(numbers)) })
 }
 
 /// Splits a run into one part per output block. `offsets` has a row per split point and a column per run, or is empty
 /// if there is only one block.
 #[task(crate = starling_runtime, json = false)]
-fn split(run: &SortedRun, places: &[Arc<AnyBlock>], number: usize) -> Result<Parts, KernelError> {
+fn split(run: &SortedRun, offsets: &[Arc<AnyBlock>], number: usize) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];
-    for places in places {
-        bounds.extend(places_of(&places.0.at(1, number)?)?);
+    for offsets in offsets {
+        bounds.extend(to_indices(&offsets.0.at(1, number)?)?);
     }
     bounds.push(run.values.0.len());
     let parts = bounds.windows(2).map(|bounds| run.between(bounds[0], bounds[1]));
@@ -148,8 +149,8 @@ fn merged(runs: &[Arc<Parts>], part: usize, is_reversed: bool) -> Result<AnyBloc
     let merged = if numbers.is_empty() {
         order::merge_sorted(&values)?
     } else {
-        let order = places_of(&order::argsort(&joined(&values, 0)?, 0, false)?)?;
-        take(&joined(&numbers, 0)?, 0, &order)?
+        let order = to_indices(&order::argsort(&concatenate_chunks(&values, 0)?, 0, false)?)?;
+        take(&concatenate_chunks(&numbers, 0)?, 0, &order)?
     };
     let len = merged.len();
     Ok(AnyBlock(if is_reversed && len > 0 { merged.select(0, len - 1, -1, len)? } else { merged }))

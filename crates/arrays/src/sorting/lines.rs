@@ -10,14 +10,14 @@ use starling_kernels::{Chunk, DType, KernelError, order};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use crate::arrange::concatenated;
+use crate::arrange::concatenate_nodes;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::whole_along;
-use crate::node::views::{expanded, viewed};
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::sizes::grown_len;
+use crate::node::rechunk::rechunk_whole_axes;
+use crate::node::views::{apply_view, expand_axis};
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::sizes::max_grown_len;
 use crate::view::View;
 
 use super::blocks::with_cuts;
@@ -45,39 +45,39 @@ impl LineOp {
 
 /// True if a lane along `axis` may be one block: it exceeds neither twice the largest block nor the default size.
 pub(crate) fn fits_in_block(node: &Node, axis: usize) -> bool {
-    node.grid.axes[axis].len() <= grown_len(&node.grid, node.dtype)
+    node.grid.axes[axis].len() <= max_grown_len(&node.grid, node.dtype)
 }
 
 /// Rechunks `axis` into one block, and applies `op` to each lane. The results have the length `len`.
-pub(crate) fn in_one_block(node: &Arc<Node>, axis: usize, op: LineOp, dtype: DType, len: usize) -> Node {
-    let input = whole_along(node, &[axis]);
+pub(crate) fn map_lanes(node: &Arc<Node>, axis: usize, op: LineOp, dtype: DType, len: usize) -> Node {
+    let input = rechunk_whole_axes(node, &[axis]);
     let grid = with_cuts(&input.grid, axis, Cuts::whole(len));
-    Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(EachLine { op, axis }) } }
+    Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(MapLanes { op, axis }) } }
 }
 
 /// Applies `build` to each lane along `axis` as a one-dimensional array, and stacks the results.
-pub(crate) fn line_by_line(
+pub(crate) fn map_long_lanes(
     node: &Arc<Node>,
     axis: usize,
     build: &dyn Fn(&Arc<Node>) -> Result<Node, BuildError>,
 ) -> Result<Node, BuildError> {
     let shape = node.shape();
     let Some(other) = (0..shape.len()).find(|other| *other != axis) else { return build(node) };
-    let lines = (0..shape[other]).map(|place| {
-        let line = Arc::new(viewed(node, View::whole(&shape).at(other, place)));
-        let result = Arc::new(line_by_line(&line, axis - usize::from(other < axis), build)?);
-        expanded(&result, other as isize).map(Arc::new)
+    let lines = (0..shape[other]).map(|index| {
+        let line = Arc::new(apply_view(node, View::whole(&shape).at(other, index)));
+        let result = Arc::new(map_long_lanes(&line, axis - usize::from(other < axis), build)?);
+        expand_axis(&result, other as isize).map(Arc::new)
     });
-    concatenated(lines.collect::<Result<_, BuildError>>()?, other)
+    concatenate_nodes(lines.collect::<Result<_, BuildError>>()?, other)
 }
 
 /// Applies a [`LineOp`] to each block. Blocks contain complete lanes along `axis`.
-struct EachLine {
+struct MapLanes {
     op: LineOp,
     axis: usize,
 }
 
-impl Algorithm for EachLine {
+impl Algorithm for MapLanes {
     fn name(&self) -> String {
         format!("{} along axis {}", self.op.name(), self.axis)
     }
@@ -89,7 +89,7 @@ impl Algorithm for EachLine {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter());
         let outputs = blocks.map(|block| cluster.submit(each_line::task(block, &self.op, self.axis))).collect();

@@ -20,17 +20,17 @@ use std::sync::Arc;
 
 use starling_kernels::{DType, KernelError, Scalar};
 
-pub(crate) use self::searching::{Search, searched};
+pub(crate) use self::searching::{Search, search_node};
 
 use self::blocks::with_cuts;
-use self::exchange::{LargeQuantiles, LargeSort};
-use self::lines::{LineOp, fits_in_block, in_one_block, line_by_line};
-use self::topk::Largest;
+use self::exchange::{DistributedQuantiles, DistributedSort};
+use self::lines::{LineOp, fits_in_block, map_lanes, map_long_lanes};
+use self::topk::TopK;
 use crate::arrange::reshaped;
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
-use crate::node::views::ranged;
+use crate::node::views::slice_axis_node;
 use crate::node::{Node, NodeKind};
 use crate::view::Steps;
 
@@ -50,13 +50,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn sort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, false))
+        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, false, false))
     }
 
     /// Sorts along `axis` in descending order, NaN first. See [`sort`](AnyArray::sort).
     #[track_caller]
     pub fn sort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, true))
+        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, false, true))
     }
 
     /// The indices of the elements along `axis` in the order of [`sort`](AnyArray::sort), as `int64`. Equal elements
@@ -64,19 +64,19 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray) {
-    /// let order = x.argsort(0); // the first element is the place of the smallest one
+    /// let order = x.argsort(0); // the first element is the index of the smallest one
     /// # }
     /// ```
     #[track_caller]
     pub fn argsort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, false))
+        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, true, false))
     }
 
     /// The indices of the elements along `axis` in the order of [`sort_descending`](AnyArray::sort_descending), as
     /// `int64`. Equal elements keep their order.
     #[track_caller]
     pub fn argsort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, true))
+        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, true, true))
     }
 
     /// The `k` largest elements along `axis` in descending order, or all if there are fewer. NaN is larger than every
@@ -93,49 +93,49 @@ impl AnyArray {
             let axis = node.axis(axis)?;
             let count = k.min(node.grid.axes[axis].len());
             if count == 0 {
-                return Ok(ranged(node, axis, Steps { start: 0, step: 1, len: 0 }));
+                return Ok(slice_axis_node(node, axis, Steps { start: 0, step: 1, len: 0 }));
             }
             if count <= node.grid.axes[axis].longest() {
                 let grid = with_cuts(&node.grid, axis, Cuts::whole(count));
-                let algorithm = Arc::new(Largest { axis, count });
+                let algorithm = Arc::new(TopK { axis, count });
                 return Ok(Node {
                     dtype: node.dtype,
                     grid,
                     kind: NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm },
                 });
             }
-            let sorted = Arc::new(sorted(node, axis, false, true)?);
-            Ok(ranged(&sorted, axis, Steps { start: 0, step: 1, len: count }))
+            let sorted = Arc::new(sort_node(node, axis, false, true)?);
+            Ok(slice_axis_node(&sorted, axis, Steps { start: 0, step: 1, len: count }))
         })
     }
 }
 
 /// The sorted elements, or their indices.
-fn sorted(node: &Arc<Node>, axis: usize, gives_places: bool, is_descending: bool) -> Result<Node, BuildError> {
+fn sort_node(node: &Arc<Node>, axis: usize, returns_indices: bool, is_descending: bool) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
-        let (op, dtype) = match gives_places {
+        let (op, dtype) = match returns_indices {
             true => (LineOp::Argsort { is_descending }, DType::Int64),
             false => (LineOp::Sort { is_descending }, node.dtype),
         };
-        return Ok(in_one_block(node, axis, op, dtype, node.grid.axes[axis].len()));
+        return Ok(map_lanes(node, axis, op, dtype, node.grid.axes[axis].len()));
     }
-    line_by_line(node, axis, &|line| Ok(sorted_in_many(line, gives_places, is_descending)))
+    map_long_lanes(node, axis, &|line| Ok(distributed_sort(line, returns_indices, is_descending)))
 }
 
 /// Distributed sort or argsort of a one-dimensional array, keeping its blocks.
-fn sorted_in_many(node: &Arc<Node>, gives_places: bool, is_descending: bool) -> Node {
-    let algorithm = Arc::new(LargeSort { gives_places, is_descending });
+fn distributed_sort(node: &Arc<Node>, returns_indices: bool, is_descending: bool) -> Node {
+    let algorithm = Arc::new(DistributedSort { returns_indices, is_descending });
     let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
-    Node { dtype: if gives_places { DType::Int64 } else { node.dtype }, grid: node.grid.clone(), kind }
+    Node { dtype: if returns_indices { DType::Int64 } else { node.dtype }, grid: node.grid.clone(), kind }
 }
 
 /// The quantiles `at` along `axis`, which gets one index per quantile.
 pub(crate) fn quantiles_along(node: &Arc<Node>, axis: usize, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
         let op = LineOp::Quantiles { at: at.to_vec(), skips_nan };
-        return Ok(in_one_block(node, axis, op, quantile_dtype(node.dtype)?, at.len()));
+        return Ok(map_lanes(node, axis, op, quantile_dtype(node.dtype)?, at.len()));
     }
-    line_by_line(node, axis, &|line| quantiles_of_all(line, at, skips_nan))
+    map_long_lanes(node, axis, &|line| quantiles_of_all(line, at, skips_nan))
 }
 
 /// The quantiles `at` of all elements.
@@ -144,11 +144,11 @@ pub(crate) fn quantiles_of_all(node: &Arc<Node>, at: &[f64], skips_nan: bool) ->
     if at.is_empty() {
         return Ok(Node { dtype, grid, kind: NodeKind::Full(Scalar::new(0.0).cast(dtype)) });
     }
-    let all = flattened(node)?;
+    let all = flatten_node(node)?;
     if fits_in_block(&all, 0) {
         return quantiles_along(&all, 0, at, skips_nan);
     }
-    let algorithm = Arc::new(LargeQuantiles { at: at.to_vec(), skips_nan });
+    let algorithm = Arc::new(DistributedQuantiles { at: at.to_vec(), skips_nan });
     Ok(Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm } })
 }
 
@@ -161,7 +161,7 @@ fn quantile_dtype(dtype: DType) -> Result<DType, BuildError> {
 }
 
 /// Flattens in C order.
-fn flattened(node: &Arc<Node>) -> Result<Arc<Node>, BuildError> {
+fn flatten_node(node: &Arc<Node>) -> Result<Arc<Node>, BuildError> {
     if node.grid.axes.len() == 1 {
         return Ok(Arc::clone(node));
     }

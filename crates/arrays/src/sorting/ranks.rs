@@ -21,7 +21,7 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{TaskError, join, joined, places_of};
+use super::blocks::{TaskError, concatenate_chunks, join, to_indices};
 use crate::block::AnyBlock;
 
 /// The largest number of samples of all runs together.
@@ -89,7 +89,7 @@ struct Window {
 
 impl Samples {
     /// The run index of this sample, or the run's length if there is no such sample.
-    fn place(&self, number: usize) -> usize {
+    fn index(&self, number: usize) -> usize {
         self.places.get(number).copied().unwrap_or(self.len)
     }
 }
@@ -104,15 +104,20 @@ impl SortedRun {
 
 impl Marks {
     /// Split points in a run near the requested ranks, chosen by value so that equal elements stay in one partition.
-    pub(super) fn places_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
-        let before = places_of(&order::search_sorted(run, &self.values.0, false)?)?;
-        let place = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
-        Ok(self.brackets.iter().map(place).collect())
+    pub(super) fn split_points_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
+        let before = to_indices(&order::search_sorted(run, &self.values.0, false)?)?;
+        let index = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
+        Ok(self.brackets.iter().map(index).collect())
     }
 }
 
 /// Submits the tasks that find the marks. `targets` is the number of ranks.
-pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wanted, targets: usize) -> Future<Marks> {
+pub(super) fn submit_marks(
+    cluster: &Cluster,
+    runs: &[Future<SortedRun>],
+    wanted: &Wanted,
+    targets: usize,
+) -> Future<Marks> {
     // A window spans about three sample intervals, so all windows together cover about a tenth of a run.
     let count = (32 * targets).max(1024).min(SAMPLES_MAX / runs.len().max(1)).max(16);
     let samples = cluster.map(runs.iter().map(|run| samples::task(run, count)));
@@ -121,9 +126,9 @@ pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wan
 
 /// Submits the tasks that find where to split each run, so that the parts form consecutive ranges of the global order.
 /// The result has a row per split point and a column per run.
-pub(super) fn cut_places(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
+pub(super) fn submit_split_points(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
     let count = cuts.len();
-    let marks = marked(cluster, runs, &Wanted::Cuts(cuts), count);
+    let marks = submit_marks(cluster, runs, &Wanted::Cuts(cuts), count);
     let windows = windows_of(cluster, runs, &marks);
     let rows = (0..count).map(|target| {
         let call = cut::task(&marks, windows.clone(), target);
@@ -139,7 +144,7 @@ pub(super) fn quantiles(
     at: &[f64],
     skips_nan: bool,
 ) -> Future<AnyBlock> {
-    let marks = marked(cluster, runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
+    let marks = submit_marks(cluster, runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
     let windows = windows_of(cluster, runs, &marks);
     let values = (0..at.len()).map(|target| {
         let call = quantile::task(&marks, windows.clone(), target);
@@ -178,11 +183,11 @@ fn nans(sorted: &Chunk) -> Result<usize, KernelError> {
 #[task(crate = starling_runtime, json = false)]
 fn marks(samples: &[Arc<Samples>], wanted: &Wanted) -> Result<Marks, KernelError> {
     let all: Vec<&Chunk> = samples.iter().map(|samples| &samples.values.0).collect();
-    let all = joined(&all, 0)?;
-    let order = places_of(&order::argsort(&all, 0, false)?)?;
+    let all = concatenate_chunks(&all, 0)?;
+    let order = to_indices(&order::argsort(&all, 0, false)?)?;
     let owners = samples.iter().enumerate();
     let owners: Vec<(usize, usize)> =
-        owners.flat_map(|(run, samples)| samples.places.iter().map(move |place| (run, *place))).collect();
+        owners.flat_map(|(run, samples)| samples.places.iter().map(move |index| (run, *index))).collect();
     let sorted: Vec<(usize, usize)> = order.iter().filter_map(|at| owners.get(*at).copied()).collect();
     let bounds = rank_bounds(samples, &sorted);
 
@@ -213,17 +218,17 @@ fn rank_bounds(samples: &[Arc<Samples>], sorted: &[(usize, usize)]) -> Vec<(usiz
         least: usize,
         most: usize,
     }
-    let known = samples.iter().map(|samples| Known { passed: 0, least: 0, most: samples.place(0) });
+    let known = samples.iter().map(|samples| Known { passed: 0, least: 0, most: samples.index(0) });
     let mut known: Vec<Known> = known.collect();
     let (mut least, mut most) = (0, known.iter().map(|known| known.most).sum::<usize>());
-    let bounds = sorted.iter().map(|(run, place)| {
+    let bounds = sorted.iter().map(|(run, index)| {
         let known = &mut known[*run];
-        let bounds = (least - known.least + place, most);
+        let bounds = (least - known.least + index, most);
         known.passed += 1;
-        let behind = samples[*run].place(known.passed);
-        least += place + 1 - known.least;
-        most += behind - known.most;
-        (known.least, known.most) = (place + 1, behind);
+        let after = samples[*run].index(known.passed);
+        least += index + 1 - known.least;
+        most += after - known.most;
+        (known.least, known.most) = (index + 1, after);
         bounds
     });
     bounds.collect()
@@ -241,9 +246,9 @@ fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> 
         return vec![(0, 0, f64::NAN); at.len()];
     }
     let rank = |at: &f64| {
-        let place = at * (len - 1) as f64;
-        let from = (place.floor() as usize).min(len - 1);
-        (from, (from + 2).min(len), place - from as f64)
+        let index = at * (len - 1) as f64;
+        let from = (index.floor() as usize).min(len - 1);
+        (from, (from + 2).min(len), index - from as f64)
     };
     at.iter().map(rank).collect()
 }
@@ -252,19 +257,19 @@ fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> 
 #[task(crate = starling_runtime, json = false)]
 fn windows(run: &SortedRun, marks: &Marks, number: usize) -> Result<Parts, KernelError> {
     let values = &run.values.0;
-    let before = places_of(&order::search_sorted(values, &marks.values.0, false)?)?;
-    let through = places_of(&order::search_sorted(values, &marks.values.0, true)?)?;
-    let places = marks.places.iter().zip(before.iter().zip(&through));
-    let places = places.map(|((run, place), (before, through))| match number.cmp(run) {
+    let before = to_indices(&order::search_sorted(values, &marks.values.0, false)?)?;
+    let through = to_indices(&order::search_sorted(values, &marks.values.0, true)?)?;
+    let offsets = marks.places.iter().zip(before.iter().zip(&through));
+    let offsets = offsets.map(|((run, index), (before, through))| match number.cmp(run) {
         Ordering::Less => *through,
-        Ordering::Equal => *place,
+        Ordering::Equal => *index,
         Ordering::Greater => *before,
     });
-    let places: Vec<usize> = places.collect();
-    let place = |mark: Option<usize>| mark.and_then(|mark| places.get(mark).copied());
+    let offsets: Vec<usize> = offsets.collect();
+    let index = |mark: Option<usize>| mark.and_then(|mark| offsets.get(mark).copied());
     let windows = marks.brackets.iter().map(|bracket| {
-        let start = place(bracket.low).unwrap_or(0);
-        let end = place(bracket.high).unwrap_or(values.len());
+        let start = index(bracket.low).unwrap_or(0);
+        let end = index(bracket.high).unwrap_or(values.len());
         let values = values.select(0, start, 1, end.saturating_sub(start))?;
         Ok(Window { start, values: AnyBlock(values) })
     });
@@ -272,7 +277,7 @@ fn windows(run: &SortedRun, marks: &Marks, number: usize) -> Result<Parts, Kerne
 }
 
 /// The windows of one bracket, in the order of their runs.
-struct Gathered {
+struct BracketWindows {
     bracket: Bracket,
     windows: Vec<Arc<Window>>,
     /// All elements of the windows, and their order.
@@ -280,16 +285,16 @@ struct Gathered {
     order: Vec<usize>,
 }
 
-impl Gathered {
-    fn of(marks: &Marks, parts: &[Arc<Parts>], target: usize) -> Result<Gathered, TaskError> {
+impl BracketWindows {
+    fn of(marks: &Marks, parts: &[Arc<Parts>], target: usize) -> Result<BracketWindows, TaskError> {
         let missing = || format!("part {target} of a sorted block is missing");
         let bracket = *marks.brackets.get(target).ok_or_else(missing)?;
         let windows = parts.iter().map(|parts| Ok(parts.get::<Window>(target)?.ok_or_else(missing)?));
         let windows = windows.collect::<Result<Vec<Arc<Window>>, TaskError>>()?;
         let values: Vec<&Chunk> = windows.iter().map(|window| &window.values.0).collect();
-        let values = joined(&values, 0)?;
-        let order = places_of(&order::argsort(&values, 0, false)?)?;
-        Ok(Gathered { bracket, windows, values, order })
+        let values = concatenate_chunks(&values, 0)?;
+        let order = to_indices(&order::argsort(&values, 0, false)?)?;
+        Ok(BracketWindows { bracket, windows, values, order })
     }
 
     /// The number of elements in the windows that are before the bracket's first rank.
@@ -301,26 +306,26 @@ impl Gathered {
 /// The split point in each run for one rank, as a row.
 #[task(crate = starling_runtime, json = false)]
 fn cut(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
-    let all = Gathered::of(marks, windows, target)?;
+    let all = BracketWindows::of(marks, windows, target)?;
     let mut end = 0;
     let ends = all.windows.iter().map(|window| {
         end += window.values.0.len();
         end
     });
     let ends: Vec<usize> = ends.collect();
-    let mut places: Vec<i64> = all.windows.iter().map(|window| window.start as i64).collect();
+    let mut offsets: Vec<i64> = all.windows.iter().map(|window| window.start as i64).collect();
     for at in all.order.iter().take(all.before()) {
-        if let Some(place) = places.get_mut(ends.partition_point(|end| end <= at)) {
-            *place += 1;
+        if let Some(index) = offsets.get_mut(ends.partition_point(|end| end <= at)) {
+            *index += 1;
         }
     }
-    Ok(AnyBlock(Chunk::new::<i64>(&[1, places.len()], places)?))
+    Ok(AnyBlock(Chunk::new::<i64>(&[1, offsets.len()], offsets)?))
 }
 
 /// One quantile, as an array with one element.
 #[task(crate = starling_runtime, json = false)]
 fn quantile(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
-    let all = Gathered::of(marks, windows, target)?;
+    let all = BracketWindows::of(marks, windows, target)?;
     if all.bracket.fraction.is_nan() {
         let dtype = if all.values.dtype() == DType::Float32 { DType::Float32 } else { DType::Float64 };
         return Ok(AnyBlock(Chunk::full(&[1], Scalar::new(f64::NAN).cast(dtype))));
@@ -355,7 +360,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn runs_are_cut_where_the_whole_order_is(
+        fn split_points_match_the_global_order(
             runs in prop::collection::vec(prop::collection::vec(0..6_i32, 0..40), 1..6),
             cuts in prop::collection::vec(0.0..=1.0, 1..4),
             count in 1..8_usize,
@@ -371,9 +376,9 @@ mod tests {
             cuts.sort();
             let (marks, windows) = found(&runs, &Wanted::Cuts(cuts.clone()), count);
             for (target, rank) in cuts.into_iter().enumerate() {
-                let places = places_of(&cut(&marks, &windows, target).unwrap().0).unwrap();
+                let offsets = to_indices(&cut(&marks, &windows, target).unwrap().0).unwrap();
                 let expected = (0..runs.len()).map(|run| all[..rank].iter().filter(|(_, own)| *own == run).count());
-                prop_assert_eq!(places, expected.collect::<Vec<_>>());
+                prop_assert_eq!(offsets, expected.collect::<Vec<_>>());
             }
         }
 

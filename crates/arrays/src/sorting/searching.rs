@@ -9,15 +9,15 @@ use starling_kernels::{Chunk, Complex64, DType, Element, KernelError, order, wit
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use super::blocks::{only, places_of};
+use super::blocks::{only_input, to_indices};
 use super::lines::fits_in_block;
-use super::{flattened, sorted};
+use super::{flatten_node, sort_node};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::AnyArray;
-use crate::node::rechunk::whole_along;
-use crate::node::{Algorithm, Held, Node, NodeKind};
+use crate::node::rechunk::rechunk_whole_axes;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
 
 /// Binary search and set membership.
 impl AnyArray {
@@ -31,13 +31,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn search_sorted(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| searched(node, &only(others), Search::Before))
+        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Before))
     }
 
     /// As [`search_sorted`](AnyArray::search_sorted), but inserts after equal elements (`side="right"`).
     #[track_caller]
     pub fn search_sorted_right(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| searched(node, &only(others), Search::Behind))
+        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Behind))
     }
 
     /// True for each element that is equal to one of `elements`, whatever their shape. NaN is equal to nothing.
@@ -50,8 +50,8 @@ impl AnyArray {
     #[track_caller]
     pub fn isin(&self, elements: &AnyArray) -> AnyArray {
         self.then(&[elements], |node, others| {
-            let elements = sorted(&flattened(&only(others))?, 0, false, false)?;
-            searched(&Arc::new(elements), node, Search::Contained)
+            let elements = sort_node(&flatten_node(&only_input(others))?, 0, false, false)?;
+            search_node(&Arc::new(elements), node, Search::Contained)
         })
     }
 }
@@ -68,7 +68,7 @@ pub(crate) enum Search {
 }
 
 /// Searches `sorted` for each of the values.
-pub(crate) fn searched(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -> Result<Node, BuildError> {
+pub(crate) fn search_node(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -> Result<Node, BuildError> {
     let shape = sorted.shape();
     if shape.len() != 1 {
         return Err(BuildError::Shape(format!(
@@ -78,7 +78,7 @@ pub(crate) fn searched(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -
     if values.dtype != sorted.dtype {
         return Err(BuildError::DType { expected: sorted.dtype, found: values.dtype });
     }
-    let sorted = if fits_in_block(sorted, 0) { whole_along(sorted, &[0]) } else { Arc::clone(sorted) };
+    let sorted = if fits_in_block(sorted, 0) { rechunk_whole_axes(sorted, &[0]) } else { Arc::clone(sorted) };
     let dtype = if search == Search::Contained { DType::Bool } else { DType::Int64 };
     let kind = NodeKind::Submitted { inputs: vec![sorted, Arc::clone(values)], algorithm: Arc::new(search) };
     Ok(Node { dtype, grid: values.grid.clone(), kind })
@@ -97,7 +97,7 @@ impl Algorithm for Search {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [sorted, values] = &inputs[..] else { unreachable!("a search has two inputs") };
         let outputs = values.blocks.iter().filter_map(|values| {
@@ -122,41 +122,41 @@ fn look(
     let here = match search {
         Search::Before => order::search_sorted(&sorted.0, values, false)?,
         Search::Behind => order::search_sorted(&sorted.0, values, true)?,
-        Search::Contained => contained(&sorted.0, values)?,
+        Search::Contained => test_membership(&sorted.0, values)?,
     };
     let Some(found) = found.first() else { return Ok(AnyBlock(here)) };
     let sum = if *search == Search::Contained {
-        let found = both::<bool>(&here, &found.0, |here, found| here | found)?;
+        let found = zip_with::<bool>(&here, &found.0, |here, found| here | found)?;
         Chunk::new::<bool>(values.shape(), found)?
     } else {
-        let found = both::<i64>(&here, &found.0, |here, found| here + found)?;
+        let found = zip_with::<i64>(&here, &found.0, |here, found| here + found)?;
         Chunk::new::<i64>(values.shape(), found)?
     };
     Ok(AnyBlock(sum))
 }
 
 /// Combines two chunks elementwise.
-fn both<T: Element>(
+fn zip_with<T: Element>(
     one: &Chunk,
     other: &Chunk,
     join: impl Fn(T::Stored, T::Stored) -> T::Stored,
 ) -> Result<Vec<T::Stored>, KernelError> {
     let (one, other) = (one.to_contiguous(), other.to_contiguous());
-    let unfit = || KernelError::DType { expected: T::DTYPE, found: other.dtype() };
-    let pairs = one.elements::<T>().ok_or_else(unfit)?.iter().zip(other.elements::<T>().ok_or_else(unfit)?);
+    let mismatch = || KernelError::DType { expected: T::DTYPE, found: other.dtype() };
+    let pairs = one.elements::<T>().ok_or_else(mismatch)?.iter().zip(other.elements::<T>().ok_or_else(mismatch)?);
     Ok(pairs.map(|(one, other)| join(*one, *other)).collect())
 }
 
 /// True for each value that is among the sorted elements, and is not NaN.
-fn contained(sorted: &Chunk, values: &Chunk) -> Result<Chunk, KernelError> {
-    let before = places_of(&order::search_sorted(sorted, values, false)?)?;
-    let behind = places_of(&order::search_sorted(sorted, values, true)?)?;
+fn test_membership(sorted: &Chunk, values: &Chunk) -> Result<Chunk, KernelError> {
+    let before = to_indices(&order::search_sorted(sorted, values, false)?)?;
+    let after = to_indices(&order::search_sorted(sorted, values, true)?)?;
     let values = values.to_contiguous();
     let found = with_element!(values.dtype(), T => {
         let elements = values.elements::<T>().ok_or(KernelError::Misaligned)?.iter();
         let is_number = elements.map(|stored| !<T as Element>::of_stored(*stored).cast::<Complex64>().is_nan());
-        let found = is_number.zip(before.iter().zip(&behind));
-        found.map(|(is_number, (before, behind))| u8::from(is_number && before < behind)).collect::<Vec<u8>>()
+        let found = is_number.zip(before.iter().zip(&after));
+        found.map(|(is_number, (before, after))| u8::from(is_number && before < after)).collect::<Vec<u8>>()
     });
     Chunk::new::<bool>(values.shape(), found)
 }

@@ -14,38 +14,38 @@ fn numbers() -> Array2<f64> {
 
 /// A stable argsort of a lane, with NaN last.
 fn order(line: &[f64], is_descending: bool) -> Vec<i64> {
-    let mut places: Vec<usize> = (0..line.len()).collect();
-    places.sort_by(|one, other| {
+    let mut indices: Vec<usize> = (0..line.len()).collect();
+    indices.sort_by(|one, other| {
         let order = line[*one].total_cmp(&line[*other]);
         if is_descending { order.reverse() } else { order }
     });
-    places.into_iter().map(|place| place as i64).collect()
+    indices.into_iter().map(|index| index as i64).collect()
 }
 
 /// The argsort and the sorted elements of each lane along an axis.
-fn sorted_lines(plain: &Array2<f64>, axis: usize, is_descending: bool) -> (ArrayD<i64>, ArrayD<f64>) {
-    let (mut places, mut elements) = (Array2::zeros(plain.raw_dim()), plain.clone());
-    for (mut places, mut elements) in places.lanes_mut(Axis(axis)).into_iter().zip(elements.lanes_mut(Axis(axis))) {
+fn sorted_lanes(plain: &Array2<f64>, axis: usize, is_descending: bool) -> (ArrayD<i64>, ArrayD<f64>) {
+    let (mut indices, mut elements) = (Array2::zeros(plain.raw_dim()), plain.clone());
+    for (mut indices, mut elements) in indices.lanes_mut(Axis(axis)).into_iter().zip(elements.lanes_mut(Axis(axis))) {
         let line = elements.to_vec();
         let order = order(&line, is_descending);
-        elements.assign(&order.iter().map(|place| line[*place as usize]).collect::<Array1<f64>>());
-        places.assign(&Array1::from(order));
+        elements.assign(&order.iter().map(|index| line[*index as usize]).collect::<Array1<f64>>());
+        indices.assign(&Array1::from(order));
     }
-    (places.into_dyn(), elements.into_dyn())
+    (indices.into_dyn(), elements.into_dyn())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_are_sorted_whatever_the_blocks() {
+async fn lanes_are_sorted_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     for blocks in BLOCKS {
         let x = Array::from_ndarray(&cluster, numbers(), blocks);
         for axis in 0..2 {
-            let (own, (places, elements)) = (axis as isize, sorted_lines(&numbers(), axis, false));
+            let (own, (indices, elements)) = (axis as isize, sorted_lanes(&numbers(), axis, false));
             assert_eq!(x.sort(own).compute().await.unwrap(), elements);
-            assert_eq!(x.argsort(own).compute().await.unwrap(), places);
-            let (places, elements) = sorted_lines(&numbers(), axis, true);
+            assert_eq!(x.argsort(own).compute().await.unwrap(), indices);
+            let (indices, elements) = sorted_lanes(&numbers(), axis, true);
             assert_eq!(x.sort_descending(own).compute().await.unwrap(), elements);
-            assert_eq!(x.argsort_descending(own - 2).compute().await.unwrap(), places);
+            assert_eq!(x.argsort_descending(own - 2).compute().await.unwrap(), indices);
             for k in [0, 1, 4, 9] {
                 let expected = elements.slice_axis(Axis(axis), (..k.min(elements.shape()[axis])).into());
                 assert_eq!(x.topk(k, own).compute().await.unwrap(), expected);
@@ -57,7 +57,7 @@ async fn lines_are_sorted_whatever_the_blocks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_blocks_are_sorted_as_one() {
+async fn distributed_sort_matches_a_local_sort() {
     let cluster = Cluster::local(2).await.unwrap();
     let mut plain: Vec<f64> = (0..500).map(|number| (number * 7919 % 23) as f64).collect();
     plain[17] = f64::NAN;
@@ -65,37 +65,37 @@ async fn many_blocks_are_sorted_as_one() {
     for block in [500, 90, 41] {
         let x = Array::from_ndarray(&cluster, arr1(&plain), [block]);
         for is_descending in [false, true] {
-            let places = x.untyped().then(&[], |node, _| Ok(sorted_in_many(node, true, is_descending)));
-            assert_eq!(places.grid(), x.grid());
-            let places = places.typed::<i64>().unwrap().compute().await.unwrap();
+            let indices = x.untyped().then(&[], |node, _| Ok(distributed_sort(node, true, is_descending)));
+            assert_eq!(indices.grid(), x.grid());
+            let indices = indices.typed::<i64>().unwrap().compute().await.unwrap();
             let expected = order(&plain, is_descending);
-            assert_eq!(places, arr1(&expected).into_dyn());
-            let elements = x.untyped().then(&[], |node, _| Ok(sorted_in_many(node, false, is_descending)));
+            assert_eq!(indices, arr1(&expected).into_dyn());
+            let elements = x.untyped().then(&[], |node, _| Ok(distributed_sort(node, false, is_descending)));
             let elements = elements.typed::<f64>().unwrap().compute().await.unwrap();
             let bits = |element: f64| element.to_bits();
-            let expected: Vec<u64> = expected.iter().map(|place| bits(plain[*place as usize])).collect();
+            let expected: Vec<u64> = expected.iter().map(|index| bits(plain[*index as usize])).collect();
             assert_eq!(elements.iter().copied().map(bits).collect::<Vec<u64>>(), expected);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_lines_are_sorted_one_after_the_other() {
+async fn long_lanes_are_sorted_one_at_a_time() {
     let cluster = Cluster::local(2).await.unwrap();
     for blocks in BLOCKS {
         let x = Array::from_ndarray(&cluster, numbers(), blocks);
         for axis in 0..2 {
             let sorted = x
                 .untyped()
-                .then(&[], |node, _| line_by_line(node, axis, &|line| Ok(sorted_in_many(line, false, false))));
+                .then(&[], |node, _| map_long_lanes(node, axis, &|line| Ok(distributed_sort(line, false, false))));
             let sorted = sorted.typed::<f64>().unwrap().compute().await.unwrap();
-            assert_eq!(sorted, sorted_lines(&numbers(), axis, false).1);
+            assert_eq!(sorted, sorted_lanes(&numbers(), axis, false).1);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn elements_are_chosen_in_the_order_of_their_places() {
+async fn boolean_indexing_keeps_c_order() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = numbers();
     for blocks in BLOCKS {
@@ -110,15 +110,15 @@ async fn elements_are_chosen_in_the_order_of_their_places() {
         let found = x.compress_along(&mask, 0).await.unwrap().compute().await.unwrap();
         assert_eq!(found, plain.select(Axis(0), &[0, 2, 3, 5, 6]).into_dyn());
 
-        let places: Vec<i64> = plain
+        let indices: Vec<i64> = plain
             .indexed_iter()
             .filter(|(_, element)| **element != 0.0)
             .flat_map(|((row, column), _)| [row as i64, column as i64])
             .collect();
-        let places = Array2::from_shape_vec((places.len() / 2, 2), places).unwrap();
-        assert_eq!(x.argwhere().await.unwrap().compute().await.unwrap(), places.clone().into_dyn());
+        let indices = Array2::from_shape_vec((indices.len() / 2, 2), indices).unwrap();
+        assert_eq!(x.argwhere().await.unwrap().compute().await.unwrap(), indices.clone().into_dyn());
         let columns = x.nonzero().await.unwrap();
-        assert_eq!(columns[1].compute().await.unwrap(), places.column(1).to_owned().into_dyn());
+        assert_eq!(columns[1].compute().await.unwrap(), indices.column(1).to_owned().into_dyn());
     }
     let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
     let error = x.compress(&x.at(0, 0).greater(1.0)).await.unwrap_err().to_string();
@@ -129,7 +129,7 @@ async fn elements_are_chosen_in_the_order_of_their_places() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn distinct_elements_are_counted_and_found_again() {
+async fn unique_returns_counts_and_inverse_indices() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = arr2(&[[3.0, f64::NAN, 1.0], [1.0, 3.0, -2.0], [f64::NAN, 1.0, 0.0]]);
     for blocks in [[0, 0], [2, 1], [1, 2]] {
@@ -139,9 +139,9 @@ async fn distinct_elements_are_counted_and_found_again() {
         assert_eq!(found.as_slice().unwrap()[..4], [-2.0, 0.0, 1.0, 3.0]);
         assert!(found.len() == 5 && found[[4]].is_nan());
         assert_eq!(counts.compute().await.unwrap(), arr1(&[1, 1, 3, 2, 2]).into_dyn());
-        let (_, places) = x.unique_inverse().await.unwrap();
+        let (_, indices) = x.unique_inverse().await.unwrap();
         let expected = arr2(&[[3, 4, 2], [2, 3, 0], [4, 2, 1]]);
-        assert_eq!(places.compute().await.unwrap(), expected.into_dyn());
+        assert_eq!(indices.compute().await.unwrap(), expected.into_dyn());
     }
     let empty = Array::from_ndarray(&cluster, Array2::<i32>::zeros((0, 3)), Blocks::Auto);
     assert_eq!(empty.unique_values().await.unwrap().compute().await.unwrap().shape(), [0]);

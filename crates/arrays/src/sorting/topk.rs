@@ -8,27 +8,27 @@ use starling_kernels::{Chunk, KernelError, order};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use super::blocks::{FAN_IN, joined, lanes, tree};
+use super::blocks::{FAN_IN, concatenate_chunks, lanes, tree_reduce};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::Grid;
-use crate::node::{Algorithm, Held};
+use crate::node::{Algorithm, Materialized};
 
 /// Finds the `count` largest elements along `axis`, in descending order. The result has one block along the axis.
-pub(super) struct Largest {
+pub(super) struct TopK {
     pub(super) axis: usize,
     /// The number of elements that are taken, at most the length of the axis.
     pub(super) count: usize,
 }
 
-impl Largest {
+impl TopK {
     /// The fan-in, chosen so that a task's inputs are not much larger than a block.
     fn fan_in(&self, grid: &Grid) -> usize {
         (grid.axes[self.axis].longest() / self.count.max(1)).clamp(2, FAN_IN)
     }
 }
 
-impl Algorithm for Largest {
+impl Algorithm for TopK {
     fn name(&self) -> String {
         format!("the {} largest along axis {}", self.count, self.axis)
     }
@@ -41,14 +41,14 @@ impl Algorithm for Largest {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let largest = |blocks: Vec<Future<AnyBlock>>| cluster.submit(largest::task(blocks, self.axis, self.count));
         let outputs = inputs.iter().flat_map(|input| {
             let lanes = lanes(&input.grid, self.axis).into_iter();
             lanes.filter_map(move |lane| {
                 let of_blocks = lane.iter().map(|number| largest(vec![input.blocks[*number].clone()])).collect();
-                tree(of_blocks, self.fan_in(&input.grid), largest)
+                tree_reduce(of_blocks, self.fan_in(&input.grid), largest)
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
@@ -59,7 +59,7 @@ impl Algorithm for Largest {
 #[task(crate = starling_runtime, json = false)]
 fn largest(blocks: &[Arc<AnyBlock>], axis: usize, count: usize) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
-    let all = joined(&chunks, axis)?;
+    let all = concatenate_chunks(&chunks, axis)?;
     let count = all.shape().get(axis).map_or(0, |len| count.min(*len));
     order::largest(&all, axis, count).map(AnyBlock)
 }

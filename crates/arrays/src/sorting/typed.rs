@@ -5,7 +5,7 @@ use starling_kernels::Element;
 
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 
 typed! {
     sort(axis: isize);
@@ -13,7 +13,7 @@ typed! {
     topk(k: usize, axis: isize);
 }
 
-known! { Element:
+typed_result! { Element:
     argsort(axis: isize) gives i64;
     argsort_descending(axis: isize) gives i64;
     search_sorted(values: &Array<T>) gives i64;
@@ -91,7 +91,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// As [`AnyArray::unique_inverse`](crate::AnyArray::unique_inverse).
     pub async fn unique_inverse(&self) -> Result<(Array<T>, Array<i64>), ArrayError> {
-        let (values, places) = self.untyped().unique_inverse().await?;
-        Ok((Array::of(values), Array::of(places)))
+        let (values, indices) = self.untyped().unique_inverse().await?;
+        Ok((Array::of(values), Array::of(indices)))
     }
 }

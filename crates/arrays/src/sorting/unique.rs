@@ -9,14 +9,14 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{FAN_IN, TaskError, lengths_of, measured, tree};
+use super::blocks::{FAN_IN, TaskError, from_sized_blocks, lengths_of, tree_reduce};
 use super::exchange::parts_of;
-use super::ranks::{Marks, SortedRun, Wanted, marked};
+use super::ranks::{Marks, SortedRun, Wanted, submit_marks};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::run::held;
-use crate::sizes::grown_len;
+use crate::run::materialize;
+use crate::sizes::max_grown_len;
 
 /// Distinct elements. These methods compute the array, and resolve when its distinct elements are counted; the elements
 /// stay on the workers.
@@ -35,7 +35,7 @@ impl AnyArray {
     /// # Errors
     /// If the array cannot be computed.
     pub async fn unique_values(&self) -> Result<AnyArray, ArrayError> {
-        Ok(Distinct::of(self, self.room()).await?.values())
+        Ok(DistinctValues::of(self, self.block_capacity()).await?.values())
     }
 
     /// The distinct elements in ascending order, and how often each of them occurs, as `int64`.
@@ -51,7 +51,7 @@ impl AnyArray {
     /// # Errors
     /// If the array cannot be computed.
     pub async fn unique_counts(&self) -> Result<(AnyArray, AnyArray), ArrayError> {
-        let distinct = Distinct::of(self, self.room()).await?;
+        let distinct = DistinctValues::of(self, self.block_capacity()).await?;
         Ok((distinct.values(), distinct.counts()))
     }
 
@@ -70,18 +70,18 @@ impl AnyArray {
     /// If the array cannot be computed.
     pub async fn unique_inverse(&self) -> Result<(AnyArray, AnyArray), ArrayError> {
         let values = self.unique_values().await?;
-        let places = values.search_sorted(self);
-        Ok((values, places))
+        let indices = values.search_sorted(self);
+        Ok((values, indices))
     }
 
     /// The maximum number of distinct values per block.
-    fn room(&self) -> usize {
-        grown_len(self.grid(), self.dtype())
+    fn block_capacity(&self) -> usize {
+        max_grown_len(self.grid(), self.dtype())
     }
 }
 
 /// The distinct values of an array, sorted across blocks.
-struct Distinct {
+struct DistinctValues {
     cluster: Cluster,
     dtype: DType,
     /// The values of each block, with their counts.
@@ -91,33 +91,33 @@ struct Distinct {
     lengths: Vec<usize>,
 }
 
-impl Distinct {
+impl DistinctValues {
     /// Finds the distinct values, in several blocks if there may be more than `block_capacity`.
-    async fn of(array: &AnyArray, room: usize) -> Result<Distinct, ArrayError> {
+    async fn of(array: &AnyArray, block_capacity: usize) -> Result<DistinctValues, ArrayError> {
         let cluster = array.cluster().clone();
-        let mut runs = cluster.map(held(array).await?.blocks.iter().map(unique::task));
+        let mut runs = cluster.map(materialize(array).await?.blocks.iter().map(unique::task));
         let elements: usize = cluster.gather(&cluster.map(runs.iter().map(count::task))).await?.into_iter().sum();
-        let parts = elements.div_ceil(room);
+        let parts = elements.div_ceil(block_capacity);
         runs = if parts <= 1 {
-            tree(runs, FAN_IN, |few| cluster.submit(merge::task(few))).into_iter().collect()
+            tree_reduce(runs, FAN_IN, |few| cluster.submit(merge::task(few))).into_iter().collect()
         } else {
             let cuts = (1..parts).map(|part| (elements as u128 * part as u128 / parts as u128) as usize);
-            let marks = marked(&cluster, &runs, &Wanted::Cuts(cuts.collect()), parts - 1);
+            let marks = submit_marks(&cluster, &runs, &Wanted::Cuts(cuts.collect()), parts - 1);
             let split = cluster.map(runs.iter().map(|run| split_between::task(run, &marks)));
             cluster.map((0..parts).map(|part| merge_part::task(split.clone(), part).part(part, parts, 0)))
         };
         let values = cluster.map(runs.iter().map(values_of::task));
         let lengths = lengths_of(&cluster, &values).await?;
-        Ok(Distinct { cluster, dtype: array.dtype(), runs, values, lengths })
+        Ok(DistinctValues { cluster, dtype: array.dtype(), runs, values, lengths })
     }
 
     fn values(&self) -> AnyArray {
-        measured(&self.cluster, self.dtype, self.values.clone(), &self.lengths, &[])
+        from_sized_blocks(&self.cluster, self.dtype, self.values.clone(), &self.lengths, &[])
     }
 
     fn counts(&self) -> AnyArray {
         let counts = self.cluster.map(self.runs.iter().map(counts_of::task));
-        measured(&self.cluster, DType::Int64, counts, &self.lengths, &[])
+        from_sized_blocks(&self.cluster, DType::Int64, counts, &self.lengths, &[])
     }
 }
 
@@ -144,7 +144,7 @@ fn merge(runs: &[Arc<SortedRun>]) -> Result<SortedRun, KernelError> {
 #[task(crate = starling_runtime, json = false)]
 fn split_between(run: &SortedRun, marks: &Marks) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];
-    bounds.extend(marks.places_by_value(&run.values.0)?);
+    bounds.extend(marks.split_points_by_value(&run.values.0)?);
     bounds.push(run.values.0.len());
     let parts = bounds.windows(2).map(|bounds| run.between(bounds[0], bounds[1]));
     Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?))
@@ -177,7 +177,7 @@ mod tests {
         let cluster = Cluster::local(2).await.unwrap();
         let numbers: Vec<i64> = (0..600).map(|number| number * 7919 % 201).collect();
         let x = Array::from_ndarray(&cluster, arr1(&numbers), [70]);
-        let distinct = Distinct::of(&x, 60).await.unwrap();
+        let distinct = DistinctValues::of(&x, 60).await.unwrap();
         let (values, counts) = (distinct.values(), distinct.counts());
         assert!(values.grid().count() > 3 && values.grid().largest() < 90, "{:?}", values.grid());
         assert_eq!(values.grid(), counts.grid());

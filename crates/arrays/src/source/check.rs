@@ -2,7 +2,7 @@
 
 use starling_kernels::KernelError;
 
-use super::places::Origin;
+use super::selection::Origin;
 use super::{Fused, Read, Source, SourceKind, StageInput};
 use crate::grid::{Cuts, Grid};
 
@@ -28,25 +28,25 @@ fn are_cuts_of(cuts: &Cuts, len: usize) -> bool {
 }
 
 /// True if all `count` indices `start`, `start + step` and so on are below `len`.
-fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
-    let way = step.checked_mul(count.saturating_sub(1) as isize);
-    let last = way.and_then(|way| start.checked_add_signed(way));
+fn are_in_bounds(start: usize, step: isize, count: usize, len: usize) -> bool {
+    let extent = step.checked_mul(count.saturating_sub(1) as isize);
+    let last = extent.and_then(|extent| start.checked_add_signed(extent));
     count == 0 || start < len && last.is_some_and(|last| last < len)
 }
 
 impl Origin {
     /// True if the map has `len` entries, each of which is a fill or an index below `base`.
-    fn fits(&self, len: usize, behind: usize) -> bool {
+    fn fits(&self, len: usize, base: usize) -> bool {
         match self {
-            Origin::Same => len == behind,
-            Origin::List(places) => places.len() == len && places.iter().all(|place| *place < behind),
+            Origin::Same => len == base,
+            Origin::List(indices) => indices.len() == len && indices.iter().all(|index| *index < base),
             Origin::Runs(runs) => {
                 let mut start = 0;
                 let are_valid = runs.iter().all(|run| {
                     let count = run.end.checked_sub(start);
                     start = run.end;
                     count.is_some_and(|count| {
-                        run.from.is_none_or(|(first, step)| are_places(first, step, count, behind))
+                        run.from.is_none_or(|(first, step)| are_in_bounds(first, step, count, base))
                     })
                 });
                 are_valid && start == len
@@ -69,14 +69,14 @@ impl Read {
     /// # Errors
     /// If the source does not exist, or the view is out of bounds.
     pub(crate) fn shape_in<'a>(&'a self, known: &'a [Source]) -> Result<&'a [usize], KernelError> {
-        let behind = &self.source_in(known)?.shape;
-        let Some(view) = &self.view else { return Ok(behind) };
+        let base = &self.source_in(known)?.shape;
+        let Some(view) = &self.view else { return Ok(base) };
         let is_empty = view.shape.contains(&0);
-        let fits = view.axes.iter().zip(behind).all(|(axis, len)| {
+        let fits = view.axes.iter().zip(base).all(|(axis, len)| {
             let count = axis.axis.map_or(Some(1), |own| view.shape.get(usize::from(own)).copied());
-            count.is_some_and(|count| is_empty || are_places(axis.start, axis.step, count, *len))
+            count.is_some_and(|count| is_empty || are_in_bounds(axis.start, axis.step, count, *len))
         });
-        if view.axes.len() == behind.len() && fits {
+        if view.axes.len() == base.len() && fits {
             Ok(&view.shape)
         } else {
             Err(KernelError::Program("a view reaches beyond its source"))
@@ -114,11 +114,11 @@ impl Source {
             SourceKind::Random { distribution, .. } => distribution.dtype() == self.dtype,
             SourceKind::Fused(fused) => return fused.check(known, shape),
             SourceKind::Arranged { input, axes, .. } => {
-                let behind = input.shape_in(known)?;
-                let mut lens = shape.iter().zip(behind);
+                let base = input.shape_in(known)?;
+                let mut lens = shape.iter().zip(base);
                 axes.len() == shape.len()
-                    && behind.len() == shape.len()
-                    && axes.iter().all(|origin| lens.next().is_some_and(|(len, behind)| origin.fits(*len, *behind)))
+                    && base.len() == shape.len()
+                    && axes.iter().all(|origin| lens.next().is_some_and(|(len, base)| origin.fits(*len, *base)))
             }
             SourceKind::Concat { inputs, axis, cuts } => {
                 let axis = usize::from(*axis);

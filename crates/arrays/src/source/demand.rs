@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
-use super::places::{Area, Part, Parts, among, combined, volume};
+use super::selection::{Area, BlockPart, Parts, for_each_combination, positions_in, volume};
 use super::{Read, Source, SourceKind, StageInput};
 
 /// The areas to compute of each source, for given areas of the stage's output.
@@ -17,18 +17,18 @@ pub(crate) struct Demand {
 impl Demand {
     /// Propagates the areas that `outputs` read back through the sources, which must have passed
     /// [`check`](super::check).
-    pub(crate) fn of<'a>(sources: &[Source], ends: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
+    pub(crate) fn of<'a>(sources: &[Source], outputs: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
         let mut wanted: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
         let mut demand = Demand { areas: wanted.clone(), last_reader: vec![None; sources.len()] };
-        for (read, area) in ends {
-            want(sources, &mut wanted, read, &area);
+        for (read, area) in outputs {
+            add_demand(sources, &mut wanted, read, &area);
         }
         let is_read_at_end: Vec<bool> = wanted.iter().map(|wanted| !wanted.is_empty()).collect();
         for (number, source) in sources.iter().enumerate().rev() {
-            let areas = source.covering(std::mem::take(&mut wanted[number]));
+            let areas = source.merge_areas(std::mem::take(&mut wanted[number]));
             for area in &areas {
-                source.wants(area, &mut |read, area| {
-                    let is_wanted = want(sources, &mut wanted, read, &area);
+                source.visit_dependencies(area, &mut |read, area| {
+                    let is_wanted = add_demand(sources, &mut wanted, read, &area);
                     let read = read.source as usize;
                     if is_wanted && !is_read_at_end[read] {
                         demand.last_reader[read].get_or_insert(number);
@@ -53,7 +53,8 @@ impl Demand {
     /// True if this demand includes everything that `part` needs of the materialized inputs.
     pub(crate) fn covers(&self, part: &Demand, sources: &[Source]) -> bool {
         let mut held = (0..sources.len()).filter(|number| matches!(sources[*number].kind, SourceKind::Blocks { .. }));
-        let is_known = |number: usize, area: &Area| self.areas(number).iter().any(|own| among(area, own).is_some());
+        let is_known =
+            |number: usize, area: &Area| self.areas(number).iter().any(|own| positions_in(area, own).is_some());
         held.all(|number| part.areas(number).iter().all(|area| is_known(number, area)))
     }
 
@@ -71,15 +72,15 @@ impl Demand {
         &self,
         sources: &[Source],
         inputs: &[StageInput],
-        mut visit: impl FnMut(u32, usize, &[&Part]) -> Result<(), E>,
+        mut visit: impl FnMut(u32, usize, &[&BlockPart]) -> Result<(), E>,
     ) -> Result<(), E> {
         for (source, areas) in sources.iter().zip(&self.areas) {
             let SourceKind::Blocks { input } = source.kind else { continue };
             let Some(StageInput { grid, .. }) = inputs.get(input as usize) else { continue };
             for area in areas {
                 let axes: SmallVec<[Parts; 4]> =
-                    area.iter().zip(&grid.axes).map(|(places, cuts)| places.parts(cuts)).collect();
-                combined(&axes, |parts| {
+                    area.iter().zip(&grid.axes).map(|(indices, cuts)| indices.parts(cuts)).collect();
+                for_each_combination(&axes, |parts| {
                     let position: Dims = parts.iter().map(|part| part.block).collect();
                     visit(input, grid.number(&position), parts)
                 })?;
@@ -90,13 +91,13 @@ impl Demand {
 }
 
 /// Records that a reader needs an area of a source. Returns false if the area is empty, or is generated on the fly.
-fn want(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
+fn add_demand(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
     let number = read.source as usize;
     let (Some(source), Some(wanted)) = (sources.get(number), wanted.get_mut(number)) else { return false };
-    let behind = read.behind(area);
-    let is_wanted = !source.is_generated() && volume(area) > 0 && volume(&behind) > 0;
-    if is_wanted && wanted.last() != Some(&behind) {
-        wanted.push(behind);
+    let base = read.to_base(area);
+    let is_wanted = !source.is_generated() && volume(area) > 0 && volume(&base) > 0;
+    if is_wanted && wanted.last() != Some(&base) {
+        wanted.push(base);
     }
     is_wanted
 }

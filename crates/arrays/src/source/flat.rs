@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
-use super::places::{Area, Places};
+use super::selection::{Area, AxisSelection};
 use crate::grid::Span;
 
 /// The C-order strides of a shape.
@@ -16,23 +16,23 @@ fn strides(shape: &[usize]) -> Dims {
 }
 
 /// The smallest contiguous area that contains `wanted`: single indices, then a range along one axis, then full axes.
-pub(super) fn rows(shape: &[usize], wanted: &Area) -> Area {
+pub(super) fn contiguous_cover(shape: &[usize], wanted: &Area) -> Area {
     let mut is_whole = false;
-    let rows = wanted.iter().zip(shape).map(|(places, len)| {
+    let rows = wanted.iter().zip(shape).map(|(indices, len)| {
         if is_whole {
-            return Places::run(0, 1, *len);
+            return AxisSelection::run(0, 1, *len);
         }
-        let span = places.span();
+        let span = indices.span();
         is_whole = span.len > 1;
-        Places::of_span(span)
+        AxisSelection::of_span(span)
     });
     rows.collect()
 }
 
 /// The flat range of an area that [`contiguous_cover`] returned.
 pub(super) fn run_of(shape: &[usize], rows: &Area) -> Span {
-    let start = rows.iter().zip(strides(shape)).map(|(places, stride)| places.span().start.saturating_mul(stride));
-    Span { start: start.sum(), len: super::places::volume(rows) }
+    let start = rows.iter().zip(strides(shape)).map(|(indices, stride)| indices.span().start.saturating_mul(stride));
+    Span { start: start.sum(), len: super::selection::volume(rows) }
 }
 
 /// Decomposes a flat range into rectangular areas, in order. There are at most two per axis.
@@ -51,12 +51,12 @@ pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
             break;
         };
         let len = ((end - at) / strides[axis]).min(shape[axis] - position[axis]);
-        let places = (0..shape.len()).map(|own| match own {
-            _ if own < axis => Places::run(position[own], 1, 1),
-            _ if own == axis => Places::run(position[own], 1, len),
-            _ => Places::run(0, 1, shape[own]),
+        let indices = (0..shape.len()).map(|own| match own {
+            _ if own < axis => AxisSelection::run(position[own], 1, 1),
+            _ if own == axis => AxisSelection::run(position[own], 1, len),
+            _ => AxisSelection::run(0, 1, shape[own]),
         });
-        boxes.push(places.collect());
+        boxes.push(indices.collect());
         at += len * strides[axis];
     }
     boxes
@@ -77,11 +77,11 @@ mod tests {
                     let mut found = Vec::new();
                     for area in &boxes {
                         let mut numbers = vec![0];
-                        for (places, stride) in area.iter().zip(&strides) {
-                            let behind = |number: &usize| {
-                                places.iter().map(|place| number + place * stride).collect::<Vec<usize>>()
+                        for (indices, stride) in area.iter().zip(&strides) {
+                            let base = |number: &usize| {
+                                indices.iter().map(|index| number + index * stride).collect::<Vec<usize>>()
                             };
-                            numbers = numbers.iter().flat_map(behind).collect();
+                            numbers = numbers.iter().flat_map(base).collect();
                         }
                         found.extend(numbers);
                     }
@@ -94,11 +94,16 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_one_run_that_has_the_wanted_places() {
+    fn the_contiguous_cover_contains_the_selection() {
         let shape = [2, 4, 5];
-        let wanted: Area = [Places::run(1, 1, 1), Places::run(2, -1, 2), Places::run(3, 1, 2)].into_iter().collect();
-        let rows = rows(&shape, &wanted);
-        assert_eq!(rows.as_slice(), [Places::run(1, 1, 1), Places::run(1, 1, 2), Places::run(0, 1, 5)]);
+        let wanted: Area = [AxisSelection::run(1, 1, 1), AxisSelection::run(2, -1, 2), AxisSelection::run(3, 1, 2)]
+            .into_iter()
+            .collect();
+        let rows = contiguous_cover(&shape, &wanted);
+        assert_eq!(
+            rows.as_slice(),
+            [AxisSelection::run(1, 1, 1), AxisSelection::run(1, 1, 2), AxisSelection::run(0, 1, 5)]
+        );
         assert_eq!(run_of(&shape, &rows), Span { start: 25, len: 10 });
     }
 }

@@ -11,7 +11,7 @@
 mod check;
 mod demand;
 mod flat;
-pub(crate) mod places;
+pub(crate) mod selection;
 mod supply;
 
 #[cfg(test)]
@@ -28,7 +28,7 @@ pub(crate) use self::check::{check, is_valid};
 pub(crate) use self::demand::Demand;
 pub(crate) use self::supply::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
-use self::places::{Area, Origin, Places, with_repeated};
+use self::selection::{Area, AxisSelection, Origin, with_duplicates};
 use crate::formats::FileSource;
 use crate::grid::{Cuts, Grid};
 use crate::view::View;
@@ -90,7 +90,7 @@ pub(crate) struct StageInput {
 }
 
 /// The number of recent areas that are considered for merging with a new one.
-const LOOKED_AT_MAX: usize = 16;
+const MERGE_CANDIDATES_MAX: usize = 16;
 
 impl Fused {
     pub(crate) fn new(program: Program, operands: Vec<Read>) -> Fused {
@@ -117,8 +117,8 @@ impl Read {
     }
 
     /// Maps an area of the view to an area of the source.
-    fn behind(&self, area: &Area) -> Area {
-        self.view.as_ref().map_or_else(|| area.clone(), |view| places::behind(view, area))
+    fn to_base(&self, area: &Area) -> Area {
+        self.view.as_ref().map_or_else(|| area.clone(), |view| selection::to_base(view, area))
     }
 }
 
@@ -139,17 +139,17 @@ impl Source {
     }
 
     /// Calls `visit` with each source that an area of this one depends on, and the area needed of it.
-    fn wants(&self, area: &Area, visit: &mut dyn FnMut(&Read, Area)) {
+    fn visit_dependencies(&self, area: &Area, visit: &mut dyn FnMut(&Read, Area)) {
         match &self.kind {
             SourceKind::Fused(fused) => fused.operands.iter().for_each(|operand| visit(operand, area.clone())),
             SourceKind::Arranged { input, axes, .. } => {
-                visit(input, area.iter().zip(axes).map(|(places, origin)| places.through(origin).0).collect());
+                visit(input, area.iter().zip(axes).map(|(indices, origin)| indices.map_through(origin).0).collect());
             }
             SourceKind::Concat { inputs, axis, cuts } => {
                 let axis = usize::from(*axis);
                 for part in area[axis].parts(cuts) {
                     if let Some(input) = inputs.get(part.block) {
-                        visit(input, with_places(area, axis, part.from));
+                        visit(input, with_selection(area, axis, part.from));
                     }
                 }
             }
@@ -162,52 +162,58 @@ impl Source {
     }
 
     /// Widens a requested area to the area that is actually computed.
-    fn rounded(&self, area: Area) -> Area {
-        let is_dense = |places: &Places| match places.single() {
+    fn widen_area(&self, area: Area) -> Area {
+        let is_dense = |indices: &AxisSelection| match indices.single() {
             Some(run) => run.step == 0,
-            None => places.len() >= places.span().len / 2,
+            None => indices.len() >= indices.span().len / 2,
         };
-        let dense = |places: Places| if is_dense(&places) { Places::of_span(places.span()) } else { places };
+        let dense =
+            |indices: AxisSelection| if is_dense(&indices) { AxisSelection::of_span(indices.span()) } else { indices };
         // A roll reads both ends of an axis. Do not compute the indices in between.
-        let is_needed = |places: &Places| places.is_chain() && places.len() <= with_repeated(places.span().len);
+        let is_needed =
+            |indices: &AxisSelection| indices.is_chain() && indices.len() <= with_duplicates(indices.span().len);
         match &self.kind {
             SourceKind::Blocks { .. } => area,
             SourceKind::File { grid, .. } => {
-                let filled = |(places, cuts): (Places, &Cuts)| match places.single() {
+                let filled = |(indices, cuts): (AxisSelection, &Cuts)| match indices.single() {
                     // Larger steps skip entire blocks.
-                    Some(run) if run.step.unsigned_abs() <= cuts.longest() => Places::of_span(run.span()),
-                    _ => dense(places),
+                    Some(run) if run.step.unsigned_abs() <= cuts.longest() => AxisSelection::of_span(run.span()),
+                    _ => dense(indices),
                 };
                 area.into_iter().zip(&grid.axes).map(filled).collect()
             }
-            SourceKind::Reshaped { .. } => flat::rows(&self.shape, &area),
-            _ => area.into_iter().map(|places| if is_needed(&places) { places } else { dense(places) }).collect(),
+            SourceKind::Reshaped { .. } => flat::contiguous_cover(&self.shape, &area),
+            _ => area.into_iter().map(|indices| if is_needed(&indices) { indices } else { dense(indices) }).collect(),
         }
     }
 
     /// Merges the requested areas into areas to compute, each of which contains some of them.
-    fn covering(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
+    fn merge_areas(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
         // The union of two flat ranges need not be contiguous.
         let may_join = !matches!(self.kind, SourceKind::Reshaped { .. });
         let mut covering: SmallVec<[Area; 1]> = SmallVec::new();
         for area in wanted {
-            let area = self.rounded(area);
+            let area = self.widen_area(area);
             // Reading scattered indices of a known area needs a copy, unless duplicating a few makes them contiguous.
             let mut is_known = false;
-            let mut positions =
-                covering.iter().rev().take(LOOKED_AT_MAX).filter_map(|known| places::among(&area, known));
+            let mut positions = covering
+                .iter()
+                .rev()
+                .take(MERGE_CANDIDATES_MAX)
+                .filter_map(|known| selection::positions_in(&area, known));
             let is_together = positions.any(|found| {
                 is_known = true;
-                found.iter().all(|places| places.single().is_some())
+                found.iter().all(|indices| indices.single().is_some())
             });
             if is_together {
                 continue;
             }
-            let is_worth =
-                |known: &Area, both: &Area| !is_known || places::volume(both) <= with_repeated(places::volume(known));
-            let mut similar = covering.iter_mut().rev().take(LOOKED_AT_MAX).filter(|_| may_join);
+            let is_worth = |known: &Area, both: &Area| {
+                !is_known || selection::volume(both) <= with_duplicates(selection::volume(known))
+            };
+            let mut similar = covering.iter_mut().rev().take(MERGE_CANDIDATES_MAX).filter(|_| may_join);
             let joined = similar.find_map(|known| {
-                let both = places::joined(&area, known).filter(|both| is_worth(known, both))?;
+                let both = selection::union(&area, known).filter(|both| is_worth(known, both))?;
                 Some((known, both))
             });
             match joined {
@@ -221,8 +227,8 @@ impl Source {
 }
 
 /// The area with the indices along one axis replaced.
-fn with_places(area: &Area, axis: usize, places: Places) -> Area {
+fn with_selection(area: &Area, axis: usize, indices: AxisSelection) -> Area {
     let mut area = area.clone();
-    area[axis] = places;
+    area[axis] = indices;
     area
 }

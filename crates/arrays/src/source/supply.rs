@@ -9,8 +9,10 @@ use starling_kernels::{Chunk, DType, Dims, Kernel, KernelError, Operand, Program
 use starling_runtime::value::CodecError;
 
 use super::demand::Demand;
-use super::places::{Area, Part, Parts, Places, among, area_of, combined, lens, pick, volume};
-use super::{Fused, Read, Source, SourceKind, StageInput, flat, with_places};
+use super::selection::{
+    Area, AxisSelection, BlockPart, Parts, area_of, for_each_combination, lens, pick, positions_in, volume,
+};
+use super::{Fused, Read, Source, SourceKind, StageInput, flat, with_selection};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::formats::FileSource;
@@ -28,7 +30,7 @@ pub(crate) enum SourceError {
     Codec(#[from] CodecError),
     /// An input or a file has an unexpected dtype or shape.
     #[error("{what} has elements of {found} in the shape {shape:?}, not of {expected} in {expected_shape:?}")]
-    Unfit { what: String, found: DType, shape: Dims, expected: DType, expected_shape: Dims },
+    Mismatch { what: String, found: DType, shape: Dims, expected: DType, expected_shape: Dims },
     /// The task was not given a block that it needs.
     #[error("block {0} of an input is missing")]
     Missing(usize),
@@ -36,7 +38,7 @@ pub(crate) enum SourceError {
 
 impl SourceError {
     /// Checks the dtype and shape of a chunk from an input, a file or a closure.
-    pub(crate) fn unless_fits(
+    pub(crate) fn check_chunk(
         chunk: &Chunk,
         expected: DType,
         expected_shape: &[usize],
@@ -46,7 +48,7 @@ impl SourceError {
             return Ok(());
         }
         let (found, shape) = (chunk.dtype(), chunk.shape().into());
-        Err(SourceError::Unfit { what: what(), found, shape, expected, expected_shape: expected_shape.into() })
+        Err(SourceError::Mismatch { what: what(), found, shape, expected, expected_shape: expected_shape.into() })
     }
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct InputBlocks {
 
 impl InputBlocks {
     /// The next wanted piece of a block.
-    fn piece(&mut self, input: &StageInput, key: BlockKey, parts: &[&Part]) -> Result<Chunk, SourceError> {
+    fn piece(&mut self, input: &StageInput, key: BlockKey, parts: &[&BlockPart]) -> Result<Chunk, SourceError> {
         let missing = || SourceError::Missing(key.1);
         if input.is_split {
             let at = self.split.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
@@ -71,7 +73,7 @@ impl InputBlocks {
             let AnyBlock(piece) = pieces.get(*taken).ok_or_else(missing)?;
             *taken += 1;
             let shape: Dims = parts.iter().map(|part| part.from.len()).collect();
-            SourceError::unless_fits(piece, input.dtype, &shape, || format!("a piece of block {} of an input", key.1))?;
+            SourceError::check_chunk(piece, input.dtype, &shape, || format!("a piece of block {} of an input", key.1))?;
             return Ok(piece.clone());
         }
         let at = self.whole.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
@@ -83,9 +85,14 @@ impl InputBlocks {
 ///
 /// # Errors
 /// If the block does not have its input's dtype and shape.
-pub(crate) fn piece_of(chunk: &Chunk, input: &StageInput, block: usize, parts: &[&Part]) -> Result<Chunk, SourceError> {
+pub(crate) fn piece_of(
+    chunk: &Chunk,
+    input: &StageInput,
+    block: usize,
+    parts: &[&BlockPart],
+) -> Result<Chunk, SourceError> {
     let shape: Dims = input.grid.spans(block).iter().map(|span| span.len).collect();
-    SourceError::unless_fits(chunk, input.dtype, &shape, || format!("block {block} of an input"))?;
+    SourceError::check_chunk(chunk, input.dtype, &shape, || format!("block {block} of an input"))?;
     Ok(pick(chunk, parts.iter().map(|part| &part.from))?)
 }
 
@@ -110,14 +117,14 @@ impl<'a> Supply<'a> {
         blocks: &mut InputBlocks,
     ) -> Result<Supply<'a>, SourceError> {
         Supply::empty(sources, inputs, demand)
-            .filled(|supply, number, area| supply.computed(&sources[number], area, blocks))
+            .compute_all(|supply, number, area| supply.compute_area(&sources[number], area, blocks))
     }
 
     /// Loads only the demanded areas of the materialized inputs. [`Supply::part`] computes the rest.
     ///
     /// # Errors
     /// If an input has the wrong dtype or shape.
-    pub(crate) fn held(
+    pub(crate) fn load_inputs(
         sources: &'a [Source],
         inputs: &'a [StageInput],
         demand: &'a Demand,
@@ -127,7 +134,7 @@ impl<'a> Supply<'a> {
         for (number, source) in sources.iter().enumerate() {
             let SourceKind::Blocks { input } = source.kind else { continue };
             for area in demand.areas(number) {
-                let chunk = supply.joined_blocks(input, area, blocks)?;
+                let chunk = supply.assemble_input(input, area, blocks)?;
                 supply.chunks[number].push(chunk);
             }
         }
@@ -140,9 +147,9 @@ impl<'a> Supply<'a> {
     /// If it does not, or an operation fails.
     pub(crate) fn part<'b>(&'b self, demand: &'b Demand) -> Result<Supply<'b>, SourceError> {
         let mut nothing = InputBlocks::default();
-        Supply::empty(self.sources, self.inputs, demand).filled(|part, number, area| match &self.sources[number] {
+        Supply::empty(self.sources, self.inputs, demand).compute_all(|part, number, area| match &self.sources[number] {
             Source { kind: SourceKind::Blocks { .. }, .. } => self.fetch(&Read::whole(number as u32), area),
-            source => part.computed(source, area, &mut nothing),
+            source => part.compute_area(source, area, &mut nothing),
         })
     }
 
@@ -151,7 +158,7 @@ impl<'a> Supply<'a> {
     }
 
     /// Computes the demanded areas of all sources in order, using `compute`.
-    fn filled(
+    fn compute_all(
         mut self,
         mut compute: impl FnMut(&Supply<'a>, usize, &Area) -> Result<Chunk, SourceError>,
     ) -> Result<Supply<'a>, SourceError> {
@@ -178,17 +185,17 @@ impl<'a> Supply<'a> {
         if volume(area) == 0 {
             return Ok(Chunk::full(&lens(area), Scalar::new(false).cast(source.dtype)));
         }
-        let behind = read.behind(area);
+        let base = read.to_base(area);
         let chunk = if source.is_generated() {
-            generated(source, &behind)?
+            generate_area(source, &base)?
         } else {
             let mut known = self.demand.areas(number).iter().zip(&self.chunks[number]);
-            let found = known.find_map(|(known, chunk)| Some((chunk, among(&behind, known)?)));
-            let (chunk, places) = found.ok_or(KernelError::Program("a source was not computed where it is read"))?;
-            pick(chunk, &places)?
+            let found = known.find_map(|(known, chunk)| Some((chunk, positions_in(&base, known)?)));
+            let (chunk, indices) = found.ok_or(KernelError::Program("a source was not computed where it is read"))?;
+            pick(chunk, &indices)?
         };
         let Some(view) = &read.view else { return Ok(chunk) };
-        let spans: Spans = area.iter().map(|places| Span { start: 0, len: places.len() }).collect();
+        let spans: Spans = area.iter().map(|indices| Span { start: 0, len: indices.len() }).collect();
         Ok(view.apply(&chunk, &spans)?)
     }
 
@@ -199,7 +206,7 @@ impl<'a> Supply<'a> {
     pub(crate) fn operands(&self, fused: &Fused, area: &Area) -> Result<Vec<Operand>, SourceError> {
         let operand = |read: &Read| {
             let source = self.sources.get(read.source as usize);
-            match source.and_then(|source| follows(source, read, area)) {
+            match source.and_then(|source| generated_operand(source, read, area)) {
                 Some(operand) => Ok(operand),
                 None => self.fetch(read, area).map(Operand::Chunk),
             }
@@ -207,30 +214,30 @@ impl<'a> Supply<'a> {
         fused.operands.iter().map(operand).collect()
     }
 
-    fn computed(&self, source: &Source, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
+    fn compute_area(&self, source: &Source, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
         match &source.kind {
-            SourceKind::Blocks { input } => self.joined_blocks(*input, area, blocks),
+            SourceKind::Blocks { input } => self.assemble_input(*input, area, blocks),
             SourceKind::File { file, grid } => read(file, grid, source.dtype, area),
-            SourceKind::Place { .. } | SourceKind::Random { .. } => generated(source, area),
+            SourceKind::Place { .. } | SourceKind::Random { .. } => generate_area(source, area),
             SourceKind::Fused(fused) => self.fused(fused, area),
             SourceKind::Arranged { input, axes, fill } => {
-                let found = area.iter().zip(axes).map(|(places, origin)| places.through(origin));
-                let (behind, positions): (Area, Vec<Option<Target>>) = found.unzip();
+                let found = area.iter().zip(axes).map(|(indices, origin)| indices.map_through(origin));
+                let (base, positions): (Area, Vec<Option<Target>>) = found.unzip();
                 let shape = lens(area);
-                if volume(&behind) == 0 {
+                if volume(&base) == 0 {
                     return Ok(Chunk::full(&shape, fill.cast(source.dtype)));
                 }
-                let chunk = self.fetch(input, &behind)?;
+                let chunk = self.fetch(input, &base)?;
                 let to = positions.into_iter().map(|to| to.unwrap_or(Target::From(0))).collect();
                 Ok(assemble(source.dtype, &shape, *fill, &[Piece { chunk, to }])?)
             }
             SourceKind::Concat { inputs, axis, cuts } => {
                 let axis = usize::from(*axis);
-                let piece = |part: Part| {
+                let piece = |part: BlockPart| {
                     let input = inputs.get(part.block).ok_or(SourceError::Missing(part.block))?;
                     let mut to = vec![Target::From(0); area.len()];
                     to[axis] = part.to;
-                    Ok(Piece { chunk: self.fetch(input, &with_places(area, axis, part.from))?, to })
+                    Ok(Piece { chunk: self.fetch(input, &with_selection(area, axis, part.from))?, to })
                 };
                 let pieces: Vec<Piece> =
                     area[axis].parts(cuts).into_iter().map(piece).collect::<Result<_, SourceError>>()?;
@@ -271,22 +278,22 @@ impl<'a> Supply<'a> {
     }
 
     /// Assembles an area of a materialized input. It is copied only if it spans several blocks.
-    fn joined_blocks(&self, number: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
+    fn assemble_input(&self, number: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
         let input = self.inputs.get(number as usize).ok_or(KernelError::Program("an input does not exist"))?;
-        joined(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (number, block), parts))
+        assemble_area(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (number, block), parts))
     }
 }
 
 /// Assembles an area from its pieces in each block. `piece` returns the elements of one block for the given parts.
-fn joined(
+fn assemble_area(
     dtype: DType,
     grid: &Grid,
     area: &Area,
-    mut piece: impl FnMut(usize, &[&Part]) -> Result<Chunk, SourceError>,
+    mut piece: impl FnMut(usize, &[&BlockPart]) -> Result<Chunk, SourceError>,
 ) -> Result<Chunk, SourceError> {
-    let axes: SmallVec<[Parts; 4]> = area.iter().zip(&grid.axes).map(|(places, cuts)| places.parts(cuts)).collect();
+    let axes: SmallVec<[Parts; 4]> = area.iter().zip(&grid.axes).map(|(indices, cuts)| indices.parts(cuts)).collect();
     let mut pieces = Vec::new();
-    combined(&axes, |parts| {
+    for_each_combination(&axes, |parts| {
         let position: Dims = parts.iter().map(|part| part.block).collect();
         let chunk = piece(grid.number(&position), parts)?;
         pieces.push(Piece { chunk, to: parts.iter().map(|part| part.to.clone()).collect() });
@@ -300,17 +307,17 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
     let read_box = |spans: &Spans| {
         let chunk = file.read(spans)?;
         let shape: Dims = spans.iter().map(|span| span.len).collect();
-        SourceError::unless_fits(&chunk, dtype, &shape, || file.path().to_owned())?;
+        SourceError::check_chunk(&chunk, dtype, &shape, || file.path().to_owned())?;
         Ok(chunk)
     };
-    let span = |places: &Places| {
-        let run = places.single().filter(|run| run.step == 1)?;
+    let span = |indices: &AxisSelection| {
+        let run = indices.single().filter(|run| run.step == 1)?;
         Some(Span { start: run.start, len: run.len })
     };
     if let Some(spans) = area.iter().map(span).collect::<Option<Spans>>() {
         return read_box(&spans);
     }
-    joined(dtype, grid, area, |_, parts| {
+    assemble_area(dtype, grid, area, |_, parts| {
         let inner: Spans = parts.iter().map(|part| part.from.span()).collect();
         let spans = parts.iter().zip(&grid.axes).zip(&inner).map(|((part, cuts), inner)| {
             let start = cuts.span(part.block).start + inner.start;
@@ -318,25 +325,25 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
         });
         let chunk = read_box(&spans.collect())?;
         let wanted: Area = parts.iter().map(|part| part.from.clone()).collect();
-        let places = among(&wanted, &area_of(&inner));
-        Ok(pick(&chunk, &places.ok_or(KernelError::Program("indices lie outside of their span"))?)?)
+        let indices = positions_in(&wanted, &area_of(&inner));
+        Ok(pick(&chunk, &indices.ok_or(KernelError::Program("indices lie outside of their span"))?)?)
     })
 }
 
 /// A generated source as a kernel operand; `None` if the source is not generated, or the area is not strided.
-fn follows(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
+fn generated_operand(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
     match source.kind {
         SourceKind::Place { axis } => {
             let mut weights = SmallVec::<[i64; 4]>::from_elem(0, source.shape.len());
             *weights.get_mut(usize::from(axis))? = 1;
-            let (start, steps) = linear(&weights, read, area)?;
+            let (start, steps) = affine_index(&weights, read, area)?;
             Some(match steps.iter().position(|step| *step != 0) {
                 Some(axis) => Operand::Place { axis, start, step: steps[axis] },
                 None => Operand::Chunk(Chunk::full(&lens(area), Scalar::new(start))),
             })
         }
         SourceKind::Random { seed, distribution } => {
-            let (start, steps) = linear(&weights_of(&source.shape), read, area)?;
+            let (start, steps) = affine_index(&weights_of(&source.shape), read, area)?;
             Some(Operand::Random(random::Source { seed, distribution, start: start as u64, steps }))
         }
         _ => None,
@@ -350,7 +357,7 @@ fn weights_of(shape: &[usize]) -> SmallVec<[i64; 4]> {
 
 /// Expresses `sum(weights * source_index)` as an affine function of the index within the area: its start, and its step
 /// along each axis. `None` if the area is not strided.
-fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
+fn affine_index(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
     let mut start = 0_i64;
     let mut steps = SmallVec::<[i64; 4]>::from_elem(0, area.len());
     for (own, weight) in weights.iter().enumerate().filter(|(_, weight)| **weight != 0) {
@@ -369,15 +376,15 @@ fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i
 }
 
 /// Materializes an area of a generated source.
-fn generated(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
+fn generate_area(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let shape = lens(area);
     if let SourceKind::Place { axis } = source.kind {
         let axis = usize::from(axis);
-        let places = area.get(axis).ok_or(KernelError::Axis { axis, axes: area.len() })?;
-        let mut chunk = Chunk::new::<i64>(&[places.len()], places.iter().map(|place| place as i64).collect())?;
+        let indices = area.get(axis).ok_or(KernelError::Axis { axis, axes: area.len() })?;
+        let mut chunk = Chunk::new::<i64>(&[indices.len()], indices.iter().map(|index| index as i64).collect())?;
         // Add the trailing axes here; broadcasting adds the leading ones.
-        for behind in axis + 1..area.len() {
-            chunk = chunk.with_axis(behind - axis)?;
+        for base in axis + 1..area.len() {
+            chunk = chunk.with_axis(base - axis)?;
         }
         return Ok(chunk.broadcast(&shape)?);
     }
@@ -385,11 +392,12 @@ fn generated(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let kernel = Kernel::new(&same)?;
     let read = Read::whole(0);
     // Each combination of runs is a strided area.
-    let axes: SmallVec<[Parts; 4]> = area.iter().map(Places::by_run).collect();
+    let axes: SmallVec<[Parts; 4]> = area.iter().map(AxisSelection::by_run).collect();
     let mut pieces = Vec::new();
-    combined(&axes, |parts| {
+    for_each_combination(&axes, |parts| {
         let runs: Area = parts.iter().map(|part| part.from.clone()).collect();
-        let operand = follows(source, &read, &runs).ok_or(KernelError::Program("a source has no elements"))?;
+        let operand =
+            generated_operand(source, &read, &runs).ok_or(KernelError::Program("a source has no elements"))?;
         let chunk = kernel.map(&lens(&runs), &[operand])?.pop();
         let chunk = chunk.ok_or(KernelError::Program("it has no result"))?;
         pieces.push(Piece { chunk, to: parts.iter().map(|part| part.to.clone()).collect() });

@@ -2,7 +2,7 @@
 
 use starling_kernels::copy::Target;
 
-use super::places::{Origin, Places, among, behind, joined};
+use super::selection::{AxisSelection, Origin, positions_in, to_base, union};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Cuts;
 use crate::test_rng::TestRng;
@@ -20,9 +20,9 @@ fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
 }
 
 /// Random runs of indices below `len`, which may reach the ends of the axis.
-fn places(rng: &mut TestRng, len: usize) -> Places {
+fn indices(rng: &mut TestRng, len: usize) -> AxisSelection {
     let runs = (0..rng.below(4)).map(|_| run(rng, len)).collect::<Vec<_>>();
-    Places::of_runs(runs)
+    AxisSelection::of_runs(runs)
 }
 
 fn run(rng: &mut TestRng, len: usize) -> Steps {
@@ -36,8 +36,8 @@ fn run(rng: &mut TestRng, len: usize) -> Steps {
     Steps { start, step, len: rng.below(room + 1) }
 }
 
-fn listed(places: &Places) -> Vec<usize> {
-    places.iter().collect()
+fn listed(indices: &AxisSelection) -> Vec<usize> {
+    indices.iter().collect()
 }
 
 fn positions(target: &Target, len: usize) -> Vec<usize> {
@@ -48,35 +48,38 @@ fn positions(target: &Target, len: usize) -> Vec<usize> {
 }
 
 #[test]
-fn runs_have_the_places_of_which_they_were_made() {
+fn a_selection_keeps_the_indices_of_its_runs() {
     let mut rng = TestRng::new(1);
     for _ in 0..500 {
         let runs: Vec<Steps> = (0..rng.below(5)).map(|_| run(&mut rng, 9)).collect();
-        let places = Places::of_runs(runs.clone());
+        let indices = AxisSelection::of_runs(runs.clone());
         let expected = runs.iter().flat_map(|run| {
             (0..run.len).map(|number| run.start.checked_add_signed(number as isize * run.step).unwrap())
         });
-        assert_eq!(listed(&places), expected.collect::<Vec<_>>());
-        let span = places.span();
-        assert!(places.iter().all(|place| (span.start..span.start + span.len).contains(&place)));
-        assert_eq!(places.len(), listed(&places).len());
+        assert_eq!(listed(&indices), expected.collect::<Vec<_>>());
+        let span = indices.span();
+        assert!(indices.iter().all(|index| (span.start..span.start + span.len).contains(&index)));
+        assert_eq!(indices.len(), listed(&indices).len());
     }
-    assert_eq!(Places::of_runs([3, 4, 5, 6].map(|start| Steps { start, step: 1, len: 1 })), Places::run(3, 1, 4));
+    assert_eq!(
+        AxisSelection::of_runs([3, 4, 5, 6].map(|start| Steps { start, step: 1, len: 1 })),
+        AxisSelection::run(3, 1, 4)
+    );
 }
 
 #[test]
-fn each_wanted_place_lies_in_one_part() {
+fn each_selected_index_is_in_exactly_one_part() {
     let mut rng = TestRng::new(2);
     for _ in 0..1000 {
         let len = rng.below(12) + 1;
-        let (cuts, wanted) = (cuts(&mut rng, len), places(&mut rng, len));
+        let (cuts, wanted) = (cuts(&mut rng, len), indices(&mut rng, len));
         let mut found = vec![usize::MAX; wanted.len()];
         let parts = wanted.parts(&cuts);
         for part in &parts {
             let span = cuts.span(part.block);
-            for (place, position) in part.from.iter().zip(positions(&part.to, part.from.len())) {
-                assert!(place < span.len);
-                assert_eq!(std::mem::replace(&mut found[position], span.start + place), usize::MAX);
+            for (index, position) in part.from.iter().zip(positions(&part.to, part.from.len())) {
+                assert!(index < span.len);
+                assert_eq!(std::mem::replace(&mut found[position], span.start + index), usize::MAX);
             }
         }
         assert_eq!(found, listed(&wanted), "{cuts:?}");
@@ -85,54 +88,54 @@ fn each_wanted_place_lies_in_one_part() {
 }
 
 #[test]
-fn origins_are_found_through_runs_and_lists() {
+fn selections_map_through_runs_and_lists() {
     let mut rng = TestRng::new(3);
     for _ in 0..1000 {
-        let behind = rng.below(8) + 1;
+        let base = rng.below(8) + 1;
         let runs: Vec<AxisRun> = (0..rng.below(4) + 1)
             .map(|_| {
-                let Steps { start, step, len } = run(&mut rng, behind);
+                let Steps { start, step, len } = run(&mut rng, base);
                 if rng.one_in(4) { AxisRun { len, from: None } } else { AxisRun { len, from: Some((start, step)) } }
             })
             .collect();
         let expected: Vec<Option<usize>> = runs
             .iter()
             .flat_map(|run| {
-                let place = |number: usize| {
+                let index = |number: usize| {
                     run.from.map(|(start, step)| start.checked_add_signed(number as isize * step).unwrap())
                 };
-                (0..run.len).map(place).collect::<Vec<_>>()
+                (0..run.len).map(index).collect::<Vec<_>>()
             })
             .collect();
         if expected.is_empty() {
             continue;
         }
-        let wanted = places(&mut rng, expected.len());
+        let wanted = indices(&mut rng, expected.len());
         let mut maps = vec![AxisMap::Runs(runs.into())];
         if let Some(list) = expected.iter().copied().collect::<Option<Vec<usize>>>() {
             maps.push(AxisMap::List(list.into()));
         }
         for map in maps {
-            let (origins, present) = wanted.through(&Origin::from(&map));
+            let (origins, present) = wanted.map_through(&Origin::from(&map));
             let mut found = vec![None; wanted.len()];
             let present = present.map_or_else(|| (0..wanted.len()).collect(), |to| positions(&to, origins.len()));
             assert_eq!(present.len(), origins.len());
             present.into_iter().zip(origins.iter()).for_each(|(position, origin)| found[position] = Some(origin));
-            assert_eq!(found, wanted.iter().map(|place| expected[place]).collect::<Vec<_>>());
+            assert_eq!(found, wanted.iter().map(|index| expected[index]).collect::<Vec<_>>());
         }
     }
 }
 
 #[test]
-fn a_joined_area_has_the_places_of_both() {
+fn a_union_contains_both_areas() {
     let mut rng = TestRng::new(4);
     let mut count = 0;
     for _ in 0..2000 {
-        let one = [Places::of_runs([run(&mut rng, 30)])].into_iter().collect();
-        let other = [Places::of_runs([run(&mut rng, 30)])].into_iter().collect();
-        let Some(both) = joined(&one, &other) else { continue };
+        let one = [AxisSelection::of_runs([run(&mut rng, 30)])].into_iter().collect();
+        let other = [AxisSelection::of_runs([run(&mut rng, 30)])].into_iter().collect();
+        let Some(both) = union(&one, &other) else { continue };
         for area in [&one, &other] {
-            let positions = among(area, &both).unwrap();
+            let positions = positions_in(area, &both).unwrap();
             let both = listed(&both[0]);
             assert_eq!(positions[0].iter().map(|at| both[at]).collect::<Vec<_>>(), listed(&area[0]));
             count += 1;
@@ -142,25 +145,26 @@ fn a_joined_area_has_the_places_of_both() {
 }
 
 #[test]
-fn rolled_places_join_to_a_chain_in_which_they_follow_each_other() {
+fn rolled_selections_merge_into_a_chain_that_contains_each_contiguously() {
     let rolled = |runs: [(usize, usize); 2]| {
-        [Places::of_runs(runs.map(|(start, len)| Steps { start, step: 1, len }))].into_iter().collect()
+        [AxisSelection::of_runs(runs.map(|(start, len)| Steps { start, step: 1, len }))].into_iter().collect()
     };
-    let (before, behind) = (rolled([(98, 2), (0, 28)]), rolled([(2, 28), (30, 2)]));
-    let both = joined(&before, &behind).unwrap();
-    let positions = [&before, &behind].map(|area| among(area, &both).unwrap()[0].single());
+    let (before, base) = (rolled([(98, 2), (0, 28)]), rolled([(2, 28), (30, 2)]));
+    let both = union(&before, &base).unwrap();
+    let positions = [&before, &base].map(|area| positions_in(area, &both).unwrap()[0].single());
     assert_eq!(positions, [(0, 30), (4, 30)].map(|(start, len)| Some(Steps { start, step: 1, len })));
 }
 
 #[test]
-fn places_behind_a_view_are_those_that_it_shows() {
+fn a_view_maps_a_selection_to_its_base_indices() {
     let view = View::whole(&[6, 9]).sliced(1, 8, -2, 4).permuted(&[1, 0]).with_axis(1);
-    let area = [Places::run(1, 1, 2), Places::run(0, 1, 1), Places::run(5, -5, 2)].into_iter().collect();
-    let found = behind(&view, &area);
+    let area =
+        [AxisSelection::run(1, 1, 2), AxisSelection::run(0, 1, 1), AxisSelection::run(5, -5, 2)].into_iter().collect();
+    let found = to_base(&view, &area);
     assert_eq!(found.iter().map(listed).collect::<Vec<_>>(), [vec![5, 0], vec![6, 4]]);
-    let repeated = behind(
+    let repeated = to_base(
         &View::broadcast(&[1], &[3, 4]).unwrap(),
-        &[Places::run(0, 1, 3), Places::run(1, 1, 2)].into_iter().collect(),
+        &[AxisSelection::run(0, 1, 3), AxisSelection::run(1, 1, 2)].into_iter().collect(),
     );
-    assert_eq!(repeated.as_slice(), [Places::run(0, 1, 1)]);
+    assert_eq!(repeated.as_slice(), [AxisSelection::run(0, 1, 1)]);
 }

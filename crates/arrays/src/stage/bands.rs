@@ -7,14 +7,14 @@ use starling_runtime::executor::stop_if_cancelled;
 
 use super::Stage;
 use crate::grid::Span;
-use crate::source::places::{Area, area_of, lens, volume};
+use crate::source::selection::{Area, area_of, lens, volume};
 use crate::source::{Demand, InputBlocks, Read, SourceError, SourceKind, Supply};
 
 /// The size of a band's result in bytes. It is small in tests, so that their blocks have bands, too.
 const BAND_BYTES: usize = if cfg!(test) { 64 } else { 2 << 20 };
 
 /// Bands may recompute at most 1 in this many elements.
-const REPEATED_PART: usize = 8;
+const RECOMPUTE_RATIO: usize = 8;
 
 /// The minimum number of passes over a block for which bands outweigh the cost of assembling them.
 const PASSES_MIN: usize = 3;
@@ -44,7 +44,7 @@ impl Stage {
         {
             return None;
         }
-        let most = whole + whole / REPEATED_PART;
+        let most = whole + whole / RECOMPUTE_RATIO;
         let mut count = nbytes.div_ceil(BAND_BYTES);
         while count > 1 {
             let bands = self.cut(root, block, count)?;
@@ -78,7 +78,7 @@ impl Stage {
     ///
     /// # Errors
     /// If an input has the wrong dtype or shape, or an operation fails.
-    pub(super) fn banded(
+    pub(super) fn compute_banded(
         &self,
         root: &Read,
         block: usize,
@@ -86,7 +86,7 @@ impl Stage {
         bands: &[Band],
         blocks: &mut InputBlocks,
     ) -> Result<Chunk, SourceError> {
-        let held = Supply::held(&self.sources, &self.inputs, demand, blocks)?;
+        let held = Supply::load_inputs(&self.sources, &self.inputs, demand, blocks)?;
         let piece = |band: &Band| {
             stop_if_cancelled();
             let chunk = held.part(&band.demand)?.fetch(root, &band.area)?;

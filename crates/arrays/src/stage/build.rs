@@ -11,20 +11,20 @@ use smallvec::SmallVec;
 use starling_kernels::{KernelError, Op, Program, ProgramBuilder, Reduction, Src};
 
 use super::closure::Closure;
-use super::share::{KEPT_COST, Roles, cost_of};
+use super::share::{MATERIALIZE_COST, NodeRoles, cost_of};
 use super::views::Views;
 use super::{Groups, ReductionSpec, Stage, StageOutput};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::only_in_other_blocks;
+use crate::node::rechunk::rechunk_input;
 use crate::node::{Node, NodeKind, id_of, inputs_of};
-use crate::source::places::Origin;
+use crate::source::selection::Origin;
 use crate::source::{Fused, Read, Source, SourceKind, StageInput};
 
 /// The largest number of blocks that one task folds.
-const FOLDED_BLOCKS_MAX: usize = 4096;
+const REDUCED_BLOCKS_MAX: usize = 4096;
 
 /// The same limit if the blocks are inputs of the task.
-const FOLDED_INPUTS_MAX: usize = 256;
+const REDUCED_INPUTS_MAX: usize = 256;
 
 /// A stage, and the nodes that it was made of.
 pub(crate) struct Draft<'a> {
@@ -36,22 +36,22 @@ pub(crate) struct Draft<'a> {
 }
 
 /// Builds the stage that computes a node. For a reduction, `reductions` are all that share its pass, and each task
-/// reduces about `folded_bytes`.
+/// reduces about `reduced_bytes`.
 ///
 /// # Errors
 /// If the plan is not valid.
 pub(crate) fn draft<'a>(
     root: &'a Arc<Node>,
     reductions: &[Reduction],
-    folded_bytes: usize,
-    roles: &Roles,
+    reduced_bytes: usize,
+    roles: &NodeRoles,
 ) -> Result<Draft<'a>, KernelError> {
     let (inputs, input_nodes) = (Vec::new(), Vec::new());
     let (sources, nodes, reads) = (Vec::new(), Vec::new(), HashMap::new());
     let mut builder = Builder { root, roles, views: Views::default(), sources, nodes, inputs, input_nodes, reads };
     let (grid, output) = match &root.kind {
         NodeKind::Reduce { axes, .. } | NodeKind::Grouped { axes, .. } => {
-            builder.reduce_output(root, axes, reductions, folded_bytes)?
+            builder.reduce_output(root, axes, reductions, reduced_bytes)?
         }
         NodeKind::Blocks { inputs, function, name, overlap, trims } => {
             let reads = inputs.iter().map(|input| Ok((builder.read(input)?, input.grid.clone())));
@@ -69,14 +69,16 @@ pub(crate) fn draft<'a>(
 impl<'a> Draft<'a> {
     /// Finds a node that the tasks would recompute so often that it should be materialized. `cache_bytes` is the
     /// cluster memory available for that.
-    pub(crate) fn repeated(&self, cache_bytes: usize) -> Option<&'a Arc<Node>> {
+    pub(crate) fn find_recomputed(&self, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         // Sample two adjacent blocks, since one may be atypical, like a diagonal block of `x + x.T`.
         let count = self.stage.grid.count();
-        [count / 2, (count / 2 + 1).min(count - 1)].into_iter().find_map(|block| self.repeated_by(block, cache_bytes))
+        [count / 2, (count / 2 + 1).min(count - 1)]
+            .into_iter()
+            .find_map(|block| self.find_recomputed_by(block, cache_bytes))
     }
 
     /// The same estimate, from the task of one block.
-    fn repeated_by(&self, block: usize, cache_bytes: usize) -> Option<&'a Arc<Node>> {
+    fn find_recomputed_by(&self, block: usize, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         let grid = &self.stage.grid;
         let count = |shape: &[usize]| shape.iter().map(|len| *len as f64).product::<f64>();
         let own = count(&grid.spans(block).iter().map(|span| span.len).collect::<Vec<_>>());
@@ -88,13 +90,13 @@ impl<'a> Draft<'a> {
             let cost = match &source.kind {
                 SourceKind::Fused(fused) => fused.program.code.iter().map(|instr| cost_of(instr.op)).sum::<usize>(),
                 SourceKind::Arranged { .. } | SourceKind::Concat { .. } => 1,
-                SourceKind::Reshaped { .. } => KEPT_COST,
+                SourceKind::Reshaped { .. } => MATERIALIZE_COST,
                 _ => 0,
             };
             let again = demand.volume(number) as f64 - part * count(&source.shape);
             wasted += again.max(0.0) * cost as f64;
             // Blocks that do not fit into memory are spilled to disk.
-            let kept_cost = if node.nbytes() <= cache_bytes { KEPT_COST } else { 16 * KEPT_COST };
+            let kept_cost = if node.nbytes() <= cache_bytes { MATERIALIZE_COST } else { 16 * MATERIALIZE_COST };
             if cost > 0 && again > 0.0 && wasted > own * kept_cost as f64 {
                 return Some(node);
             }
@@ -105,45 +107,45 @@ impl<'a> Draft<'a> {
 
 /// A node, read through an interned view.
 #[derive(Clone, Copy)]
-struct Seen<'a> {
+struct NodeView<'a> {
     node: &'a Arc<Node>,
     view: u32,
 }
 
-impl Seen<'_> {
+impl NodeView<'_> {
     fn key(&self) -> (usize, u32) {
         (id_of(self.node), self.view)
     }
 }
 
 /// A program whose operands are not bound to sources yet.
-struct Unbound<'a> {
+struct UnboundProgram<'a> {
     program: Program,
-    operands: Vec<Seen<'a>>,
+    operands: Vec<NodeView<'a>>,
 }
 
 /// An item on the explicit stack for building sources.
-enum Work<'a> {
+enum SourceWork<'a> {
     /// Build a source for the node.
     Begin(&'a Arc<Node>),
     /// The inputs of this gather, concatenation or reshape have sources.
     Arrange(&'a Arc<Node>),
     /// The operands of this node's program have sources.
-    Bind(&'a Arc<Node>, Unbound<'a>),
+    Bind(&'a Arc<Node>, UnboundProgram<'a>),
 }
 
 /// An item on the explicit stack for emitting instructions.
-enum Emit<'a> {
+enum EmitWork<'a> {
     /// Find the value of the node.
-    Find(Seen<'a>),
+    Find(NodeView<'a>),
     /// The arguments of this operation have values.
-    Push(Seen<'a>, Op, SmallVec<[Seen<'a>; 3]>),
+    Push(NodeView<'a>, Op, SmallVec<[NodeView<'a>; 3]>),
 }
 
 struct Builder<'a, 'r> {
     /// The node whose blocks the stage computes.
     root: &'a Arc<Node>,
-    roles: &'r Roles,
+    roles: &'r NodeRoles,
     views: Views,
     sources: Vec<Source>,
     /// The nodes of the sources.
@@ -161,7 +163,7 @@ impl<'a> Builder<'a, '_> {
         root: &'a Arc<Node>,
         axes: &[bool],
         reductions: &[Reduction],
-        folded_bytes: usize,
+        reduced_bytes: usize,
     ) -> Result<(Grid, StageOutput), KernelError> {
         let [input, labels @ ..] = inputs_of(root) else {
             return Err(KernelError::Program("a reduction has no elements"));
@@ -172,8 +174,8 @@ impl<'a> Builder<'a, '_> {
         for operand in &unbound.operands {
             self.read(operand.node)?;
         }
-        let fused = self.bound(unbound)?;
-        let groups = match (labels.first(), axes.iter().position(|is_folded| *is_folded)) {
+        let fused = self.bind_operands(unbound)?;
+        let groups = match (labels.first(), axes.iter().position(|is_reduced| *is_reduced)) {
             (Some(labels), Some(axis)) => {
                 let count = root.grid.axes.get(axis).map_or(0, Cuts::len);
                 Some(Groups { labels: self.read(labels)?, axis, count })
@@ -182,11 +184,11 @@ impl<'a> Builder<'a, '_> {
         };
         let cuts = input.grid.axes.iter().zip(&root.grid.axes).zip(axes);
         let grid = Grid {
-            axes: cuts.map(|((own, result), is_folded)| Cuts::clone(if *is_folded { own } else { result })).collect(),
+            axes: cuts.map(|((own, result), is_reduced)| Cuts::clone(if *is_reduced { own } else { result })).collect(),
         };
         let block_bytes = grid.largest().saturating_mul(input.dtype.nbytes()).max(1);
-        let most = if self.inputs.is_empty() { FOLDED_BLOCKS_MAX } else { FOLDED_INPUTS_MAX };
-        let run = (folded_bytes / block_bytes).clamp(1, most);
+        let most = if self.inputs.is_empty() { REDUCED_BLOCKS_MAX } else { REDUCED_INPUTS_MAX };
+        let run = (reduced_bytes / block_bytes).clamp(1, most);
         let (dtype, reductions, axes) = (input.dtype, reductions.to_vec(), axes.to_vec());
         let mut spec =
             ReductionSpec { fused, groups, dtype, reductions, axes, run, finishes: false, drops_axes: false };
@@ -195,63 +197,65 @@ impl<'a> Builder<'a, '_> {
     }
 
     /// True if the node is materialized before this stage runs.
-    fn is_held(&self, node: &Arc<Node>) -> bool {
+    fn is_materialized(&self, node: &Arc<Node>) -> bool {
         self.roles.is_kept(node) && !Arc::ptr_eq(node, self.root)
     }
 
     /// Looks through views and rechunks, composing the views.
-    fn behind(&mut self, mut node: &'a Arc<Node>, mut view: u32) -> Seen<'a> {
-        while !self.is_held(node) {
+    fn skip_views(&mut self, mut node: &'a Arc<Node>, mut view: u32) -> NodeView<'a> {
+        while !self.is_materialized(node) {
             match &node.kind {
                 NodeKind::View { input, view: own } => {
                     view = self.views.of(view, own, &input.shape());
                     node = input;
                 }
-                _ => match only_in_other_blocks(node) {
+                _ => match rechunk_input(node) {
                     Some(input) => node = input,
                     None => break,
                 },
             }
         }
-        Seen { node, view }
+        NodeView { node, view }
     }
 
     /// Fuses the operations that end in `root` into one program.
-    fn fused(&mut self, root: &'a Arc<Node>) -> Result<Unbound<'a>, KernelError> {
+    fn fused(&mut self, root: &'a Arc<Node>) -> Result<UnboundProgram<'a>, KernelError> {
         const UNKNOWN: KernelError = KernelError::Program("an operation has no argument");
         let mut program = ProgramBuilder::new();
         let mut operands = Vec::new();
         let mut values: HashMap<(usize, u32), Src> = HashMap::new();
         let whole = self.views.whole(&root.shape());
-        let result = self.behind(root, whole);
-        let mut work = vec![Emit::Find(result)];
+        let result = self.skip_views(root, whole);
+        let mut work = vec![EmitWork::Find(result)];
         while let Some(next) = work.pop() {
             match next {
-                Emit::Find(seen) if values.contains_key(&seen.key()) => {}
-                Emit::Find(seen) => match &seen.node.kind {
-                    _ if self.is_held(seen.node) => {
+                EmitWork::Find(seen) if values.contains_key(&seen.key()) => {}
+                EmitWork::Find(seen) => match &seen.node.kind {
+                    _ if self.is_materialized(seen.node) => {
                         values.insert(seen.key(), program.input(seen.node.dtype)?);
                         operands.push(seen);
                     }
                     NodeKind::Full(value) => {
                         values.insert(seen.key(), program.constant(value.cast(seen.node.dtype))?);
                     }
-                    NodeKind::Map { op, inputs } if Arc::ptr_eq(seen.node, root) || !self.roles.is_apart(seen.node) => {
+                    NodeKind::Map { op, inputs }
+                        if Arc::ptr_eq(seen.node, root) || !self.roles.is_task_local(seen.node) =>
+                    {
                         let shape = seen.node.shape();
-                        let mut args: SmallVec<[Seen<'a>; 3]> = SmallVec::new();
+                        let mut args: SmallVec<[NodeView<'a>; 3]> = SmallVec::new();
                         for input in inputs {
-                            let view = self.views.of_repeated(seen.view, &input.shape(), &shape);
-                            args.push(self.behind(input, view));
+                            let view = self.views.of_broadcast(seen.view, &input.shape(), &shape);
+                            args.push(self.skip_views(input, view));
                         }
-                        work.push(Emit::Push(seen, *op, args.clone()));
-                        work.extend(args.into_iter().rev().map(Emit::Find));
+                        work.push(EmitWork::Push(seen, *op, args.clone()));
+                        work.extend(args.into_iter().rev().map(EmitWork::Find));
                     }
                     _ => {
                         values.insert(seen.key(), program.input(seen.node.dtype)?);
                         operands.push(seen);
                     }
                 },
-                Emit::Push(seen, op, args) => {
+                EmitWork::Push(seen, op, args) => {
                     let args = args.iter().map(|arg| values.get(&arg.key()).copied().ok_or(UNKNOWN));
                     let args: SmallVec<[Src; 3]> = args.collect::<Result<_, _>>()?;
                     values.insert(seen.key(), program.push(op, &args)?);
@@ -259,12 +263,12 @@ impl<'a> Builder<'a, '_> {
             }
         }
         let output = values.get(&result.key()).copied().ok_or(UNKNOWN)?;
-        Ok(Unbound { program: program.finish(vec![output]), operands })
+        Ok(UnboundProgram { program: program.finish(vec![output]), operands })
     }
 
     /// Binds a program's operands to their sources, which must exist.
-    fn bound(&self, unbound: Unbound<'a>) -> Result<Fused, KernelError> {
-        let operand = |seen: &Seen<'a>| {
+    fn bind_operands(&self, unbound: UnboundProgram<'a>) -> Result<Fused, KernelError> {
+        let operand = |seen: &NodeView<'a>| {
             let read = self.known(seen.node)?;
             let own = self.views.get(seen.view, &seen.node.shape());
             let view = match (own, &read.view) {
@@ -283,12 +287,12 @@ impl<'a> Builder<'a, '_> {
 
     /// Builds the sources for a node and its inputs.
     fn read(&mut self, node: &'a Arc<Node>) -> Result<Read, KernelError> {
-        let mut work = vec![Work::Begin(node)];
+        let mut work = vec![SourceWork::Begin(node)];
         while let Some(next) = work.pop() {
             match next {
-                Work::Begin(node) if self.reads.contains_key(&id_of(node)) => {}
-                Work::Begin(node) => match &node.kind {
-                    _ if self.is_held(node) => {
+                SourceWork::Begin(node) if self.reads.contains_key(&id_of(node)) => {}
+                SourceWork::Begin(node) => match &node.kind {
+                    _ if self.is_materialized(node) => {
                         let input = self.inputs.len() as u32;
                         self.inputs.push(StageInput { dtype: node.dtype, grid: node.grid.clone(), is_split: false });
                         self.input_nodes.push(node);
@@ -297,17 +301,17 @@ impl<'a> Builder<'a, '_> {
                     NodeKind::File(file) => {
                         self.add(node, SourceKind::File { file: Arc::clone(file), grid: node.grid.clone() });
                     }
-                    NodeKind::Place { axis } => self.add(node, SourceKind::Place { axis: *axis as u8 }),
+                    NodeKind::Index { axis } => self.add(node, SourceKind::Place { axis: *axis as u8 }),
                     NodeKind::Random { seed, distribution } => {
                         self.add(node, SourceKind::Random { seed: *seed, distribution: *distribution });
                     }
                     NodeKind::Arranged { .. } | NodeKind::Concat { .. } | NodeKind::Reshaped { .. }
-                        if only_in_other_blocks(node).is_none() =>
+                        if rechunk_input(node).is_none() =>
                     {
-                        work.push(Work::Arrange(node));
-                        work.extend(inputs_of(node).iter().rev().map(Work::Begin));
+                        work.push(SourceWork::Arrange(node));
+                        work.extend(inputs_of(node).iter().rev().map(SourceWork::Begin));
                     }
-                    NodeKind::Held(_)
+                    NodeKind::Materialized(_)
                     | NodeKind::Reduce { .. }
                     | NodeKind::Grouped { .. }
                     | NodeKind::Blocks { .. }
@@ -316,18 +320,18 @@ impl<'a> Builder<'a, '_> {
                     }
                     _ => {
                         let unbound = self.fused(node)?;
-                        let operands: Vec<Work<'a>> =
-                            unbound.operands.iter().rev().map(|seen| Work::Begin(seen.node)).collect();
-                        work.push(Work::Bind(node, unbound));
+                        let operands: Vec<SourceWork<'a>> =
+                            unbound.operands.iter().rev().map(|seen| SourceWork::Begin(seen.node)).collect();
+                        work.push(SourceWork::Bind(node, unbound));
                         work.extend(operands);
                     }
                 },
-                Work::Arrange(node) => {
+                SourceWork::Arrange(node) => {
                     let kind = self.arranged(node)?;
                     self.add(node, kind);
                 }
-                Work::Bind(node, unbound) => {
-                    let fused = self.bound(unbound)?;
+                SourceWork::Bind(node, unbound) => {
+                    let fused = self.bind_operands(unbound)?;
                     match (fused.program.outputs.as_slice(), fused.operands.as_slice()) {
                         // A view needs no source of its own.
                         ([Src::Input(0)], [operand]) => {

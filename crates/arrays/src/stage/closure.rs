@@ -12,7 +12,7 @@ use starling_runtime::value::{CodecError, Encoded, Value};
 
 use crate::block::AnyBlock;
 use crate::grid::{Grid, Span, Spans};
-use crate::source::places::{Area, area_of};
+use crate::source::selection::{Area, area_of};
 use crate::source::{Read, Source, SourceError, Supply, is_valid};
 
 /// A closure over the corresponding blocks of its inputs.
@@ -32,14 +32,14 @@ pub(crate) struct Closure {
 }
 
 /// Converts an error to a task failure, prefixed with `context`.
-pub(crate) fn locate_error(error: impl Error, place: &str) -> FailureCause {
+pub(crate) fn locate_error(error: impl Error, context: &str) -> FailureCause {
     let mut sources = Vec::new();
     let mut source = error.source();
     while let Some(error) = source {
         sources.push(error.to_string());
         source = error.source();
     }
-    FailureCause::Error { message: format!("{place}: {error}"), sources }
+    FailureCause::Error { message: format!("{context}: {error}"), sources }
 }
 
 /// The input block that corresponds to an output block. Missing leading axes and single blocks are broadcast.
@@ -55,7 +55,7 @@ fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
 
 impl Closure {
     /// The spans of an input block, including its halo.
-    fn extended(&self, input: &Grid, block: usize) -> Spans {
+    fn with_halo(&self, input: &Grid, block: usize) -> Spans {
         let spans = input.spans(block);
         let missing = self.overlap.len().saturating_sub(spans.len());
         let overlap = self.overlap.iter().skip(missing).copied().chain(std::iter::repeat(0));
@@ -69,7 +69,7 @@ impl Closure {
     /// The elements that the closure gets for a block of the result.
     pub(super) fn reads(&self, grid: &Grid, block: usize) -> impl Iterator<Item = (&Read, Area)> {
         let blocks = self.inputs.iter().map(move |(read, input)| (read, input, block_of(input, grid, block)));
-        blocks.map(move |(read, input, block)| (read, area_of(&self.extended(input, block))))
+        blocks.map(move |(read, input, block)| (read, area_of(&self.with_halo(input, block))))
     }
 
     /// True if the input grids match their sources.
@@ -89,27 +89,27 @@ impl Closure {
     /// # Errors
     /// If the closure fails, or returns no block of the right type and shape. The error names the block.
     pub(super) fn call(&self, grid: &Grid, block: usize, supply: &Supply<'_>) -> Result<Chunk, FailureCause> {
-        let place = format!("block {:?} of {}", grid.position(block).as_slice(), self.name);
+        let context = format!("block {:?} of {}", grid.position(block).as_slice(), self.name);
         let chunks: Result<Vec<Chunk>, SourceError> =
             self.reads(grid, block).map(|(read, area)| supply.fetch(read, &area)).collect();
         let arguments = chunks.and_then(|chunks| Ok(self.arguments(chunks)?));
-        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &place))?;
+        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &context))?;
         let task = Tasks::linked().get(self.function.kind).ok_or_else(|| FailureCause::Error {
             message: format!(
-                "{place}: the closure is not in the worker's binary: start the worker from the program that submits it"
+                "{context}: the closure is not in the worker's binary: start the worker from the program that submits it"
             ),
             sources: Vec::new(),
         })?;
         let output = TaskArgs::new(&payload, blocks).and_then(|mut args| (task.entries.call)(&mut args));
-        let output = output.map_err(|cause| in_block(cause, &place))?;
+        let output = output.map_err(|cause| in_block(cause, &context))?;
         let AnyBlock(chunk) = output.encode().and_then(|output| output.decode()).map_err(|error| {
-            let place = format!("{place} did not return a block: return a `Block`, such as `array.into()`");
-            locate_error(error, &place)
+            let context = format!("{context} did not return a block: return a `Block`, such as `array.into()`");
+            locate_error(error, &context)
         })?;
         let expected: Dims = grid.spans(block).iter().map(|span| span.len).collect();
-        let chunk = self.trimmed(chunk, &expected, block).map_err(|error| locate_error(error, &place))?;
-        SourceError::unless_fits(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
-            .map_err(|error| locate_error(error, &place))?;
+        let chunk = self.trim_halo(chunk, &expected, block).map_err(|error| locate_error(error, &context))?;
+        SourceError::check_chunk(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
+            .map_err(|error| locate_error(error, &context))?;
         Ok(chunk)
     }
 
@@ -124,12 +124,12 @@ impl Closure {
     }
 
     /// Trims the halo from a result. A result without a halo is returned unchanged.
-    fn trimmed(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
+    fn trim_halo(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
         let Some((_, input)) = self.inputs.first().filter(|_| self.trims && chunk.shape().len() == expected.len())
         else {
             return Ok(chunk);
         };
-        let (own, extended) = (input.spans(block), self.extended(input, block));
+        let (own, extended) = (input.spans(block), self.with_halo(input, block));
         for (axis, len) in expected.iter().enumerate() {
             let overlap = self.overlap.get(axis).copied().unwrap_or_default();
             let (Some(own), Some(extended)) = (own.get(axis), extended.get(axis)) else { continue };
@@ -146,12 +146,12 @@ impl Closure {
 }
 
 /// Prefixes the message of a closure's failure with the block's position.
-fn in_block(cause: FailureCause, place: &str) -> FailureCause {
+fn in_block(cause: FailureCause, context: &str) -> FailureCause {
     match cause {
         FailureCause::Error { message, sources } => {
-            FailureCause::Error { message: format!("{place}: {message}"), sources }
+            FailureCause::Error { message: format!("{context}: {message}"), sources }
         }
-        FailureCause::Codec { message } => FailureCause::Codec { message: format!("{place}: {message}") },
+        FailureCause::Codec { message } => FailureCause::Codec { message: format!("{context}: {message}") },
         other => other,
     }
 }
@@ -171,14 +171,14 @@ mod tests {
     #[test]
     fn blocks_are_extended_up_to_the_ends_of_the_array() {
         let grid = Grid::regular(&[10, 4], &[4, 4]);
-        let spans = |block| closure(&[3, 1]).extended(&grid, block).to_vec();
+        let spans = |block| closure(&[3, 1]).with_halo(&grid, block).to_vec();
         assert_eq!(spans(0), [Span { start: 0, len: 7 }, Span { start: 0, len: 4 }]);
         assert_eq!(spans(1), [Span { start: 1, len: 9 }, Span { start: 0, len: 4 }]);
         assert_eq!(spans(2), [Span { start: 5, len: 5 }, Span { start: 0, len: 4 }]);
     }
 
     #[test]
-    fn inputs_with_fewer_blocks_give_the_same_one_for_several_positions() {
+    fn inputs_with_fewer_blocks_are_broadcast() {
         let grid = Grid::regular(&[6, 6], &[2, 3]);
         let row = Grid::regular(&[6], &[3]);
         let column = Grid::regular(&[6, 1], &[2, 1]);
@@ -187,15 +187,15 @@ mod tests {
     }
 
     #[test]
-    fn results_are_cut_back_where_their_blocks_were_extended() {
+    fn halos_are_trimmed_from_results() {
         let grid = Grid::regular(&[10], &[4]);
         let closure = Closure { inputs: vec![(Read::whole(0), grid.clone())], ..closure(&[1]) };
         for block in 0..3 {
-            let span = closure.extended(&grid, block)[0];
-            let elements = (span.start..span.start + span.len).map(|place| place as f64).collect();
+            let span = closure.with_halo(&grid, block)[0];
+            let elements = (span.start..span.start + span.len).map(|context| context as f64).collect();
             let chunk = Chunk::new::<f64>(&[span.len], elements).unwrap();
             let own = grid.spans(block)[0];
-            let cut = closure.trimmed(chunk, &[own.len], block).unwrap();
+            let cut = closure.trim_halo(chunk, &[own.len], block).unwrap();
             assert_eq!(cut.get(&[0]).unwrap().get::<f64>(), own.start as f64);
             assert_eq!(cut.shape(), [own.len]);
         }

@@ -14,7 +14,7 @@ use starling_runtime::value::Value;
 use super::closure::locate_error;
 use super::{ReductionSpec, Stage, StageOutput, number_of, position_of};
 use crate::block::AnyBlock;
-use crate::source::places::{Area, area_of, lens};
+use crate::source::selection::{Area, area_of, lens};
 use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
 /// Partial results of several reductions, which other tasks merge.
@@ -63,7 +63,7 @@ pub(crate) fn without_axes(chunk: Chunk, is_dropped: &[bool]) -> Result<Chunk, K
 }
 
 /// Copies a chunk that uses less than half of its buffer, so that a small slice does not keep a large block alive.
-fn released(chunk: Chunk) -> Chunk {
+fn compact_chunk(chunk: Chunk) -> Chunk {
     let held = with_element!(chunk.dtype(), T => chunk.buffer::<T>().map_or(0, size_of_val));
     if held > 2 * chunk.nbytes() { contiguous(&chunk) } else { chunk }
 }
@@ -85,21 +85,21 @@ impl Stage {
         let mut gathered = Vec::new();
         for block in self.blocks(task) {
             stop_if_cancelled();
-            let place = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
+            let context = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
             let demand = self.demand(block);
             if let StageOutput::Store { root } = &self.output
                 && let Some(bands) = self.bands(root, block, &demand)
             {
-                let chunk = self.banded(root, block, &demand, &bands, &mut blocks);
-                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &place()))?)));
+                let chunk = self.compute_banded(root, block, &demand, &bands, &mut blocks);
+                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &context()))?)));
             }
             let supply = Supply::of(&self.sources, &self.inputs, &demand, &mut blocks);
-            let supply = supply.map_err(|error| locate_error(error, &place()))?;
+            let supply = supply.map_err(|error| locate_error(error, &context()))?;
             let area = area_of(&self.grid.spans(block));
             match &self.output {
                 StageOutput::Store { root } => {
-                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &place()))?;
-                    return Ok(Value::live(AnyBlock(released(chunk))));
+                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &context()))?;
+                    return Ok(Value::live(AnyBlock(compact_chunk(chunk))));
                 }
                 StageOutput::Call(closure) => {
                     return closure.call(&self.grid, block, &supply).map(|chunk| Value::live(AnyBlock(chunk)));
@@ -108,8 +108,8 @@ impl Stage {
                     let spans = self.grid.spans(block);
                     let region =
                         Region { starts: spans.iter().map(|span| span.start).collect(), shape: self.grid.shape() };
-                    let partials = spec.folded(&supply, &area, &region);
-                    gathered.push(partials.map_err(|error| locate_error(error, &place()))?);
+                    let partials = spec.reduce_area(&supply, &area, &region);
+                    gathered.push(partials.map_err(|error| locate_error(error, &context()))?);
                     let chunks = gathered.iter().flatten().flat_map(|partial| &partial.0);
                     let nbytes: usize = chunks.map(Chunk::nbytes).sum();
                     if gathered.len() == GATHERED_MAX || gathered.len() > 1 && nbytes > GATHERED_BYTES {
@@ -122,7 +122,7 @@ impl Stage {
         let StageOutput::Reduce(spec) = &self.output else {
             return Err(locate_error(KernelError::Program("a task has no block"), &self.text()));
         };
-        spec.ended(gathered).map_err(|error| locate_error(error, &self.text()))
+        spec.finish_task(gathered).map_err(|error| locate_error(error, &self.text()))
     }
 
     /// Pairs the task's inputs with their block keys.
@@ -183,7 +183,7 @@ impl Stage {
         // If the pieces cover most of the block, they share its buffer.
         let taken: usize = parts.iter().flat_map(|(_, pieces)| pieces).map(Chunk::nbytes).sum();
         let keeps_block = taken > block.0.nbytes() / 2;
-        let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { released(piece) });
+        let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { compact_chunk(piece) });
         let parts = parts
             .into_iter()
             .map(|(part, pieces)| (part, Value::live(pieces.into_iter().map(own).collect::<Vec<AnyBlock>>())));
@@ -193,15 +193,15 @@ impl Stage {
 
 impl ReductionSpec {
     /// The partial result of each reduction for an area, which is at `region` in the full array.
-    fn folded(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
+    fn reduce_area(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
         let Some(groups) = &self.groups else {
             let operands = supply.operands(&self.fused, area)?;
             return Ok(self.fused.kernel()?.reduce(&lens(area), &operands, &self.reductions, &self.axes, region)?);
         };
         let values = supply.fused(&self.fused, area)?;
         let labels = supply.fetch(&groups.labels, &groups.area(area))?.to_contiguous();
-        let unfit = KernelError::DType { expected: DType::Int64, found: labels.dtype() };
-        let labels = labels.elements::<i64>().ok_or(unfit)?;
+        let mismatch = KernelError::DType { expected: DType::Int64, found: labels.dtype() };
+        let labels = labels.elements::<i64>().ok_or(mismatch)?;
         let partials = self
             .reductions
             .iter()
@@ -223,7 +223,7 @@ impl ReductionSpec {
     }
 
     /// The output of a task.
-    fn ended(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
+    fn finish_task(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
         let partials = self.merge_gathered(gathered)?;
         match (partials.as_slice(), self.reductions.first()) {
             ([partial], Some(reduction)) if self.finishes => {

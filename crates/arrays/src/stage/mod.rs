@@ -5,12 +5,12 @@
 //! the blocks that it computes and the input blocks that it needs.
 
 mod bands;
+mod blockwise;
 mod build;
 mod closure;
 mod compute;
-mod in_step;
-mod measure;
-mod passing;
+mod estimate;
+mod pass_through;
 mod share;
 mod text;
 mod views;
@@ -28,11 +28,11 @@ use starling_kernels::{DType, Dims, KernelError, Reduction};
 pub(crate) use self::build::{Draft, draft};
 pub(crate) use self::closure::{Closure, locate_error};
 pub(crate) use self::compute::{Partials, merge_partials, without_axes};
-pub(crate) use self::measure::TaskBytes;
-pub(crate) use self::share::{Roles, order_nodes};
+pub(crate) use self::estimate::TaskBytes;
+pub(crate) use self::share::{NodeRoles, order_nodes};
 
 use crate::grid::Grid;
-use crate::source::places::{Area, area_of};
+use crate::source::selection::{Area, area_of};
 use crate::source::{BlockKey, Demand, Fused, Read, Source, StageInput, check, is_valid};
 
 /// A fused part of a plan, in the form that is sent to workers.
@@ -104,7 +104,7 @@ impl Groups {
     /// # Errors
     /// If the labels do not exist.
     fn check(&self, sources: &[Source], shape: &[usize], axes: &[bool]) -> Result<bool, KernelError> {
-        let is_only_axis = axes.iter().enumerate().all(|(axis, is_folded)| *is_folded == (axis == self.axis));
+        let is_only_axis = axes.iter().enumerate().all(|(axis, is_reduced)| *is_reduced == (axis == self.axis));
         Ok(is_only_axis && shape.get(self.axis..=self.axis) == Some(self.labels.shape_in(sources)?))
     }
 }
@@ -127,7 +127,7 @@ pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
 impl ReductionSpec {
     /// The number of blocks along the folded axes; 1 for the others.
     fn inner(&self, grid: &Grid) -> Dims {
-        grid.counts().iter().zip(&self.axes).map(|(count, is_folded)| if *is_folded { *count } else { 1 }).collect()
+        grid.counts().iter().zip(&self.axes).map(|(count, is_reduced)| if *is_reduced { *count } else { 1 }).collect()
     }
 
     /// The number of tasks for each block of the result.
@@ -146,7 +146,7 @@ impl Stage {
     pub(crate) fn counts(&self) -> Dims {
         let mut counts = self.grid.counts();
         if let StageOutput::Reduce(spec) = &self.output {
-            let folded = counts.iter_mut().zip(&spec.axes).filter(|(_, is_folded)| **is_folded);
+            let folded = counts.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
             folded.for_each(|(count, _)| *count = 1);
             counts.push(spec.runs(&self.grid));
         }

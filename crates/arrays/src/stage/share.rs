@@ -11,15 +11,15 @@ use smallvec::{SmallVec, smallvec};
 use starling_kernels::Op;
 
 use super::views::Views;
-use crate::node::rechunk::only_in_other_blocks;
+use crate::node::rechunk::rechunk_input;
 use crate::node::{Node, NodeKind, id_of, inputs_of};
 
 /// The cost of materializing an element and reading it back, in additions: writing 8 bytes to memory, and sending some
 /// of them to other workers.
-pub(crate) const KEPT_COST: usize = 16;
+pub(crate) const MATERIALIZE_COST: usize = 16;
 
 /// The cost per element of a separate pass within a task.
-const APART_COST: usize = 8;
+const EXTRA_PASS_COST: usize = 8;
 
 /// The maximum number of operations fused into one program.
 const OPERATIONS_MAX: usize = 20_000;
@@ -29,16 +29,16 @@ const USES_MAX: usize = 10;
 
 /// The nodes that are not fused into their consumers.
 #[derive(Default)]
-pub(crate) struct Roles {
+pub(crate) struct NodeRoles {
     /// Nodes that are materialized until their last use. Reductions, closures and algorithms always are.
     kept: HashSet<usize>,
     /// Task-local intermediates: nodes that a task computes once, instead of once per consumer.
-    apart: HashSet<usize>,
+    task_local: HashSet<usize>,
 }
 
 /// One use of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Use {
+struct NodeUse {
     /// The stage.
     stage: u32,
     /// The program, by the number of its result. Each result belongs to one stage.
@@ -47,7 +47,7 @@ struct Use {
     view: u32,
 }
 
-type Uses = SmallVec<[Use; 2]>;
+type Uses = SmallVec<[NodeUse; 2]>;
 
 /// The cost of an operation on an element, in additions.
 pub(crate) fn cost_of(op: Op) -> usize {
@@ -60,16 +60,19 @@ pub(crate) fn cost_of(op: Op) -> usize {
     }
 }
 
-/// Sorts `roots` and their transitive inputs topologically. Nodes for which `is_held` is true count as leaves.
-pub(crate) fn order_nodes<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool) -> Vec<&'a Arc<Node>> {
+/// Sorts `roots` and their transitive inputs topologically. Nodes for which `is_materialized` is true count as leaves.
+pub(crate) fn order_nodes<'a>(
+    roots: &[&'a Arc<Node>],
+    is_materialized: &dyn Fn(&Arc<Node>) -> bool,
+) -> Vec<&'a Arc<Node>> {
     let mut ordered = Vec::new();
     let mut seen = HashSet::new();
     let inputs = |node: &'a Arc<Node>| {
-        let inputs: &'a [Arc<Node>] = if is_held(node) { &[] } else { inputs_of(node) };
+        let inputs: &'a [Arc<Node>] = if is_materialized(node) { &[] } else { inputs_of(node) };
         inputs.iter()
     };
     let mut path = Vec::new();
-    for root in roots.iter().copied().filter(|root| !is_held(root)) {
+    for root in roots.iter().copied().filter(|root| !is_materialized(root)) {
         if seen.insert(id_of(root)) {
             path.push((root, inputs(root)));
         }
@@ -89,21 +92,25 @@ pub(crate) fn order_nodes<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Nod
 
 /// The cost of computing one element of a node from the leaves, and the number of fused operations for that.
 #[derive(Clone, Copy, Default)]
-struct Price {
+struct NodeCost {
     cost: usize,
     operations: usize,
 }
 
-impl Roles {
-    /// Decides for `roots` and all their inputs. `is_held` identifies the nodes that the cluster already has, and
+impl NodeRoles {
+    /// Decides for `roots` and all their inputs. `is_materialized` identifies the nodes that the cluster already has, and
     /// `cache_bytes` is the memory budget for materializing others.
-    pub(crate) fn of(roots: &[&Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool, cache_bytes: usize) -> Roles {
-        let order = order_nodes(roots, is_held);
-        let places: HashMap<usize, usize> = order.iter().enumerate().map(|(at, node)| (id_of(node), at)).collect();
-        let mut sharing = Sharing {
-            roles: Roles::default(),
+    pub(crate) fn of(
+        roots: &[&Arc<Node>],
+        is_materialized: &dyn Fn(&Arc<Node>) -> bool,
+        cache_bytes: usize,
+    ) -> NodeRoles {
+        let order = order_nodes(roots, is_materialized);
+        let positions: HashMap<usize, usize> = order.iter().enumerate().map(|(at, node)| (id_of(node), at)).collect();
+        let mut sharing = SharingPass {
+            roles: NodeRoles::default(),
             uses: vec![Uses::new(); order.len()],
-            places,
+            positions,
             views: Views::default(),
             results: 0,
             folds: HashMap::new(),
@@ -112,12 +119,12 @@ impl Roles {
         for root in roots {
             sharing.roles.keep(root);
         }
-        let prices = sharing.prices(&order, is_held);
-        for (node, price) in order.iter().copied().zip(prices).rev() {
-            if is_held(node) {
+        let costs = sharing.costs(&order, is_materialized);
+        for (node, node_cost) in order.iter().copied().zip(costs).rev() {
+            if is_materialized(node) {
                 sharing.roles.keep(node);
             } else {
-                sharing.decide(node, price);
+                sharing.decide(node, node_cost);
             }
         }
         sharing.roles
@@ -127,7 +134,7 @@ impl Roles {
     pub(crate) fn is_kept(&self, node: &Arc<Node>) -> bool {
         let is_always = matches!(
             node.kind,
-            NodeKind::Held(_)
+            NodeKind::Materialized(_)
                 | NodeKind::Reduce { .. }
                 | NodeKind::Grouped { .. }
                 | NodeKind::Blocks { .. }
@@ -137,8 +144,8 @@ impl Roles {
     }
 
     /// True if a task computes the operation once.
-    pub(super) fn is_apart(&self, node: &Arc<Node>) -> bool {
-        self.apart.contains(&id_of(node))
+    pub(super) fn is_task_local(&self, node: &Arc<Node>) -> bool {
+        self.task_local.contains(&id_of(node))
     }
 
     /// Marks a node for materialization. Returns false if it already was.
@@ -148,12 +155,12 @@ impl Roles {
 }
 
 /// The state of a pass from a plan's result to its leaves.
-struct Sharing {
-    roles: Roles,
+struct SharingPass {
+    roles: NodeRoles,
     /// For each node, where it is needed.
     uses: Vec<Uses>,
     /// The position of each node in the topological order.
-    places: HashMap<usize, usize>,
+    positions: HashMap<usize, usize>,
     views: Views,
     /// The number of results that programs have so far.
     results: u32,
@@ -162,74 +169,75 @@ struct Sharing {
     cache_bytes: usize,
 }
 
-impl Sharing {
-    fn prices(&mut self, order: &[&Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool) -> Vec<Price> {
-        let mut prices: Vec<Price> = Vec::with_capacity(order.len());
+impl SharingPass {
+    fn costs(&mut self, order: &[&Arc<Node>], is_materialized: &dyn Fn(&Arc<Node>) -> bool) -> Vec<NodeCost> {
+        let mut costs: Vec<NodeCost> = Vec::with_capacity(order.len());
         for node in order {
-            let mut sum = Price::default();
+            let mut sum = NodeCost::default();
             let inputs = inputs_of(node);
             for (at, input) in inputs.iter().enumerate() {
                 let is_same = inputs.first().is_some_and(|first| at > 0 && Arc::ptr_eq(first, input));
-                let price = self.places.get(&id_of(input)).and_then(|place| prices.get(*place)).filter(|_| !is_same);
-                let Price { cost, operations } = price.copied().unwrap_or_default();
+                let node_cost =
+                    self.positions.get(&id_of(input)).and_then(|position| costs.get(*position)).filter(|_| !is_same);
+                let NodeCost { cost, operations } = node_cost.copied().unwrap_or_default();
                 sum.cost = sum.cost.saturating_add(cost);
                 sum.operations = sum.operations.saturating_add(operations);
             }
-            prices.push(match &node.kind {
-                _ if is_held(node) => Price::default(),
+            costs.push(match &node.kind {
+                _ if is_materialized(node) => NodeCost::default(),
                 NodeKind::Map { op, .. } => {
                     let operations = sum.operations + 1;
                     if operations > OPERATIONS_MAX {
-                        self.roles.apart.insert(id_of(node));
+                        self.roles.task_local.insert(id_of(node));
                     }
                     let operations = if operations > OPERATIONS_MAX { 1 } else { operations };
-                    Price { cost: sum.cost.saturating_add(cost_of(*op)), operations }
+                    NodeCost { cost: sum.cost.saturating_add(cost_of(*op)), operations }
                 }
                 NodeKind::View { .. } => sum,
-                NodeKind::Arranged { .. } if only_in_other_blocks(node).is_some() => sum,
+                NodeKind::Arranged { .. } if rechunk_input(node).is_some() => sum,
                 NodeKind::Arranged { .. } | NodeKind::Concat { .. } | NodeKind::Reshaped { .. } => {
-                    Price { cost: sum.cost.saturating_add(1), operations: 1 }
+                    NodeCost { cost: sum.cost.saturating_add(1), operations: 1 }
                 }
-                NodeKind::Random { .. } => Price { cost: 4, operations: 1 },
-                _ => Price { cost: 0, operations: 1 },
+                NodeKind::Random { .. } => NodeCost { cost: 4, operations: 1 },
+                _ => NodeCost { cost: 0, operations: 1 },
             });
         }
-        prices
+        costs
     }
 
     /// Decides for a node after all its consumers, and propagates its uses to its inputs.
-    fn decide(&mut self, node: &Arc<Node>, price: Price) {
-        let place = self.places.get(&id_of(node)).copied().unwrap_or_default();
-        let mut uses = std::mem::take(&mut self.uses[place]);
+    fn decide(&mut self, node: &Arc<Node>, node_cost: NodeCost) {
+        let position = self.positions.get(&id_of(node)).copied().unwrap_or_default();
+        let mut uses = std::mem::take(&mut self.uses[position]);
         if matches!(node.kind, NodeKind::Map { .. }) && !self.roles.is_kept(node) {
-            self.share(node, &uses, price);
+            self.share(node, &uses, node_cost);
         }
         let shape = node.shape();
         if self.roles.is_kept(node) {
             let stage = self.result_of(node);
-            uses = smallvec![Use { stage, program: stage, view: self.views.whole(&shape) }];
+            uses = smallvec![NodeUse { stage, program: stage, view: self.views.whole(&shape) }];
         }
         match &node.kind {
             NodeKind::Map { inputs, .. } => {
-                if self.roles.is_apart(node) {
-                    uses = self.begun(&uses, &shape);
+                if self.roles.is_task_local(node) {
+                    uses = self.start_programs(&uses, &shape);
                 }
                 for input in inputs {
                     let from = input.shape();
                     for own in &uses {
-                        let view = self.views.of_repeated(own.view, &from, &shape);
-                        self.needed(input, Use { view, ..*own });
+                        let view = self.views.of_broadcast(own.view, &from, &shape);
+                        self.add_use(input, NodeUse { view, ..*own });
                     }
                 }
             }
             NodeKind::View { input, view } => {
                 for own in &uses {
                     let view = self.views.of(own.view, view, &input.shape());
-                    self.needed(input, Use { view, ..*own });
+                    self.add_use(input, NodeUse { view, ..*own });
                 }
             }
-            NodeKind::Arranged { input, .. } if only_in_other_blocks(node).is_some() => {
-                uses.iter().for_each(|own| self.needed(input, *own));
+            NodeKind::Arranged { input, .. } if rechunk_input(node).is_some() => {
+                uses.iter().for_each(|own| self.add_use(input, *own));
             }
             NodeKind::Submitted { inputs, .. } => {
                 // Algorithms always take materialized inputs.
@@ -240,22 +248,22 @@ impl Sharing {
             NodeKind::Reduce { .. } | NodeKind::Grouped { .. } => {
                 for input in inputs_of(node) {
                     let view = self.views.whole(&input.shape());
-                    uses.iter().for_each(|own| self.needed(input, Use { view, ..*own }));
+                    uses.iter().for_each(|own| self.add_use(input, NodeUse { view, ..*own }));
                 }
             }
             _ => {
                 for input in inputs_of(node) {
-                    let uses = self.begun(&uses, &input.shape());
-                    uses.iter().for_each(|own| self.needed(input, *own));
+                    let uses = self.start_programs(&uses, &input.shape());
+                    uses.iter().for_each(|own| self.add_use(input, *own));
                 }
             }
         }
     }
 
     /// Decides whether an operation is materialized, or computed once per task.
-    fn share(&mut self, node: &Arc<Node>, uses: &Uses, price: Price) {
+    fn share(&mut self, node: &Arc<Node>, uses: &Uses, node_cost: NodeCost) {
         let stages = stages_of(uses);
-        if stages.len() > 1 && price.cost > KEPT_COST && node.nbytes() <= self.cache_bytes {
+        if stages.len() > 1 && node_cost.cost > MATERIALIZE_COST && node.nbytes() <= self.cache_bytes {
             self.cache_bytes -= node.nbytes();
             self.roles.keep(node);
             return;
@@ -263,18 +271,18 @@ impl Sharing {
         let most = stages.iter().map(|stage| uses.iter().filter(|own| own.stage == *stage).count()).max();
         let again = most.unwrap_or_default().saturating_sub(1);
         let is_repeated = uses.iter().any(|own| self.views.repeats(own.view));
-        if is_repeated || price.cost.saturating_mul(again) > APART_COST {
-            self.roles.apart.insert(id_of(node));
+        if is_repeated || node_cost.cost.saturating_mul(again) > EXTRA_PASS_COST {
+            self.roles.task_local.insert(id_of(node));
         }
     }
 
     /// Starts a new program in each stage of `uses`, and returns its uses of an array of this shape.
-    fn begun(&mut self, uses: &Uses, shape: &[usize]) -> Uses {
+    fn start_programs(&mut self, uses: &Uses, shape: &[usize]) -> Uses {
         let view = self.views.whole(shape);
         let mut begun = Uses::new();
         for stage in stages_of(uses) {
             self.results += 1;
-            begun.push(Use { stage, program: self.results, view });
+            begun.push(NodeUse { stage, program: self.results, view });
         }
         begun
     }
@@ -291,8 +299,8 @@ impl Sharing {
         }
     }
 
-    fn needed(&mut self, node: &Arc<Node>, own: Use) {
-        let uses = self.places.get(&id_of(node)).and_then(|place| self.uses.get_mut(*place));
+    fn add_use(&mut self, node: &Arc<Node>, own: NodeUse) {
+        let uses = self.positions.get(&id_of(node)).and_then(|position| self.uses.get_mut(*position));
         if let Some(uses) = uses.filter(|uses| uses.len() < USES_MAX && !uses.contains(&own)) {
             uses.push(own);
         }

@@ -8,11 +8,11 @@ use starling_kernels::{DType, Op, Reduction};
 use super::StageOutput;
 use crate::grid::{Cuts, Grid};
 use crate::node::{Node, NodeKind};
-use crate::run::{Plan, PlanConfig, Step, plan};
+use crate::run::{Plan, PlanConfig, PlanStep, plan};
 use crate::source::SourceKind;
 use crate::view::View;
 
-const CONFIG: PlanConfig = PlanConfig { workers: 1, saved_bytes: 0, folded_bytes: 32 << 20, cache_bytes: usize::MAX };
+const CONFIG: PlanConfig = PlanConfig { workers: 1, saved_bytes: 0, reduced_bytes: 32 << 20, cache_bytes: usize::MAX };
 
 fn node(grid: Grid, kind: NodeKind) -> Arc<Node> {
     Arc::new(Node { dtype: DType::Float64, grid, kind })
@@ -44,12 +44,12 @@ fn planned(root: &Arc<Node>, cache_bytes: usize) -> Plan<'_> {
 
 /// The operations of all stages of a plan.
 fn texts(plan: &Plan<'_>) -> Vec<String> {
-    let text = |step: &Step<'_>| if let Step::Stage { stage, .. } = step { Some(stage.text()) } else { None };
+    let text = |step: &PlanStep<'_>| if let PlanStep::Stage { stage, .. } = step { Some(stage.text()) } else { None };
     plan.steps.iter().filter_map(text).collect()
 }
 
 #[test]
-fn what_two_stages_need_is_held_if_it_is_expensive_and_fits() {
+fn a_shared_node_is_materialized_if_it_is_expensive_and_fits() {
     let x = random(&[40, 10], &[4, 10]);
     let centred = map(Op::Sub, &[&x, &mean(&x)]);
     assert_eq!(texts(&planned(&centred, usize::MAX)), ["mean(random) over 0", "r0 = random - in0"]);
@@ -66,7 +66,7 @@ fn an_expression_of_any_depth_is_one_stage_of_programs_that_are_not_too_long() {
         root = map(Op::Neg, &[&root]);
     }
     let plan = planned(&root, usize::MAX);
-    let [Step::Stage { stage, .. }] = plan.steps.as_slice() else { panic!("there are several steps") };
+    let [PlanStep::Stage { stage, .. }] = plan.steps.as_slice() else { panic!("there are several steps") };
     let lengths: Vec<usize> = stage
         .sources
         .iter()
@@ -79,7 +79,7 @@ fn an_expression_of_any_depth_is_one_stage_of_programs_that_are_not_too_long() {
 }
 
 #[test]
-fn a_stencil_of_a_stencil_is_computed_within_a_task_until_neighbours_repeat_too_much() {
+fn nested_stencils_fuse_until_halo_recomputation_costs_too_much() {
     let mut root = random(&[4096], &[1024]);
     for _ in 0..400 {
         let len = root.shape()[0] - 2;
@@ -93,7 +93,7 @@ fn a_stencil_of_a_stencil_is_computed_within_a_task_until_neighbours_repeat_too_
 }
 
 #[test]
-fn a_block_is_computed_in_bands_if_its_operations_need_results_of_others() {
+fn a_block_with_intermediate_results_is_computed_in_bands() {
     let mut root = random(&[4096], &[1024]);
     for _ in 0..4 {
         let len = root.shape()[0] - 2;
@@ -103,13 +103,13 @@ fn a_block_is_computed_in_bands_if_its_operations_need_results_of_others() {
         root = map(Op::Add, &[&map(Op::Add, &[&shifted[0], &shifted[1]]), &shifted[2]]);
     }
     let plan = planned(&root, usize::MAX);
-    let [Step::Stage { stage, .. }] = plan.steps.as_slice() else { panic!("there are several steps") };
+    let [PlanStep::Stage { stage, .. }] = plan.steps.as_slice() else { panic!("there are several steps") };
     let StageOutput::Store { root } = &stage.output else { panic!("the elements are no result") };
     assert!(stage.bands(root, 0, &stage.demand(0)).is_some());
 }
 
 #[test]
-fn a_transposed_array_is_held_if_computing_it_twice_costs_more() {
+fn a_transposed_array_is_materialized_if_recomputing_costs_more() {
     let x = random(&[64, 64], &[16, 16]);
     let with_transposed =
         |x: &Arc<Node>| map(Op::Add, &[x, &view(x, x.grid.clone(), View::whole(&[64, 64]).permuted(&[1, 0]))]);

@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 240;
 
 /// Builds the description of a stage.
 #[derive(Default)]
-struct Text {
+struct StageText {
     /// The name of each source's result.
     names: Vec<String>,
     /// The operations so far, as `r0 = in0 * 2`.
@@ -38,7 +38,7 @@ impl Stage {
 
     /// The operations of a stage, such as `r0 = in0 * 2; sum(r0) over 0`.
     pub(crate) fn text(&self) -> String {
-        let mut text = Text::default();
+        let mut text = StageText::default();
         for source in &self.sources {
             let name = match &source.kind {
                 SourceKind::Blocks { .. } | SourceKind::File { .. } => {
@@ -59,7 +59,7 @@ impl Stage {
             StageOutput::Store { root } if text.operations.is_empty() => text.name(root).to_owned(),
             StageOutput::Store { .. } => String::new(),
             StageOutput::Reduce(spec) => {
-                let mut end = folded(&text.results(&spec.fused), &spec.reductions, &spec.axes);
+                let mut end = format_reductions(&text.results(&spec.fused), &spec.reductions, &spec.axes);
                 if let Some(groups) = &spec.groups {
                     // Writing to a string cannot fail.
                     let _ = write!(end, " in {} groups", groups.count);
@@ -82,20 +82,20 @@ impl Stage {
 }
 
 /// The reductions of some values, such as `mean(r0), std(r0) over 0, 2`.
-fn folded(values: &[String], reductions: &[Reduction], axes: &[bool]) -> String {
+fn format_reductions(values: &[String], reductions: &[Reduction], axes: &[bool]) -> String {
     // Reductions by group share one value.
     let folds =
         values.iter().cycle().zip(reductions).map(|(value, reduction)| format!("{}({value})", reduction.name()));
     let mut text = folds.collect::<Vec<_>>().join(", ");
     if axes.contains(&false) {
-        let axes = axes.iter().enumerate().filter(|(_, is_folded)| **is_folded).map(|(axis, _)| axis.to_string());
+        let axes = axes.iter().enumerate().filter(|(_, is_reduced)| **is_reduced).map(|(axis, _)| axis.to_string());
         // Writing to a string cannot fail.
         let _ = write!(text, " over {}", axes.collect::<Vec<_>>().join(", "));
     }
     text
 }
 
-impl Text {
+impl StageText {
     fn name(&self, read: &Read) -> &str {
         self.names.get(read.source as usize).map_or("?", String::as_str)
     }

@@ -30,20 +30,20 @@ impl Views {
     }
 
     /// The view with this number; `None` if it is the identity for the shape `base`.
-    pub(super) fn get(&self, number: u32, behind: &[usize]) -> Option<&View> {
-        self.views.get(number as usize).filter(|view| !view.is_whole(behind))
+    pub(super) fn get(&self, number: u32, base: &[usize]) -> Option<&View> {
+        self.views.get(number as usize).filter(|view| !view.is_whole(base))
     }
 
     /// Composes `outer` with `inner`, whose base array has the shape `base`.
-    pub(super) fn of(&mut self, outer: u32, inner: &View, behind: &[usize]) -> u32 {
+    pub(super) fn of(&mut self, outer: u32, inner: &View, base: &[usize]) -> u32 {
         match self.views.get(outer as usize) {
-            Some(view) if !inner.is_whole(behind) => self.number(view.of(inner)),
+            Some(view) if !inner.is_whole(base) => self.number(view.of(inner)),
             _ => outer,
         }
     }
 
     /// Composes `outer` with the broadcast from `from` to `to`.
-    pub(super) fn of_repeated(&mut self, outer: u32, from: &[usize], to: &[usize]) -> u32 {
+    pub(super) fn of_broadcast(&mut self, outer: u32, from: &[usize], to: &[usize]) -> u32 {
         if from == to {
             return outer;
         }
@@ -63,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn views_that_change_nothing_have_the_number_of_the_others() {
+    fn composing_with_an_identity_view_keeps_the_number() {
         let mut views = Views::default();
         let whole = views.whole(&[4, 5]);
-        assert_eq!(views.of_repeated(whole, &[4, 5], &[4, 5]), whole);
+        assert_eq!(views.of_broadcast(whole, &[4, 5], &[4, 5]), whole);
         assert_eq!(views.of(whole, &View::whole(&[4, 5]), &[4, 5]), whole);
         assert!(views.get(whole, &[4, 5]).is_none());
-        let row = views.of_repeated(whole, &[5], &[4, 5]);
+        let row = views.of_broadcast(whole, &[5], &[4, 5]);
         assert!(views.repeats(row) && !views.repeats(whole));
         assert_eq!(views.get(row, &[5]), View::broadcast(&[5], &[4, 5]).as_ref());
         let transposed = View::whole(&[5, 4]).permuted(&[1, 0]);

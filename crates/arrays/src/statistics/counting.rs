@@ -17,12 +17,12 @@ use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::axes::Axes;
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
 use crate::sizes::Blocks;
-use crate::sorting::blocks::{FAN_IN, only, planned, tree};
-use crate::sorting::{Search, searched};
-use crate::typed_methods::known;
+use crate::sorting::blocks::{FAN_IN, only_input, tree_reduce, try_build};
+use crate::sorting::{Search, search_node};
+use crate::typed_methods::typed_result;
 use crate::types::{Integer, Real};
 
 /// The bins of a [`histogram`](AnyArray::histogram). Each contains its left edge, and the last one also its right edge.
@@ -82,7 +82,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn bincount(&self, bins: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(counted(values(node, true)?, Count::Places(bins))))
+        self.then(&[], |node, _| Ok(count_node(values(node, true)?, Count::Indices(bins))))
     }
 
     /// The sum of the weights of the elements of each value from 0 to `bins - 1`, as `float64`. `weights` has one for
@@ -90,7 +90,7 @@ impl AnyArray {
     #[track_caller]
     pub fn bincount_with(&self, bins: usize, weights: &AnyArray) -> AnyArray {
         self.then(&[weights], |node, weights| {
-            Ok(counted(with_weights(values(node, true)?, &only(weights))?, Count::Places(bins)))
+            Ok(count_node(with_weights(values(node, true)?, &only_input(weights))?, Count::Indices(bins)))
         })
     }
 
@@ -105,7 +105,7 @@ impl AnyArray {
     #[track_caller]
     pub fn digitize(&self, edges: &[f64]) -> AnyArray {
         let (shape, elements) = ([edges.len()], Chunk::new::<f64>(&[edges.len()], edges.to_vec()));
-        let given = AnyArray::given(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
+        let given = AnyArray::from_chunk(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
         self.then(&[&given], |node, given| {
             check_order(edges)?;
             check_real(node)?;
@@ -113,7 +113,7 @@ impl AnyArray {
                 DType::Float64 => Arc::clone(node),
                 _ => Arc::new(Node::map(Op::Cast(DType::Float64), vec![Arc::clone(node)])?),
             };
-            searched(&only(given), &values, Search::Behind)
+            search_node(&only_input(given), &values, Search::Behind)
         })
     }
 
@@ -136,7 +136,7 @@ impl AnyArray {
     /// If the edges are not ascending, and if they depend on elements that cannot be computed or are not finite.
     #[track_caller]
     pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, Binned<AnyArray>> {
-        self.counted_between(bins.into(), planned(self, &[], |node, _| values(node, false)))
+        self.histogram_of(bins.into(), try_build(self, &[], |node, _| values(node, false)))
     }
 
     /// The sum of the weights of the elements in each bin, as `float64`, and the edges of the bins. `weights` has one
@@ -146,17 +146,18 @@ impl AnyArray {
     /// As [`histogram`](AnyArray::histogram), and if the weights do not have the shape of the array.
     #[track_caller]
     pub fn histogram_with(&self, bins: impl Into<Bins>, weights: &AnyArray) -> BoxFuture<'static, Binned<AnyArray>> {
-        let inputs = planned(self, &[weights], |node, weights| with_weights(values(node, false)?, &only(weights)));
-        self.counted_between(bins.into(), inputs)
+        let inputs =
+            try_build(self, &[weights], |node, weights| with_weights(values(node, false)?, &only_input(weights)));
+        self.histogram_of(bins.into(), inputs)
     }
 
     #[track_caller]
-    fn counted_between(
+    fn histogram_of(
         &self,
         bins: Bins,
         inputs: Result<Vec<Arc<Node>>, ArrayError>,
     ) -> BoxFuture<'static, Binned<AnyArray>> {
-        let checked = planned(self, &[], |_, _| {
+        let checked = try_build(self, &[], |_, _| {
             let edges = match &bins {
                 Bins::Edges(edges) => edges.clone(),
                 Bins::Count(count) => edges_between(*count, 0.0, 1.0),
@@ -175,18 +176,18 @@ impl AnyArray {
                 let (low, high) = extent(&array).await?;
                 edges = edges_between(count, low, high);
             }
-            let Node { dtype, grid, kind } = counted(inputs, Count::Between(edges.clone()));
+            let Node { dtype, grid, kind } = count_node(inputs, Count::Between(edges.clone()));
             Ok((AnyArray::new(array.cluster(), dtype, grid, kind), edges))
         })
     }
 }
 
-known! { Integer:
+typed_result! { Integer:
     bincount(bins: usize) gives i64;
     bincount_with(bins: usize, weights: &Array<f64>) gives f64;
 }
 
-known! { Real:
+typed_result! { Real:
     digitize(edges: &[f64]) gives i64;
 }
 
@@ -249,9 +250,9 @@ fn check_real(node: &Node) -> Result<(), BuildError> {
 }
 
 /// The elements to count, as the only input.
-fn values(node: &Arc<Node>, are_places: bool) -> Result<Vec<Arc<Node>>, BuildError> {
+fn values(node: &Arc<Node>, are_bin_numbers: bool) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(node)?;
-    if are_places && !node.dtype.is_integer() {
+    if are_bin_numbers && !node.dtype.is_integer() {
         return Err(BuildError::DType { expected: DType::Int64, found: node.dtype });
     }
     Ok(vec![Arc::clone(node)])
@@ -264,14 +265,14 @@ fn with_weights(mut values: Vec<Arc<Node>>, weights: &Arc<Node>) -> Result<Vec<A
         let (shape, given) = (values.shape(), weights.shape());
         return Err(BuildError::Shape(format!("weights of shape {given:?} do not fit elements of shape {shape:?}")));
     }
-    values.extend(values.first().map(|values| in_grid(weights, values.grid.clone())));
+    values.extend(values.first().map(|values| rechunk_to(weights, values.grid.clone())));
     Ok(values)
 }
 
-fn counted(inputs: Vec<Arc<Node>>, count: Count) -> Node {
+fn count_node(inputs: Vec<Arc<Node>>, count: Count) -> Node {
     let dtype = if inputs.len() == 1 { DType::Int64 } else { DType::Float64 };
     let bins = match &count {
-        Count::Places(bins) => *bins,
+        Count::Indices(bins) => *bins,
         Count::Between(edges) => edges.len() - 1,
     };
     Node { dtype, grid: Grid::whole(&[bins]), kind: NodeKind::Submitted { inputs, algorithm: Arc::new(count) } }
@@ -299,7 +300,7 @@ async fn extent(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
 /// Counts elements per bin. An optional second input has their weights.
 enum Count {
     /// Each element is the number of its bin.
-    Places(usize),
+    Indices(usize),
     /// The edges of the bins.
     Between(Vec<f64>),
 }
@@ -307,7 +308,7 @@ enum Count {
 impl Algorithm for Count {
     fn name(&self) -> String {
         match self {
-            Count::Places(bins) => format!("count {bins} values"),
+            Count::Indices(bins) => format!("count {bins} values"),
             Count::Between(edges) => format!("histogram of {} bins", edges.len() - 1),
         }
     }
@@ -319,14 +320,14 @@ impl Algorithm for Count {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().take(1).flat_map(|input| input.blocks.iter()).enumerate();
         let weights = |number: usize| -> Vec<Future<AnyBlock>> {
             inputs.iter().skip(1).filter_map(|weights| weights.blocks.get(number).cloned()).collect()
         };
         let counts = match self {
-            Count::Places(bins) => blocks
+            Count::Indices(bins) => blocks
                 .map(|(number, block)| cluster.submit(count_places::task(block, weights(number), *bins)))
                 .collect(),
             Count::Between(edges) => {
@@ -336,7 +337,7 @@ impl Algorithm for Count {
                     .collect()
             }
         };
-        let sum = tree(counts, FAN_IN, |counts| cluster.submit(added::task(counts)));
+        let sum = tree_reduce(counts, FAN_IN, |counts| cluster.submit(added::task(counts)));
         Box::pin(std::future::ready(Ok(sum.into_iter().collect())))
     }
 }
@@ -370,8 +371,8 @@ fn sum_of<T: Element<Stored = T> + AddAssign>(counts: &[Arc<AnyBlock>]) -> Resul
     let mut sum: Vec<T> = Vec::new();
     for counts in counts {
         let counts = counts.0.to_contiguous();
-        let unfit = KernelError::DType { expected: T::DTYPE, found: counts.dtype() };
-        let counts = counts.elements::<T>().ok_or(unfit)?;
+        let mismatch = KernelError::DType { expected: T::DTYPE, found: counts.dtype() };
+        let counts = counts.elements::<T>().ok_or(mismatch)?;
         if sum.is_empty() {
             sum.extend_from_slice(counts);
         } else {

@@ -4,7 +4,7 @@ use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Kind, Op, Reduction, Scalar};
 
 use crate::handle::AnyArray;
-use crate::typed_methods::known;
+use crate::typed_methods::typed_result;
 use crate::types::Real;
 
 /// Covariances. The last axis has the observations of each variable, so the rows of a matrix are variables, as in
@@ -53,7 +53,7 @@ impl AnyArray {
     }
 }
 
-known! { Real:
+typed_result! { Real:
     cov() gives T::Mean;
     cov_with(correction: f64) gives T::Mean;
     corrcoef() gives T::Mean;

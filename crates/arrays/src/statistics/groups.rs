@@ -12,12 +12,12 @@ use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
 use crate::node::{Node, NodeKind};
-use crate::sizes::{Blocks, bounded, grown_len};
-use crate::sorting::blocks::{only, with_cuts};
+use crate::sizes::{Blocks, limit_block_size, max_grown_len};
+use crate::sorting::blocks::{only_input, with_cuts};
 use crate::types::{Number, Real};
 
 /// Up to this many labels are sent to every task. More are chunked like the values.
-const LABELS_TOGETHER: usize = 1 << 17;
+const BROADCAST_LABELS_MAX: usize = 1 << 17;
 
 /// Reductions by group.
 impl AnyArray {
@@ -44,16 +44,16 @@ impl AnyArray {
         let labels = labels.as_ref();
         let (shape, elements) = ([labels.len()], Chunk::new::<i64>(&[labels.len()], labels.to_vec()));
         let cuts = self.node().ok().and_then(|node| Some(node.grid.axes[node.axis(axis).ok()?].clone()));
-        let blocks = cuts.filter(|cuts| cuts.len() == labels.len() && cuts.len() > LABELS_TOGETHER);
+        let blocks = cuts.filter(|cuts| cuts.len() == labels.len() && cuts.len() > BROADCAST_LABELS_MAX);
         let blocks = blocks.map_or(Blocks::Auto, |cuts| Grid { axes: [cuts].into_iter().collect() }.into());
-        let given = AnyArray::given(self.cluster(), &shape, DType::Int64, elements, blocks);
+        let given = AnyArray::from_chunk(self.cluster(), &shape, DType::Int64, elements, blocks);
         self.then(&[&given], |node, given| {
-            if let Some((place, label)) = (0_usize..).zip(labels).find(|(_, label)| **label >= groups as i64) {
+            if let Some((index, label)) = (0_usize..).zip(labels).find(|(_, label)| **label >= groups as i64) {
                 return Err(BuildError::Shape(format!(
-                    "label {label} at index {place} has no group: there are {groups}, numbered from 0"
+                    "label {label} at index {index} has no group: there are {groups}, numbered from 0"
                 )));
             }
-            group_reduced(node, &only(given), groups, axis, reduction)
+            group_reduce_node(node, &only_input(given), groups, axis, reduction)
         })
     }
 
@@ -70,7 +70,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn group_reduce_by(&self, labels: &AnyArray, groups: usize, axis: isize, reduction: Reduction) -> AnyArray {
-        self.then(&[labels], |node, labels| group_reduced(node, &only(labels), groups, axis, reduction))
+        self.then(&[labels], |node, labels| group_reduce_node(node, &only_input(labels), groups, axis, reduction))
     }
 }
 
@@ -107,7 +107,7 @@ group_reductions! { Real:
     group_max Max gives T;
 }
 
-fn group_reduced(
+fn group_reduce_node(
     node: &Arc<Node>,
     labels: &Arc<Node>,
     groups: usize,
@@ -130,7 +130,7 @@ fn group_reduced(
     let dtype = reduction.result(node.dtype)?;
     // Each task has a table of all groups, so split the other axes if that table would be too large.
     let grid = with_cuts(&node.grid, axis, Cuts::whole(groups));
-    let grid = bounded(grid, &[axis], grown_len(&node.grid, dtype));
+    let grid = limit_block_size(grid, &[axis], max_grown_len(&node.grid, dtype));
     let axes = (0..grid.axes.len()).map(|own| own == axis).collect();
     Ok(Node { dtype, grid, kind: NodeKind::Grouped { inputs: [Arc::clone(node), labels], reduction, axes } })
 }

@@ -17,9 +17,9 @@ use crate::error::BuildError;
 use crate::handle::AnyArray;
 use crate::node::Node;
 use crate::node::axes::Axes;
-use crate::node::views::viewed;
+use crate::node::views::apply_view;
 use crate::sorting::{quantiles_along, quantiles_of_all};
-use crate::typed_methods::known;
+use crate::typed_methods::typed_result;
 use crate::types::{Float, Real};
 use crate::view::View;
 
@@ -33,19 +33,19 @@ impl AnyArray {
     /// ```no_run
     /// # use starling_arrays::{All, AnyArray};
     /// # fn run(rain: AnyArray) {
-    /// let heavy = rain.quantile(0.99, 0); // over the days, at each place
+    /// let heavy = rain.quantile(0.99, 0); // over the days, at each location
     /// let anywhere = rain.quantile(0.99, All);
     /// # }
     /// ```
     #[track_caller]
     pub fn quantile(&self, at: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single(at, axes.into(), false)
+        self.single_quantile(at, axes.into(), false)
     }
 
     /// As [`quantile`](AnyArray::quantile), without elements that are NaN.
     #[track_caller]
     pub fn nanquantile(&self, at: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single(at, axes.into(), true)
+        self.single_quantile(at, axes.into(), true)
     }
 
     /// Several quantiles at once, which cost little more than one. They are along a new first axis, as in NumPy.
@@ -71,13 +71,13 @@ impl AnyArray {
     /// The [`quantile`](AnyArray::quantile) at `percent / 100`.
     #[track_caller]
     pub fn percentile(&self, percent: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single(percent / 100.0, axes.into(), false)
+        self.single_quantile(percent / 100.0, axes.into(), false)
     }
 
     /// As [`percentile`](AnyArray::percentile), without elements that are NaN.
     #[track_caller]
     pub fn nanpercentile(&self, percent: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single(percent / 100.0, axes.into(), true)
+        self.single_quantile(percent / 100.0, axes.into(), true)
     }
 
     /// The median along `axes`. NaN propagates.
@@ -89,32 +89,32 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn median(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.single(0.5, axes.into(), false)
+        self.single_quantile(0.5, axes.into(), false)
     }
 
     /// As [`median`](AnyArray::median), without elements that are NaN.
     #[track_caller]
     pub fn nanmedian(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.single(0.5, axes.into(), true)
+        self.single_quantile(0.5, axes.into(), true)
     }
 
     #[track_caller]
-    fn single(&self, at: f64, axes: Axes, skips_nan: bool) -> AnyArray {
+    fn single_quantile(&self, at: f64, axes: Axes, skips_nan: bool) -> AnyArray {
         self.then(&[], |node, _| {
             let found = Arc::new(quantiles(node, &axes, &[at], skips_nan)?);
-            Ok(viewed(&found, View::whole(&found.shape()).at(0, 0)))
+            Ok(apply_view(&found, View::whole(&found.shape()).at(0, 0)))
         })
     }
 }
 
-known! { Real:
+typed_result! { Real:
     quantile(at: f64, axes: impl Into<Axes>) gives T::Mean;
     quantiles(at: &[f64], axes: impl Into<Axes>) gives T::Mean;
     percentile(percent: f64, axes: impl Into<Axes>) gives T::Mean;
     median(axes: impl Into<Axes>) gives T::Mean;
 }
 
-known! { Float:
+typed_result! { Float:
     nanquantile(at: f64, axes: impl Into<Axes>) gives T;
     nanquantiles(at: &[f64], axes: impl Into<Axes>) gives T;
     nanpercentile(percent: f64, axes: impl Into<Axes>) gives T;
@@ -137,7 +137,7 @@ fn quantiles(node: &Arc<Node>, axes: &Axes, at: &[f64], skips_nan: bool) -> Resu
         _ => {
             // Merge the reduced axes into one last axis.
             let order: Dims = others.iter().chain(&folded).copied().collect();
-            let ordered = Arc::new(viewed(node, View::whole(&shape).permuted(&order)));
+            let ordered = Arc::new(apply_view(node, View::whole(&shape).permuted(&order)));
             let len: usize = folded.iter().map(|axis| shape[*axis]).product();
             let joined: Dims = others.iter().map(|axis| shape[*axis]).chain([len]).collect();
             (Arc::new(reshaped(&ordered, &joined)?), others.len())
@@ -145,5 +145,5 @@ fn quantiles(node: &Arc<Node>, axes: &Axes, at: &[f64], skips_nan: bool) -> Resu
     };
     let found = Arc::new(quantiles_along(&lines, axis, at, skips_nan)?);
     let order: Dims = std::iter::once(axis).chain((0..=others.len()).filter(|other| *other != axis)).collect();
-    Ok(viewed(&found, View::whole(&found.shape()).permuted(&order)))
+    Ok(apply_view(&found, View::whole(&found.shape()).permuted(&order)))
 }

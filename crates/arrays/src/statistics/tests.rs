@@ -14,9 +14,9 @@ fn numbers() -> Array3<f64> {
 fn quantile(line: impl IntoIterator<Item = f64>, at: f64) -> f64 {
     let mut line: Vec<f64> = line.into_iter().collect();
     line.sort_by(f64::total_cmp);
-    let place = at * (line.len() - 1) as f64;
-    let (low, high) = (line[place.floor() as usize], line[place.ceil() as usize]);
-    low + (high - low) * place.fract()
+    let index = at * (line.len() - 1) as f64;
+    let (low, high) = (line[index.floor() as usize], line[index.ceil() as usize]);
+    low + (high - low) * index.fract()
 }
 
 fn assert_near(found: &ArrayD<f64>, expected: &ArrayD<f64>) {
@@ -26,7 +26,7 @@ fn assert_near(found: &ArrayD<f64>, expected: &ArrayD<f64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quantiles_are_those_of_whole_lines_whatever_the_blocks() {
+async fn quantiles_match_a_naive_version_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = numbers();
     for blocks in [[0, 0, 0], [4, 3, 2], [1, 4, 5]] {
@@ -47,7 +47,7 @@ async fn quantiles_are_those_of_whole_lines_whatever_the_blocks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nan_is_the_median_unless_it_is_left_out() {
+async fn the_median_propagates_or_skips_nan() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr2(&[[1.0_f32, 4.0], [f32::NAN, 8.0], [2.0, 5.0]]), [2, 1]);
     let median = x.median(0).compute().await.unwrap();
@@ -65,8 +65,8 @@ async fn elements_are_counted_in_bins() {
         assert_eq!((counts.compute().await.unwrap(), edges.len()), (arr1(&[2, 1, 3]).into_dyn(), 4));
         let (sums, _) = x.histogram_with(Bins::Range { count: 2, low: 0.0, high: 3.0 }, &(&x * 2.0)).await.unwrap();
         assert_eq!(sums.compute().await.unwrap(), arr1(&[3.0, 15.0]).into_dyn());
-        let places = x.digitize(&[0.0, 1.0, 2.0, 3.0]).compute().await.unwrap();
-        assert_eq!(places, arr2(&[[1, 1, 2], [3, 4, 4], [0, 3, 4]]).into_dyn());
+        let indices = x.digitize(&[0.0, 1.0, 2.0, 3.0]).compute().await.unwrap();
+        assert_eq!(indices, arr2(&[[1, 1, 2], [3, 4, 4], [0, 3, 4]]).into_dyn());
         assert!(matches!(x.histogram(3).await, Err(ArrayError::Data(_))));
         let (counts, edges) = x.at(0, 2).histogram(3).await.unwrap();
         assert_eq!((counts.compute().await.unwrap(), edges), (arr1(&[1, 0, 2]).into_dyn(), vec![-1.0, 0.5, 2.0, 3.5]));
@@ -77,7 +77,7 @@ async fn elements_are_counted_in_bins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn integers_are_their_own_bins() {
+async fn bincount_counts_integers() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::from_ndarray(&cluster, arr1(&[3_u8, 0, 1, 3, 3, 1]), [2]);
     assert_eq!(x.bincount(5).compute().await.unwrap(), arr1(&[1, 2, 0, 3, 0]).into_dyn());
@@ -88,7 +88,7 @@ async fn integers_are_their_own_bins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn places_are_reduced_by_group() {
+async fn elements_are_reduced_by_group() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = Array2::from_shape_fn((20, 3), |(row, column)| (row * 3 + column) as f64);
     let labels: Vec<i64> = (0..20).map(|row| if row == 7 { -1 } else { row * 5 % 4 }).collect();
@@ -117,7 +117,7 @@ async fn places_are_reduced_by_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tasks_that_compute_elements_reduce_them_by_group() {
+async fn group_reductions_are_fused_with_their_input() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::<f64>::ones(&cluster, [40, 3], [1, 3]) * 2.0;
     let labels: Vec<i64> = (0..40).map(|row| row % 4).collect();
@@ -126,7 +126,7 @@ async fn the_tasks_that_compute_elements_reduce_them_by_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_vary_together() {
+async fn covariance_and_correlation_of_rows() {
     let cluster = Cluster::local(2).await.unwrap();
     let plain = arr2(&[[1_i32, 2, 3, 6], [2, 4, 6, 12], [3, 0, 3, 0]]);
     for blocks in [[0, 0], [2, 3]] {

@@ -5,7 +5,7 @@ use starling_kernels::with_element;
 
 /// The tolerance for a result.
 #[derive(Clone, Debug)]
-pub(crate) enum Nearness {
+pub(crate) enum Tolerance {
     /// Bit-identical, except that all NaN are equal.
     Same,
     /// Within this many ULPs. For complex numbers, these are ULPs of the larger component.
@@ -14,14 +14,14 @@ pub(crate) enum Nearness {
     Within(Vec<f64>),
 }
 
-impl Nearness {
+impl Tolerance {
     fn allows(&self, dtype: DType, at: usize, found: Complex64, expected: Complex64) -> bool {
         let allowed = match self {
-            Nearness::Same => {
+            Tolerance::Same => {
                 return has_same_bits(found.re, expected.re) && has_same_bits(found.im, expected.im);
             }
-            Nearness::Ulps(ulps) => ulps * unit(expected.re.abs().max(expected.im.abs()), dtype),
-            Nearness::Within(differences) => differences[at],
+            Tolerance::Ulps(ulps) => ulps * unit(expected.re.abs().max(expected.im.abs()), dtype),
+            Tolerance::Within(differences) => differences[at],
         };
         let is_near = |found: f64, expected: f64| {
             found == expected || (found.is_nan() && expected.is_nan()) || (found - expected).abs() <= allowed
@@ -43,7 +43,7 @@ fn unit(x: f64, dtype: DType) -> f64 {
 }
 
 /// Describes the first difference between a result and the expected one, if any.
-pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Nearness) -> Option<String> {
+pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Tolerance) -> Option<String> {
     if found.dtype() != expected.dtype() || found.shape() != expected.shape() {
         return Some(format!("the result is {found:?}, not {expected:?}"));
     }

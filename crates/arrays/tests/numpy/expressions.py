@@ -11,9 +11,14 @@ import io
 
 import numpy as np
 
-WIDER = {"float32": np.float64, "float64": np.longdouble, "complex64": np.complex128, "complex128": np.clongdouble}
+WIDER = {
+    "float32": np.float64,
+    "float64": np.longdouble,
+    "complex64": np.complex128,
+    "complex128": np.clongdouble,
+}
 
-# Operations on elements whose results are exact, or the nearest numbers.
+# Elementwise operations whose results are exact or correctly rounded.
 EXACT = {
     "Add": np.add,
     "Sub": np.subtract,
@@ -147,10 +152,10 @@ def nan_to_num(x):
 
 @method
 def slice_(x, parts):
-    return x[place(x, parts)]
+    return x[numpy_index(x, parts)]
 
 
-def place(x, parts):
+def numpy_index(x, parts):
     """The index that means the same as ndarray's `s![]`: a negative step reverses the range before it."""
     index, axis = [], 0
     for part in parts:
@@ -161,9 +166,13 @@ def place(x, parts):
             index.append(part["index"])
         else:
             start, end, step = part["range"]
-            places = range(x.shape[axis])[start:end][::step]
-            stop = places.stop if places.stop >= 0 else None
-            index.append(slice(places.start, stop, places.step) if len(places) else slice(0, 0))
+            selected = range(x.shape[axis])[start:end][::step]
+            stop = selected.stop if selected.stop >= 0 else None
+            index.append(
+                slice(selected.start, stop, selected.step)
+                if len(selected)
+                else slice(0, 0)
+            )
         axis += 1
     return tuple(index)
 
@@ -240,7 +249,7 @@ def diagonal(x, offset):
 @method
 def with_slice(x, values, parts):
     result = x.copy()
-    result[place(x, parts)] = values
+    result[numpy_index(x, parts)] = values
     return result
 
 
@@ -386,7 +395,11 @@ def fold_of(fold):
 def reduce(x, fold, skips_nan, axes, keeps_dims):
     axis = axes_of(axes)
     name, further = fold_of(fold)
-    function = getattr(np, ("nan" if skips_nan else "") + name.lower().replace("countnonzero", "count_nonzero"))
+    function = getattr(
+        np,
+        ("nan" if skips_nan else "")
+        + name.lower().replace("countnonzero", "count_nonzero"),
+    )
     if name in ("ArgMin", "ArgMax"):
         axis = None if axis is None or len(axis) == x.ndim else axis[0]
     return function(x, axis=axis, keepdims=keeps_dims, **further)
@@ -501,8 +514,12 @@ def histogram(x, weights=None, *, bins, part):
 
 @method
 def group_reduce(x, labels, groups, axis, fold):
-    places = [np.compress(np.array(labels) == group, x, axis) for group in range(groups)]
-    return np.stack([reduce(place, fold, False, [axis], False) for place in places], axis)
+    members = [
+        np.compress(np.array(labels) == group, x, axis) for group in range(groups)
+    ]
+    return np.stack(
+        [reduce(member, fold, False, [axis], False) for member in members], axis
+    )
 
 
 @method
@@ -567,8 +584,10 @@ def fft(x, function, axis):
 
 @method
 def random(distribution, parameters, seed, len):
-    """Other numbers than ours, and many, since only their distribution counts."""
-    return getattr(np.random.default_rng(seed), distribution)(*parameters, size=(1 << 21, 1))
+    """A large sample from NumPy's own generator, since only the distribution is compared."""
+    return getattr(np.random.default_rng(seed), distribution)(
+        *parameters, size=(1 << 21, 1)
+    )
 
 
 @method

@@ -22,11 +22,11 @@ use starling_kernels::with_element;
 use starling_testing::skip;
 use tokio::runtime::Runtime;
 
-use crate::comparison::{Nearness, difference};
+use crate::comparison::{Tolerance, difference};
 use crate::context::{Context, seed};
 use crate::expressions::Expression;
-use crate::growth::grown;
-use crate::stored::{StoredArray, StoredNearness};
+use crate::generator::random_expression;
+use crate::stored::{StoredArray, StoredTolerance};
 
 const PACKAGES: [&str; 3] = ["numpy==2.4.6", "xarray==2026.9.0", "zarr==3.1.6"];
 
@@ -87,7 +87,7 @@ struct Answer {
     /// The number of bytes that follow.
     nbytes: usize,
     array: Option<StoredArray>,
-    near: Option<StoredNearness>,
+    near: Option<StoredTolerance>,
     error: Option<String>,
 }
 
@@ -106,7 +106,7 @@ impl Numpy {
     }
 
     /// Sends a request with its `elements`. Returns the response and the elements of its arrays.
-    fn ask(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
+    fn request(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
         let mut request = json!(request);
         request["nbytes"] = json!(elements.len());
         writeln!(self.requests, "{request}").unwrap();
@@ -124,25 +124,25 @@ impl Numpy {
     }
 
     /// NumPy's result for an expression with one input, and the tolerance for ours.
-    fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Nearness), String> {
+    fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Tolerance), String> {
         let mut elements = Vec::new();
         let inputs = vec![StoredArray::add(input, &mut elements)];
-        let (answer, elements) = self.ask(&Request::Evaluate { expression, inputs }, &elements)?;
+        let (answer, elements) = self.request(&Request::Evaluate { expression, inputs }, &elements)?;
         // An intermediate operation may return either signed zero.
-        let nearness = answer.near.map_or(Nearness::Ulps(0.0), |near| near.nearness(&elements));
+        let nearness = answer.near.map_or(Tolerance::Ulps(0.0), |near| near.nearness(&elements));
         Ok((answer.array.unwrap().chunk(&elements), nearness))
     }
 
     /// The array in a file.
     fn load(&mut self, path: &str) -> Chunk {
-        let (answer, elements) = self.ask(&Request::Load { path }, &[]).unwrap();
+        let (answer, elements) = self.request(&Request::Load { path }, &[]).unwrap();
         answer.array.unwrap().chunk(&elements)
     }
 
     fn save(&mut self, array: &Chunk, path: &str, layout: &str) {
         let mut elements = Vec::new();
         let array = StoredArray::add(array, &mut elements);
-        self.ask(&Request::Save { array, path, layout }, &elements).unwrap();
+        self.request(&Request::Save { array, path, layout }, &elements).unwrap();
     }
 }
 
@@ -170,7 +170,7 @@ fn numbers(dtype: DType, shape: &[usize], context: &Context<'_>) -> Chunk {
 }
 
 #[test]
-fn random_expressions_give_what_they_give_in_numpy() {
+fn random_expressions_match_numpy() {
     let Some(numpy) = Numpy::start().map(RefCell::new) else { return };
     let runtime = Runtime::new().unwrap();
     let _entered = runtime.enter();
@@ -183,7 +183,7 @@ fn random_expressions_give_what_they_give_in_numpy() {
         let input = numbers(dtype, &shape, &context);
         let computed = runtime.block_on(async {
             let inputs = [context.given(&input).await?];
-            let expression = grown(&steps, &inputs, &context).await;
+            let expression = random_expression(&steps, &inputs, &context).await;
             let result = expression.evaluate(&context, &inputs).await?.compute_chunk().await;
             Ok::<_, ArrayError>((expression, result))
         });
@@ -215,12 +215,12 @@ async fn npy_files_are_read_by_either_side() {
         let path = |layout: &str| folder.path().join(format!("{dtype}-{layout}.npy")).display().to_string();
         let ours = path("ours");
         context.given(&elements).await.unwrap().to_npy(&ours).await.unwrap();
-        assert_eq!(difference(&numpy.load(&ours), &elements, &Nearness::Same), None, "{ours}");
+        assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         for layout in ["rows", "columns"] {
             let theirs = path(layout);
             numpy.save(&elements, &theirs, layout);
             let read = AnyArray::from_npy(&cluster, &theirs).await.unwrap().compute_chunk().await.unwrap();
-            assert_eq!(difference(&read, &elements, &Nearness::Same), None, "{theirs}");
+            assert_eq!(difference(&read, &elements, &Tolerance::Same), None, "{theirs}");
         }
     }
 }
@@ -253,7 +253,7 @@ async fn zarr_arrays_are_read_by_either_side() {
             let ours = path(&format!("ours-{version:?}"));
             let options = ZarrOptions { version, ..ZarrOptions::default() };
             context.given(&elements).await.unwrap().to_zarr(&ours, options).await.unwrap();
-            assert_eq!(difference(&numpy.load(&ours), &elements, &Nearness::Same), None, "{ours}");
+            assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         }
         // Three for each type, so that each layout is read with several types. An array without axes has no shards.
         let layouts = LAYOUTS.iter().cycle().skip(3 * number).take(3);
@@ -261,7 +261,7 @@ async fn zarr_arrays_are_read_by_either_side() {
             let theirs = path(layout);
             numpy.save(&elements, &theirs, layout);
             let read = AnyArray::from_zarr(&cluster, &theirs).await.unwrap().compute_chunk().await.unwrap();
-            assert_eq!(difference(&read, &elements, &Nearness::Same), None, "{theirs}");
+            assert_eq!(difference(&read, &elements, &Tolerance::Same), None, "{theirs}");
         }
     }
 }

@@ -5,7 +5,7 @@
 mod comparison;
 mod context;
 mod expressions;
-mod growth;
+mod generator;
 mod live;
 mod methods;
 mod recorded;

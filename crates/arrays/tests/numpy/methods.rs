@@ -66,7 +66,7 @@ fn pad_mode(padding: Padding) -> PadMode {
 impl Method {
     /// The result of the method for these arrays.
     pub(crate) async fn call(&self, context: &Context<'_>, arrays: &[AnyArray]) -> Result<AnyArray, ArrayError> {
-        let Some((x, others)) = arrays.split_first() else { return Ok(self.made(context)) };
+        let Some((x, others)) = arrays.split_first() else { return Ok(self.call_constructor(context)) };
         match self {
             Method::TakeArray { axis } => x.take_array(&others[0], *axis).await,
             Method::Compress => x.compress(&others[0]).await,
@@ -93,12 +93,12 @@ impl Method {
                 fs::write(&path, x.compute_chunk().await?.to_bytes()).unwrap();
                 AnyArray::from_npy(context.cluster, path.to_str().unwrap()).await
             }
-            _ => self.described(x, others),
+            _ => self.call_lazy(x, others),
         }
     }
 
     /// Evaluates a constructor.
-    fn made(&self, context: &Context<'_>) -> AnyArray {
+    fn call_constructor(&self, context: &Context<'_>) -> AnyArray {
         let cluster = context.cluster;
         let line = || [context.below(9) + 1];
         match self {
@@ -151,7 +151,7 @@ impl Method {
     }
 
     /// Evaluates a lazy method.
-    fn described(&self, x: &AnyArray, others: &[AnyArray]) -> Result<AnyArray, ArrayError> {
+    fn call_lazy(&self, x: &AnyArray, others: &[AnyArray]) -> Result<AnyArray, ArrayError> {
         let all: Vec<&AnyArray> = others.iter().collect();
         Ok(match self {
             Method::Map { op } => x.apply(*op, &all),

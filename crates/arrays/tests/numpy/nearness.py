@@ -1,10 +1,18 @@
-"""How near the result of another system must be to NumPy's. The arguments of the outermost method count as exact."""
+"""Tolerances for comparing a result with NumPy's. The arguments of the outermost method count as exact."""
 
 import numpy as np
 
-from expressions import COMPLEX_ROUNDED, METHODS, ROUNDED, evaluate, fold_of, named, reduce
+from expressions import (
+    COMPLEX_ROUNDED,
+    METHODS,
+    ROUNDED,
+    evaluate,
+    fold_of,
+    named,
+    reduce,
+)
 
-# Methods that may take either zero of several ones.
+# Methods that may return either signed zero.
 ZEROS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
 
 # Sums of products. Their errors are limited by the same sums of the absolute values.
@@ -30,14 +38,18 @@ def nearness(expression, inputs, result):
     name, parameters = named(method)
     arrays = [evaluate(argument, inputs) for argument in arguments]
     if name == "map":
-        return None if isinstance(parameters["op"], dict) else elementwise(parameters["op"], result, arrays)
+        return (
+            None
+            if isinstance(parameters["op"], dict)
+            else elementwise(parameters["op"], result, arrays)
+        )
     if name in ZEROS:
         return {"ulps": 0}
     with np.errstate(all="ignore"):
         allowed = difference(name, parameters, result, arrays)
     if allowed is None:
         return None
-    # What is infinite or NaN must be so exactly.
+    # Infinities and NaN must match exactly.
     allowed = np.where(np.isfinite(result) & np.isfinite(allowed), allowed, 0.0)
     return {"within": allowed.astype(np.float64)}
 
@@ -75,7 +87,9 @@ def difference(name, parameters, result, arrays):
     if name in ("cov", "corrcoef"):
         return 8 * epsilon * count * (largest(arrays[0]) ** 2 if name == "cov" else 1.0)
     if name == "linalg":
-        return epsilon * count * float(np.max(np.linalg.cond(arrays[0]))) * largest(result)
+        return (
+            epsilon * count * float(np.max(np.linalg.cond(arrays[0]))) * largest(result)
+        )
     if name == "fft":
         return 4 * epsilon * count * largest(arrays[0])
     if name == "arange":

@@ -8,10 +8,10 @@ use futures::{StreamExt, stream};
 use serde::Deserialize;
 use starling_actors::Cluster;
 
-use crate::comparison::{Nearness, difference};
+use crate::comparison::{Tolerance, difference};
 use crate::context::{Context, seed};
 use crate::expressions::Expression;
-use crate::stored::{StoredArray, StoredNearness};
+use crate::stored::{StoredArray, StoredTolerance};
 
 /// The number of cases that are computed at the same time.
 const AT_ONCE: usize = 16;
@@ -24,7 +24,7 @@ struct Case {
     expression: Expression,
     inputs: Vec<StoredArray>,
     result: StoredArray,
-    near: Option<StoredNearness>,
+    near: Option<StoredTolerance>,
 }
 
 impl Case {
@@ -37,7 +37,7 @@ impl Case {
             }
             self.expression.evaluate(context, &inputs).await?.compute_chunk().await
         };
-        let nearness = self.near.as_ref().map_or(Nearness::Same, |near| near.nearness(elements));
+        let nearness = self.near.as_ref().map_or(Tolerance::Same, |near| near.nearness(elements));
         match computed.await {
             Ok(found) => difference(&found, &self.result.chunk(elements), &nearness),
             Err(error) => Some(error.to_string()),
@@ -55,7 +55,7 @@ fn cases() -> (Vec<Case>, Bytes) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn results_are_those_that_numpy_gave_whatever_the_blocks() {
+async fn results_match_recorded_numpy_for_any_chunking() {
     let (mut cases, elements) = cases();
     cases.retain(|case| case.expression.has_features());
     let (cluster, folder, seed) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap(), seed());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_arrays::{Chunk, DType};
 
-use crate::comparison::Nearness;
+use crate::comparison::Tolerance;
 
 /// An array whose data is in a shared buffer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,17 +32,17 @@ impl StoredArray {
 /// The tolerance for a result, in the format of `nearness.py`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum StoredNearness {
+pub(crate) enum StoredTolerance {
     Ulps(u32),
     Within(StoredArray),
 }
 
-impl StoredNearness {
-    pub(crate) fn nearness(&self, elements: &Bytes) -> Nearness {
+impl StoredTolerance {
+    pub(crate) fn nearness(&self, elements: &Bytes) -> Tolerance {
         match self {
-            StoredNearness::Ulps(ulps) => Nearness::Ulps((*ulps).into()),
-            StoredNearness::Within(differences) => {
-                Nearness::Within(differences.chunk(elements).elements::<f64>().unwrap().to_vec())
+            StoredTolerance::Ulps(ulps) => Tolerance::Ulps((*ulps).into()),
+            StoredTolerance::Within(differences) => {
+                Tolerance::Within(differences.chunk(elements).elements::<f64>().unwrap().to_vec())
             }
         }
     }

@@ -16,10 +16,10 @@ use starling_kernels::Element;
 use starling_macros::task;
 
 use super::typed;
-use crate::arrange::concatenated;
+use crate::arrange::concatenate_nodes;
 use crate::error::ArrayError;
 use crate::formats::FileSource;
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 use crate::formats::npy::source::NpySource;
 use crate::grid::Cuts;
 use crate::handle::{AnyArray, Array};
@@ -86,7 +86,7 @@ impl AnyArray {
     /// # Errors
     /// As [`Array::from_npy`].
     pub async fn from_npy(cluster: &Cluster, path: &str) -> Result<AnyArray, ArrayError> {
-        joined(cluster, found(cluster, path).await?, path)
+        concatenate_files(cluster, open_files(cluster, path).await?, path)
     }
 
     /// As [`Array::from_npy_stack`], with elements of any type.
@@ -94,13 +94,13 @@ impl AnyArray {
     /// # Errors
     /// As [`Array::from_npy`].
     pub async fn from_npy_stack(cluster: &Cluster, path: &str) -> Result<AnyArray, ArrayError> {
-        let stacked = found(cluster, path).await?.into_iter().map(|(name, node)| (name, with_first_axis(node)));
-        joined(cluster, stacked.collect(), path)
+        let stacked = open_files(cluster, path).await?.into_iter().map(|(name, node)| (name, with_first_axis(node)));
+        concatenate_files(cluster, stacked.collect(), path)
     }
 }
 
 /// Opens the files that match a path, glob or URL. Returns each file's name and node.
-async fn found(cluster: &Cluster, path: &str) -> Result<Vec<(String, Node)>, ArrayError> {
+async fn open_files(cluster: &Cluster, path: &str) -> Result<Vec<(String, Node)>, ArrayError> {
     let name = if is_url(path) { path.to_owned() } else { absolute(path) };
     let files = cluster.submit(find::task(name)).result().await?;
     let read = files.chunks(HEADERS_AT_ONCE).map(|files| cluster.submit(read_headers::task(files)));
@@ -136,23 +136,23 @@ fn with_first_axis(node: Node) -> Node {
 }
 
 /// Concatenates the files' arrays along the first axis.
-fn joined(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &str) -> Result<AnyArray, ArrayError> {
+fn concatenate_files(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &str) -> Result<AnyArray, ArrayError> {
     let node = if arrays.len() == 1 {
         arrays.remove(0).1
     } else {
-        let Some((first, like)) = arrays.first() else { return Err(refused(path, "there is no such file")) };
+        let Some((first, like)) = arrays.first() else { return Err(file_error(path, "there is no such file")) };
         let shape = like.shape();
         for (name, node) in &arrays {
             let own = node.shape();
             if own.is_empty() {
-                return Err(refused(
+                return Err(file_error(
                     name,
                     "the array has no axes, so it cannot be concatenated with others: use from_npy_stack",
                 ));
             }
             if node.dtype != like.dtype || own.len() != shape.len() || own[1..] != shape[1..] {
                 let (found, expected) = (node.dtype, like.dtype);
-                return Err(refused(
+                return Err(file_error(
                     name,
                     format!(
                         "the array has {found} in the shape {own:?}, and that in {first} has {expected} in the shape \
@@ -162,7 +162,7 @@ fn joined(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &str) -> Res
             }
         }
         let nodes = arrays.into_iter().map(|(_, node)| Arc::new(node)).collect();
-        concatenated(nodes, 0).map_err(|error| refused(path, error.to_string()))?
+        concatenate_nodes(nodes, 0).map_err(|error| file_error(path, error.to_string()))?
     };
     Ok(AnyArray::new(cluster, node.dtype, node.grid, node.kind))
 }

@@ -6,9 +6,9 @@ use starling_files::plain::FoundFile;
 use starling_kernels::{Chunk, DType};
 
 use crate::compute::chunk_of;
-use crate::files::samples::{numbers, part_of, spread};
+use crate::files::samples::{numbers, part_of, scatter_chunk};
 use crate::formats::FileSource;
-use crate::formats::npy::header::written;
+use crate::formats::npy::header::encode_header;
 use crate::formats::npy::source::NpySource;
 use crate::grid::{Grid, Span, Spans};
 use crate::handle::{AnyArray, Array};
@@ -24,11 +24,11 @@ fn spans<const N: usize>(spans: [(usize, usize); N]) -> Spans {
 
 /// Writes an array to a file as NumPy does.
 fn save(path: &Path, chunk: &Chunk) {
-    fs::write(path, [&written(chunk.dtype(), chunk.shape())[..], &chunk.to_bytes()].concat()).unwrap();
+    fs::write(path, [&encode_header(chunk.dtype(), chunk.shape())[..], &chunk.to_bytes()].concat()).unwrap();
 }
 
 #[test]
-fn only_the_places_of_a_box_are_read() {
+fn only_the_requested_region_is_read() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.npy");
     for dtype in DType::ALL {
@@ -52,7 +52,7 @@ fn only_the_places_of_a_box_are_read() {
 }
 
 #[test]
-fn other_orders_of_bytes_and_axes_are_read() {
+fn swapped_byte_order_and_fortran_order_are_read() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.npy");
     let header = "{'descr': '>c8', 'fortran_order': True, 'shape': (2, 3), }\n";
@@ -70,7 +70,7 @@ fn other_orders_of_bytes_and_axes_are_read() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_with_its_name() {
+fn errors_name_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("short.npy");
     let chunk = numbers(DType::Int64, &[100]);
@@ -93,7 +93,7 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_array_comes_back_from_its_file() {
+async fn an_array_round_trips_through_npy() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("new/a.npy");
@@ -102,9 +102,9 @@ async fn an_array_comes_back_from_its_file() {
         [(&[7, 5, 4][..], &[3, 2, 3][..]), (&[9][..], &[4][..]), (&[0, 3][..], &[0, 2][..]), (&[][..], &[][..])]
     {
         let chunk = numbers(DType::Float64, shape);
-        let array = spread(&cluster, &chunk, Grid::regular(shape, block)).await;
+        let array = scatter_chunk(&cluster, &chunk, Grid::regular(shape, block)).await;
         array.to_npy(path).await.unwrap();
-        let expected = [&written(DType::Float64, shape)[..], &chunk.to_bytes()].concat();
+        let expected = [&encode_header(DType::Float64, shape)[..], &chunk.to_bytes()].concat();
         assert_eq!(fs::read(path).unwrap(), expected, "{shape:?}");
         let back = Array::<f64>::from_npy(&cluster, path).await.unwrap();
         assert_eq!(chunk_of(&back).await.unwrap(), chunk);
@@ -127,7 +127,7 @@ async fn an_explanation_names_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_arrays_of_several_files_follow_each_other() {
+async fn several_files_are_concatenated() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let whole = numbers(DType::Int16, &[6, 4]);

@@ -17,18 +17,18 @@ use tempfile::NamedTempFile;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::files::writing::{blocking, is_shared, write_blocks};
-use crate::formats::errors::refused;
-use crate::formats::npy::header::written;
+use crate::formats::errors::file_error;
+use crate::formats::npy::header::encode_header;
 use crate::formats::npy::runs::{Runs, runs};
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::Node;
-use crate::node::rechunk::in_grid;
+use crate::node::rechunk::rechunk_to;
 use crate::run::Run;
-use crate::sizes::auto_grid_over;
+use crate::sizes::auto_grid_aligned;
 
 /// If a block's contiguous writes would be shorter than this, the array is first rechunked into complete rows.
-const PIECE_BYTES_MIN: usize = 4 << 10;
+const WRITE_BYTES_MIN: usize = 4 << 10;
 
 impl AnyArray {
     /// Writes the array to one `.npy` file, for `np.load`. An existing file is replaced once the new one is complete.
@@ -49,39 +49,43 @@ impl AnyArray {
     pub async fn to_npy(&self, path: &str) -> Result<(), ArrayError> {
         let node = self.node()?;
         if is_url(path) {
-            return Err(refused(
+            return Err(file_error(
                 path,
                 "an .npy file can only be written to a path: write a Zarr array there, by to_zarr",
             ));
         }
         let (dtype, shape) = (node.dtype, node.shape());
         let path = absolute(path);
-        let header = written(dtype, &shape);
+        let header = encode_header(dtype, &shape);
         let (start, nbytes) = (header.len() as u64, node.nbytes() as u64);
-        let place = path.clone();
-        let begun = move || begin(&place, &header, nbytes).map_err(|error| refused(&place, error.to_string()));
-        let file = blocking(begun).await?;
+        let destination = path.clone();
+        let create = move || {
+            create_temp_file(&destination, &header, nbytes).map_err(|error| file_error(&destination, error.to_string()))
+        };
+        let file = blocking(create).await?;
         let is_shared = is_shared(self.cluster(), file.path()).await?;
-        let held = Run::new(self.cluster()).held(&in_long_pieces(node)).await?;
-        let place = Place { part: file.path().display().to_string(), start, shape };
-        let here = place.clone();
+        let held = Run::new(self.cluster()).materialize(&rechunk_for_writing(node)).await?;
+        let destination = Place { part: file.path().display().to_string(), start, shape };
+        let here = destination.clone();
         write_blocks(
             self.cluster(),
             held,
             is_shared,
-            |block, spans| write_block::task(block, &place, spans),
+            |block, spans| write_block::task(block, &destination, spans),
             move |block, spans| here.write(&block.0, spans),
         )
         .await?;
-        blocking(move || put_in_place(file.path(), Path::new(&path)).map_err(|error| refused(&path, error.to_string())))
-            .await
+        blocking(move || {
+            put_in_place(file.path(), Path::new(&path)).map_err(|error| file_error(&path, error.to_string()))
+        })
+        .await
     }
 }
 
 /// Rechunks the array if its blocks would cause short writes.
-fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
+fn rechunk_for_writing(node: &Arc<Node>) -> Arc<Node> {
     let Some(last) = node.grid.axes.last() else { return Arc::clone(node) };
-    if last.count() == 1 || last.longest() * node.dtype.nbytes() >= PIECE_BYTES_MIN {
+    if last.count() == 1 || last.longest() * node.dtype.nbytes() >= WRITE_BYTES_MIN {
         return Arc::clone(node);
     }
     let shape = node.shape();
@@ -89,11 +93,11 @@ fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
     if let Some(last) = unit.last_mut() {
         *last = 0;
     }
-    in_grid(node, auto_grid_over(&shape, node.dtype, &Grid::regular(&shape, &unit)))
+    rechunk_to(node, auto_grid_aligned(&shape, node.dtype, &Grid::regular(&shape, &unit)))
 }
 
 /// Creates a hidden temporary file next to `path`, with the header and space for `nbytes` of data.
-fn begin(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
+fn create_temp_file(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     let path = Path::new(path);
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"));
@@ -127,7 +131,7 @@ impl Place {
     fn write(&self, chunk: &Chunk, spans: &Spans) -> Result<(), ArrayError> {
         let written =
             OpenOptions::new().write(true).open(&self.part).and_then(|file| self.write_to(&file, chunk, spans));
-        written.map_err(|error| refused(&self.part, error.to_string()))
+        written.map_err(|error| file_error(&self.part, error.to_string()))
     }
 
     fn write_to(&self, file: &File, chunk: &Chunk, spans: &Spans) -> io::Result<()> {
@@ -150,6 +154,6 @@ impl Place {
 }
 
 #[task(crate = starling_runtime, json = false)]
-fn write_block(block: &AnyBlock, place: &Place, spans: &Spans) -> Result<(), ArrayError> {
-    place.write(&block.0, spans)
+fn write_block(block: &AnyBlock, destination: &Place, spans: &Spans) -> Result<(), ArrayError> {
+    destination.write(&block.0, spans)
 }

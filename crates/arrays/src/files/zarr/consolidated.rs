@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::error::ArrayError;
 use crate::formats::zarr::json::{read_for_edit, write_edited};
-use crate::formats::zarr::metadata::{Found, inspect_folder};
+use crate::formats::zarr::metadata::{ZarrNode, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
 /// Serializes updates within a process, so that concurrent writes do not lose each other's entries.
@@ -19,7 +19,9 @@ pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError
     let mut members = vec![array];
     let folders = array.rmatch_indices('/').map(|(at, _)| &array[..at]);
     // The user need not have access to the folder above a store.
-    for group in folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == Found::Group(version))) {
+    for group in
+        folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == ZarrNode::Group(version)))
+    {
         update_group(group, &members, version)?;
         members.push(group);
     }

@@ -5,7 +5,7 @@
 
 mod consolidated;
 mod decode;
-mod place;
+mod destination;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -23,7 +23,7 @@ use self::decode::Decoding;
 use super::typed;
 use crate::error::ArrayError;
 use crate::formats::FileSource;
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 use crate::formats::zarr::metadata;
 use crate::formats::zarr::options::ZarrReadOptions;
 use crate::formats::zarr::source::ZarrSource;
@@ -32,7 +32,7 @@ use crate::formats::zarr::variable::ZarrVariable;
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
-use crate::sizes::auto_grid_over;
+use crate::sizes::auto_grid_aligned;
 
 impl<T: Element> Array<T> {
     /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as make a block. Missing chunks have the
@@ -113,11 +113,11 @@ impl AnyArray {
     ) -> Result<AnyArray, ArrayError> {
         let (source, chunk, variable) = open_on_worker(cluster, path).await?;
         let (dtype, stored) = (source.dtype, Grid::regular(&source.shape, &chunk));
-        let grid = auto_grid_over(&source.shape, dtype, &stored);
+        let grid = auto_grid_aligned(&source.shape, dtype, &stored);
         let array = AnyArray::new(cluster, dtype, grid, NodeKind::File(Arc::new(FileSource::Zarr(source))));
         let decoding = Decoding::new(dtype, &variable.encoding);
         if options.mask_and_scale == Some(true) {
-            return Ok(decoding.map_err(|reason| refused(path, reason))?.apply(&array));
+            return Ok(decoding.map_err(|reason| file_error(path, reason))?.apply(&array));
         }
         if options.mask_and_scale.is_none() && decoding.as_ref().map_or(true, Decoding::changes_values) {
             let (path, encoding) = (shown_url(path), Value::Object(variable.encoding));
@@ -155,13 +155,13 @@ pub async fn zarr_variable(cluster: &Cluster, path: &str) -> Result<ZarrVariable
 /// If there is neither an array nor a group.
 pub async fn zarr_attributes(cluster: &Cluster, path: &str) -> Result<Map<String, Value>, ArrayError> {
     let text = cluster.submit(read_attributes::task(root_of(path))).result().await?;
-    serde_json::from_str(&text).map_err(|error| refused(path, format!("the attributes are damaged: {error}")))
+    serde_json::from_str(&text).map_err(|error| file_error(path, format!("the attributes are damaged: {error}")))
 }
 
 async fn open_on_worker(cluster: &Cluster, path: &str) -> Result<(ZarrSource, Dims, ZarrVariable), ArrayError> {
     match cluster.submit(open_array::task(root_of(path))).result().await? {
         Opened::Array(source, chunk, attributes) => {
-            let variable = source.variable(&attributes).map_err(|error| refused(path, error.to_string()))?;
+            let variable = source.variable(&attributes).map_err(|error| file_error(path, error.to_string()))?;
             Ok((*source, chunk, variable))
         }
         Opened::Missing(path) => Err(ArrayError::Missing { path }),
@@ -202,6 +202,6 @@ fn open_array(root: &str) -> Opened {
 /// The attributes as JSON.
 #[task(crate = starling_runtime, json = false)]
 fn read_attributes(root: &str) -> Result<String, ArrayError> {
-    let none = || refused(root, "there is neither a Zarr array nor a group: correct the path");
+    let none = || file_error(root, "there is neither a Zarr array nor a group: correct the path");
     Ok(Value::Object(metadata::user_attributes(root)?.ok_or_else(none)?).to_string())
 }

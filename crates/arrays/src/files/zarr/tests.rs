@@ -10,7 +10,7 @@ use starling_kernels::{Chunk, DType, Scalar};
 use super::zarr_attributes;
 use crate::compute::chunk_of;
 use crate::error::ArrayError;
-use crate::files::samples::{numbers, part_of, spread};
+use crate::files::samples::{numbers, part_of, scatter_chunk};
 use crate::formats::FileSource;
 use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrReadOptions, ZarrVersion};
 use crate::formats::zarr::source::ZarrSource;
@@ -57,7 +57,7 @@ fn missing_chunks_are_filled_and_damaged_ones_are_errors() {
 }
 
 #[test]
-fn what_cannot_be_opened_says_why() {
+fn open_errors_give_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("t.zarr");
     let error = |root: &Path| ZarrSource::open(root.to_str().unwrap()).map(drop).unwrap_err().to_string();
@@ -91,7 +91,7 @@ async fn an_array_that_cannot_be_read_is_not_a_missing_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_array_comes_back_from_its_chunks() {
+async fn an_array_round_trips_through_zarr() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let compressions = [ZarrCompression::None, ZarrCompression::Gzip { level: 1 }, ZarrCompression::default()];
@@ -102,7 +102,7 @@ async fn an_array_comes_back_from_its_chunks() {
         for dtype in DType::ALL {
             let chunk = numbers(dtype, &[5, 7]);
             // The blocks are not aligned to the chunks.
-            let array = spread(&cluster, &chunk, Grid::regular(&[5, 7], &[3, 4])).await;
+            let array = scatter_chunk(&cluster, &chunk, Grid::regular(&[5, 7], &[3, 4])).await;
             array.to_zarr(&format!("{path}/{dtype}"), options(version, compression)).await.unwrap();
             let back = AnyArray::from_zarr(&cluster, &format!("{path}/{dtype}")).await.unwrap();
             assert_eq!(chunk_of(&back).await.unwrap(), chunk, "{version:?} {compression:?}");
@@ -121,7 +121,7 @@ async fn arrays_without_axes_or_elements_are_written_too() {
     for (number, shape) in [&[][..], &[0, 3], &[1, 1]].into_iter().enumerate() {
         let path = folder.path().join(number.to_string()).display().to_string();
         let chunk = numbers(DType::Float32, shape);
-        let array = spread(&cluster, &chunk, Grid::whole(shape)).await;
+        let array = scatter_chunk(&cluster, &chunk, Grid::whole(shape)).await;
         array.to_zarr(&path, ZarrOptions::default()).await.unwrap();
         let back = Array::<f32>::from_zarr(&cluster, &path).await.unwrap();
         assert_eq!(chunk_of(&back).await.unwrap(), chunk);
@@ -136,7 +136,7 @@ async fn an_array_is_replaced_only_on_request() {
     let old = numbers(DType::Int32, &[6, 6]);
     let attributes = json!({ "units": "m/s" }).as_object().unwrap().clone();
     let with_attributes = ZarrOptions { attributes: attributes.clone(), ..ZarrOptions::default() };
-    let array = spread(&cluster, &old, Grid::whole(&[6, 6])).await;
+    let array = scatter_chunk(&cluster, &old, Grid::whole(&[6, 6])).await;
     array.to_zarr(&path, with_attributes).await.unwrap();
     assert_eq!(zarr_attributes(&cluster, &path).await.unwrap(), attributes);
     let error = array.to_zarr(&path, ZarrOptions::default()).await.unwrap_err().to_string();
@@ -189,7 +189,7 @@ fn parts_of_a_chunk_are_read_from_a_shard() {
 }
 
 /// Serves a directory on loopback, without range requests, until the process exits. Returns the URL.
-fn served(folder: PathBuf) -> String {
+fn serve_directory(folder: PathBuf) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -212,9 +212,9 @@ fn served(folder: PathBuf) -> String {
 async fn an_array_is_read_from_a_web_server() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let url = served(folder.path().to_owned());
+    let url = serve_directory(folder.path().to_owned());
     let chunk = numbers(DType::Float32, &[5, 7]);
-    let array = spread(&cluster, &chunk, Grid::whole(&[5, 7])).await;
+    let array = scatter_chunk(&cluster, &chunk, Grid::whole(&[5, 7])).await;
     for version in [ZarrVersion::V2, ZarrVersion::V3] {
         let path = folder.path().join(format!("{version:?}")).display().to_string();
         array.to_zarr(&path, options(version, ZarrCompression::default())).await.unwrap();

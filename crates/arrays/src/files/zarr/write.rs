@@ -16,22 +16,22 @@ use starling_kernels::{Chunk, Dims, KernelError, Scalar};
 use starling_macros::task;
 use zarrs::array::ArrayBytes;
 
-use super::{place, root_of};
+use super::{destination, root_of};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::files::writing::{blocking, is_shared, write_blocks};
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 use crate::formats::zarr::metadata::{Described, array, array_files};
 use crate::formats::zarr::options::{ZarrOptions, ZarrVersion};
-use crate::formats::zarr::source::{on_this_thread, stored_array};
+use crate::formats::zarr::source::{single_threaded_options, stored_array};
 use crate::formats::zarr::store::Store;
 use crate::formats::zarr::variable::implied_dimensions;
 use crate::grid::{Cuts, Grid, Spans};
 use crate::handle::AnyArray;
-use crate::node::rechunk::in_grid;
-use crate::node::{Held, Node};
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Materialized, Node};
 use crate::run::Run;
-use crate::sizes::{auto_grid, auto_grid_over, auto_len};
+use crate::sizes::{auto_grid, auto_grid_aligned, auto_len};
 
 impl AnyArray {
     /// Writes the array as a Zarr array, which zarr-python and others read. Each task writes whole chunks.
@@ -80,14 +80,14 @@ impl AnyArray {
             let shape = node.shape();
             let reason =
                 format!("dimensions {dimensions:?} do not fit the shape {shape:?}: give one name for each axis");
-            return Err(refused(path, reason));
+            return Err(file_error(path, reason));
         }
         let target = root_of(path);
-        let chunk = chunk_shape(node, options.chunks.as_deref()).map_err(|reason| refused(path, reason))?;
-        let node = over_chunks(node, &chunk);
-        let description = array(node.dtype, &node.shape(), &chunk, &options);
-        let writer = ChunkWriter { root: target.clone(), metadata: description.to_string(), chunk };
-        let files = array_files(description, node.dtype, &dimensions, &options);
+        let chunk = chunk_shape(node, options.chunks.as_deref()).map_err(|reason| file_error(path, reason))?;
+        let node = align_to_chunks(node, &chunk);
+        let metadata = array(node.dtype, &node.shape(), &chunk, &options);
+        let writer = ChunkWriter { root: target.clone(), metadata: metadata.to_string(), chunk };
+        let files = array_files(metadata, node.dtype, &dimensions, &options);
         if is_url(&target) {
             self.to_store(&node, writer, files, &options).await
         } else {
@@ -103,16 +103,19 @@ impl AnyArray {
         options: &ZarrOptions,
     ) -> Result<(), ArrayError> {
         let (target, version, overwrite) = (writer.root.clone(), options.version, options.overwrite);
-        let begun = {
+        let create = {
             let target = target.clone();
-            move || place::check(&target, version, overwrite).and_then(|_| place::begin(&target, &files))
+            move || {
+                destination::check(&target, version, overwrite)
+                    .and_then(|_| destination::create_temp_directory(&target, &files))
+            }
         };
-        let folder = blocking(begun).await?;
+        let folder = blocking(create).await?;
         writer.root = folder.path().display().to_string();
         let is_shared = is_shared(self.cluster(), folder.path()).await?;
-        let held = Run::new(self.cluster()).held(node).await?;
+        let held = Run::new(self.cluster()).materialize(node).await?;
         self.write_all(held, is_shared, writer).await?;
-        blocking(move || place::put_in_place(&folder, &target, version, overwrite)).await
+        blocking(move || destination::commit_directory(&folder, &target, version, overwrite)).await
     }
 
     async fn to_store(
@@ -124,7 +127,7 @@ impl AnyArray {
     ) -> Result<(), ArrayError> {
         let (cluster, target) = (self.cluster(), writer.root.clone());
         let replaces = cluster.submit(check_store::task(&target, options.version, options.overwrite)).result().await?;
-        let held = Run::new(cluster).held(node).await?;
+        let held = Run::new(cluster).materialize(node).await?;
         if replaces {
             // The array may be computed from the one that it replaces.
             try_join_all(held.blocks.iter().map(|block| block.wait())).await?;
@@ -142,7 +145,7 @@ impl AnyArray {
         Ok(cluster.submit(describe_store::task(target, files, options.version)).result().await?)
     }
 
-    async fn write_all(&self, held: Held, is_shared: bool, writer: ChunkWriter) -> Result<(), ArrayError> {
+    async fn write_all(&self, held: Materialized, is_shared: bool, writer: ChunkWriter) -> Result<(), ArrayError> {
         let here = writer.clone();
         write_blocks(
             self.cluster(),
@@ -161,7 +164,7 @@ struct DescribeLock(tokio::sync::Mutex<()>);
 
 #[task(crate = starling_runtime, json = false)]
 fn check_store(target: &str, version: ZarrVersion, overwrite: bool) -> Result<bool, ArrayError> {
-    place::check(target, version, overwrite)
+    destination::check(target, version, overwrite)
 }
 
 #[task(crate = starling_runtime, json = false)]
@@ -171,7 +174,7 @@ fn clear_store(target: &str) -> Result<(), ArrayError> {
 
 #[task(crate = starling_runtime, json = false)]
 fn describe_store(target: &str, files: Vec<Described>, version: ZarrVersion) -> Result<(), ArrayError> {
-    place::describe(target, &files, version)
+    destination::write_metadata(target, &files, version)
 }
 
 #[task(crate = starling_runtime, json = false)]
@@ -199,7 +202,7 @@ fn chunk_shape(node: &Node, chunks: Option<&[usize]>) -> Result<Dims, String> {
 }
 
 /// Rechunks so that blocks are aligned to the stored chunks, and no two tasks write the same chunk.
-fn over_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
+fn align_to_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
     let is_over = |(cuts, chunk): (&Cuts, &usize)| match cuts {
         Cuts::Regular { len, block } => block >= len || block.is_multiple_of(*chunk),
         Cuts::Irregular(starts) => starts.iter().rev().skip(1).all(|start| start.is_multiple_of(*chunk)),
@@ -208,7 +211,7 @@ fn over_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
         return Arc::clone(node);
     }
     let shape = node.shape();
-    in_grid(node, auto_grid_over(&shape, node.dtype, &Grid::regular(&shape, chunk)))
+    rechunk_to(node, auto_grid_aligned(&shape, node.dtype, &Grid::regular(&shape, chunk)))
 }
 
 /// Writes the chunks of a new array.
@@ -229,7 +232,7 @@ impl ChunkWriter {
             && spans.iter().map(|span| &span.len).eq(block.shape())
             && spans.iter().zip(&self.chunk).all(|(span, chunk)| *chunk > 0 && span.start.is_multiple_of(*chunk));
         if !fits {
-            return Err(refused(&self.root, "a block does not have the planned shape"));
+            return Err(file_error(&self.root, "a block does not have the planned shape"));
         }
         if block.is_empty() {
             return Ok(());
@@ -239,24 +242,24 @@ impl ChunkWriter {
         // Without a fill value the elements of a missing chunk are undefined.
         let lacks_fill =
             serde_json::from_str::<serde_json::Value>(&self.metadata).is_ok_and(|json| json["fill_value"].is_null());
-        let options = on_this_thread().with_store_empty_chunks(lacks_fill);
+        let options = single_threaded_options().with_store_empty_chunks(lacks_fill);
         let grid = Grid::regular(block.shape(), &self.chunk);
         for number in 0..grid.count() {
             let part = grid.spans(number);
-            let places = spans.iter().zip(&part).zip(&self.chunk);
-            let place: Vec<u64> =
-                places.map(|((span, part), chunk)| ((span.start + part.start) / chunk) as u64).collect();
-            let chunk = self.whole_chunk(block, &part).map_err(|error| refused(&self.root, error.to_string()))?;
+            let indices = spans.iter().zip(&part).zip(&self.chunk);
+            let index: Vec<u64> =
+                indices.map(|((span, part), chunk)| ((span.start + part.start) / chunk) as u64).collect();
+            let chunk = self.padded_chunk(block, &part).map_err(|error| file_error(&self.root, error.to_string()))?;
             let bytes = chunk.to_bytes();
             array
-                .store_chunk_opt(&place, ArrayBytes::new_flen(&bytes[..]), &options)
-                .map_err(|error| refused(&store.last(), error.to_string()))?;
+                .store_chunk_opt(&index, ArrayBytes::new_flen(&bytes[..]), &options)
+                .map_err(|error| file_error(&store.last(), error.to_string()))?;
         }
         Ok(())
     }
 
     /// Extracts one chunk from the block, zero-padded at the end of an axis.
-    fn whole_chunk(&self, block: &Chunk, part: &Spans) -> Result<Chunk, KernelError> {
+    fn padded_chunk(&self, block: &Chunk, part: &Spans) -> Result<Chunk, KernelError> {
         let mut chunk = block.clone();
         for (axis, span) in part.iter().enumerate() {
             chunk = chunk.select(axis, span.start, 1, span.len)?;

@@ -4,7 +4,7 @@ use starling_files::plain::FoundFile;
 use starling_fuzzing::decoder;
 use starling_kernels::DType;
 
-use super::header::written;
+use super::header::encode_header;
 use super::source::NpySource;
 use crate::formats::FileSource;
 use crate::grid::Span;
@@ -13,7 +13,7 @@ decoder!(
     npy_file,
     "arrays",
     [&[][..], &[2, 3], &[4, 0, 5], &[0, 1 << 62, 1 << 62]].into_iter().flat_map(|shape| {
-        [DType::Bool, DType::Int16, DType::Complex64].map(|dtype| [written(dtype, shape), vec![1; 48]].concat())
+        [DType::Bool, DType::Int16, DType::Complex64].map(|dtype| [encode_header(dtype, shape), vec![1; 48]].concat())
     })
 );
 

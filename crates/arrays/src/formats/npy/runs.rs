@@ -42,7 +42,7 @@ mod tests {
     use crate::grid::Span;
 
     #[test]
-    fn runs_are_as_long_as_the_box_allows() {
+    fn runs_are_as_long_as_the_region_allows() {
         let found = |shape: &[usize], spans: &[(usize, usize)]| {
             let spans: Spans = spans.iter().map(|(start, len)| Span { start: *start, len: *len }).collect();
             let runs = runs(shape, &spans);

@@ -6,12 +6,12 @@ use starling_files::plain::{FoundFile, OpenFile, is_url};
 use starling_kernels::{Chunk, DType, Dims};
 use starling_runtime::executor::stop_if_cancelled;
 
-use super::header::{BEGINNING, Header, extent};
+use super::header::{Header, PREFIX_LEN, header_range};
 use super::runs::{Runs, runs};
 use crate::error::ArrayError;
-use crate::formats::errors::{as_chunk, refused};
+use crate::formats::errors::{as_chunk, file_error};
 use crate::grid::{Grid, Spans};
-use crate::sizes::{auto_grid_over, auto_len};
+use crate::sizes::{auto_grid_aligned, auto_len};
 
 /// An array in an `.npy` file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,18 +30,18 @@ pub(crate) struct NpySource {
 impl NpySource {
     /// Reads the header of a file.
     pub(crate) fn open(file: FoundFile) -> Result<NpySource, ArrayError> {
-        let failed = |reason: String| refused(file.path(), reason);
+        let failed = |reason: String| file_error(file.path(), reason);
         let nbytes = file.nbytes();
         let short = |wanted: u64| {
             failed(format!("the file has {nbytes} bytes, and its header declares {wanted}: copy it again in full"))
         };
-        if nbytes < BEGINNING as u64 {
-            return Err(short(BEGINNING as u64));
+        if nbytes < PREFIX_LEN as u64 {
+            return Err(short(PREFIX_LEN as u64));
         }
         let open = file.open()?;
-        let mut beginning = [0; BEGINNING];
-        open.read_at(0, &mut beginning)?;
-        let text = extent(&beginning).map_err(failed)?;
+        let mut prefix = [0; PREFIX_LEN];
+        open.read_at(0, &mut prefix)?;
+        let text = header_range(&prefix).map_err(failed)?;
         let start = text.end as u64;
         if nbytes < start {
             return Err(short(start));
@@ -84,7 +84,7 @@ impl NpySource {
                 break;
             }
         }
-        auto_grid_over(&self.shape, self.dtype, &Grid::regular(&self.shape, &units))
+        auto_grid_aligned(&self.shape, self.dtype, &Grid::regular(&self.shape, &units))
     }
 
     /// Reads a non-empty region that is within bounds.
@@ -96,7 +96,7 @@ impl NpySource {
         let shape: Dims = self.shape.iter().rev().copied().collect();
         let chunk = self.read_rows(&shape, &spans.iter().rev().copied().collect())?;
         let order: Dims = (0..shape.len()).rev().collect();
-        chunk.permuted(&order).map_err(|error| refused(self.path(), error.to_string()))
+        chunk.permuted(&order).map_err(|error| file_error(self.path(), error.to_string()))
     }
 
     fn read_rows(&self, shape: &[usize], spans: &Spans) -> Result<Chunk, ArrayError> {
@@ -105,20 +105,20 @@ impl NpySource {
         let mut bytes = vec![0; lens.iter().product::<usize>() * size];
         let Runs { len, step, starts } = runs(shape, spans);
         let open = self.file.open()?;
-        let mut window = Window::new(&self.file, &open, (step * size) as u64);
+        let mut reader = ReadAhead::new(&self.file, &open, (step * size) as u64);
         for (start, run) in starts.zip(bytes.chunks_exact_mut(len * size)) {
-            window.read(self.start + (start * size) as u64, run)?;
+            reader.read(self.start + (start * size) as u64, run)?;
         }
         open.check()?;
         if self.is_swapped {
-            swap(&mut bytes, self.dtype);
+            swap_bytes(&mut bytes, self.dtype);
         }
         as_chunk(self.path(), self.dtype, &lens, Bytes::from(bytes))
     }
 }
 
 /// A read-ahead buffer. It coalesces short, nearby runs, since each read has a high fixed cost.
-struct Window<'a> {
+struct ReadAhead<'a> {
     file: &'a FoundFile,
     open: &'a OpenFile<'a>,
     /// The read-ahead size in bytes; 0 to read each run separately.
@@ -128,9 +128,9 @@ struct Window<'a> {
     bytes: Vec<u8>,
 }
 
-impl<'a> Window<'a> {
+impl<'a> ReadAhead<'a> {
     /// `step` is the distance of the runs in bytes.
-    fn new(file: &'a FoundFile, open: &'a OpenFile<'a>, step: u64) -> Window<'a> {
+    fn new(file: &'a FoundFile, open: &'a OpenFile<'a>, step: u64) -> ReadAhead<'a> {
         // A request to an object store costs as much as reading megabytes; a disk read as much as kilobytes.
         let ahead: u64 = if is_url(file.path()) { 8 << 20 } else { 1 << 20 };
         let ahead = if !file.has_ranges() {
@@ -140,7 +140,7 @@ impl<'a> Window<'a> {
         } else {
             0
         };
-        Window { file, open, ahead, start: 0, bytes: Vec::new() }
+        ReadAhead { file, open, ahead, start: 0, bytes: Vec::new() }
     }
 
     fn read(&mut self, start: u64, run: &mut [u8]) -> Result<(), ArrayError> {
@@ -163,7 +163,7 @@ impl<'a> Window<'a> {
 }
 
 /// Swaps the byte order in place. The components of a complex number are swapped separately.
-fn swap(bytes: &mut [u8], dtype: DType) {
+fn swap_bytes(bytes: &mut [u8], dtype: DType) {
     fn each<const N: usize>(bytes: &mut [u8]) {
         bytes.as_chunks_mut::<N>().0.iter_mut().for_each(|number| number.reverse());
     }

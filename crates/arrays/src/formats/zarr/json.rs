@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use starling_files::blobs;
 
 use crate::error::ArrayError;
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 
 const NON_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
@@ -28,7 +28,7 @@ pub(crate) fn write_edited(name: &str, json: &Value) -> Result<(), ArrayError> {
 
 fn read_with_prefix(name: &str, prefix: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
     let Some(bytes) = blobs::read(name, None)? else { return Ok(None) };
-    let damaged = |error: serde_json::Error| refused(name, format!("the file is damaged: {error}; copy it again"));
+    let damaged = |error: serde_json::Error| file_error(name, format!("the file is damaged: {error}; copy it again"));
     serde_json::from_slice(&quote_non_finite(&bytes, prefix)).map(Some).map_err(damaged)
 }
 

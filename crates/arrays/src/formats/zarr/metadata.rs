@@ -14,12 +14,12 @@ use super::json::{float_value, read_object};
 use super::options::{ZarrCompression, ZarrOptions, ZarrVersion};
 use super::variable::{DIMENSIONS, default_dimensions};
 use crate::error::ArrayError;
-use crate::formats::errors::refused;
+use crate::formats::errors::file_error;
 use crate::formats::npy::header::code;
 
 /// The kind of Zarr node in a directory or under a store prefix.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum ZarrNode {
     /// An array, with its JSON metadata but without the user's attributes.
     Array(String),
     Group(ZarrVersion),
@@ -28,20 +28,20 @@ pub(crate) enum Found {
 }
 
 /// Detects the kind of node in a directory.
-pub(crate) fn inspect_folder(root: &str) -> Result<Found, ArrayError> {
+pub(crate) fn inspect_folder(root: &str) -> Result<ZarrNode, ArrayError> {
     if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
         return match json.get("node_type").and_then(Value::as_str) {
-            Some("array") => Ok(Found::Array(Value::Object(json).to_string())),
-            Some("group") => Ok(Found::Group(ZarrVersion::V3)),
-            _ => Err(refused(&format!("{root}/zarr.json"), "it describes neither an array nor a group")),
+            Some("array") => Ok(ZarrNode::Array(Value::Object(json).to_string())),
+            Some("group") => Ok(ZarrNode::Group(ZarrVersion::V3)),
+            _ => Err(file_error(&format!("{root}/zarr.json"), "it describes neither an array nor a group")),
         };
     }
     if let Some(json) = read_object(&format!("{root}/.zarray"))? {
-        return Ok(Found::Array(Value::Object(json).to_string()));
+        return Ok(ZarrNode::Array(Value::Object(json).to_string()));
     }
     let is_group = blobs::size(&format!("{root}/.zgroup"))?.is_some();
-    Ok(if is_group { Found::Group(ZarrVersion::V2) } else { Found::Nothing })
+    Ok(if is_group { ZarrNode::Group(ZarrVersion::V2) } else { ZarrNode::Nothing })
 }
 
 /// The attributes of an array or group; `None` if there is neither.
@@ -58,7 +58,7 @@ pub(crate) fn attributes(root: &str) -> Result<Option<Map<String, Value>>, Array
     if let Some(attributes) = read_object(&format!("{root}/.zattrs"))? {
         return Ok(Some(attributes));
     }
-    Ok((inspect_folder(root)? != Found::Nothing).then(Map::new))
+    Ok((inspect_folder(root)? != ZarrNode::Nothing).then(Map::new))
 }
 
 /// As [`attributes`], without the names of dimensions that an array got by default.

@@ -13,11 +13,11 @@ use zarrs::array::{Array as StoredArray, ArrayBytes, ArrayMetadata, ArraySharded
 use zarrs::plugin::ExtensionName;
 
 use super::fill_value::with_complex_default;
-use super::metadata::{Found, inspect_folder};
+use super::metadata::{ZarrNode, inspect_folder};
 use super::store::Store;
 use super::variable::ZarrVariable;
 use crate::error::ArrayError;
-use crate::formats::errors::{as_chunk, refused};
+use crate::formats::errors::{as_chunk, file_error};
 use crate::grid::Spans;
 use crate::sizes::auto_len;
 
@@ -33,7 +33,7 @@ pub(crate) struct ZarrSource {
 }
 
 /// Options that make `zarrs` run on the calling thread only.
-pub(crate) fn on_this_thread() -> CodecOptions {
+pub(crate) fn single_threaded_options() -> CodecOptions {
     CodecOptions::default().with_concurrent_target(1).with_chunk_concurrent_minimum(1)
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Re
 
 /// An error about an array that this program cannot read.
 fn unsupported_error(root: &str, error: &dyn std::error::Error) -> ArrayError {
-    refused(
+    file_error(
         root,
         format!(
             "the array cannot be read: {error}; write it again without that: the supported codecs are blosc, gzip, \
@@ -66,9 +66,9 @@ impl ZarrSource {
     /// Opens the array at a path or URL. Returns it with the shape of its stored chunks.
     pub(crate) fn open(root: &str) -> Result<(ZarrSource, Dims), ArrayError> {
         let metadata = match inspect_folder(root)? {
-            Found::Array(metadata) => metadata,
-            Found::Group(_) => return Err(refused(root, group_of(root))),
-            Found::Nothing => return Err(ArrayError::Missing { path: shown_url(root) }),
+            ZarrNode::Array(metadata) => metadata,
+            ZarrNode::Group(_) => return Err(file_error(root, group_error_message(root))),
+            ZarrNode::Nothing => return Err(ArrayError::Missing { path: shown_url(root) }),
         };
         let store = Arc::new(Store::new(root));
         // This reads the metadata again, and rejects unknown fields marked `must_understand`.
@@ -76,11 +76,12 @@ impl ZarrSource {
         let dtype = DType::named(&array.data_type().name_v3().unwrap_or_default()).ok_or_else(|| {
             let known = DType::ALL.map(DType::name).join(", ");
             let reason = format!("elements of type {} cannot be read: write them as {known}", array.data_type());
-            refused(root, reason)
+            file_error(root, reason)
         })?;
         let lengths = array.shape().iter().map(|len| usize::try_from(*len).ok());
-        let shape: Dims =
-            lengths.collect::<Option<_>>().ok_or_else(|| refused(root, "the array is too large for this machine"))?;
+        let shape: Dims = lengths
+            .collect::<Option<_>>()
+            .ok_or_else(|| file_error(root, "the array is too large for this machine"))?;
         let chunk = chunk_shape(&array, dtype, &shape);
         Ok((ZarrSource { root: root.to_owned(), metadata, dtype, shape }, chunk))
     }
@@ -100,15 +101,15 @@ impl ZarrSource {
         let store = Arc::new(Store::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
         let subset = ArraySubset::from(spans.iter().map(|span| span.start as u64..(span.start + span.len) as u64));
-        let read = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &on_this_thread());
+        let read = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &single_threaded_options());
         let read = read.and_then(|bytes| Ok(bytes.into_fixed()?));
         let last = store.last();
         // If the array was deleted, its chunks must not be mistaken for missing ones.
-        if read.is_err() || store.has_gaps() || !is_url(&self.root) {
+        if read.is_err() || store.has_missing_files() || !is_url(&self.root) {
             self.check()?;
         }
         let bytes = read.map_err(|error| {
-            refused(
+            file_error(
                 &last,
                 format!("the chunk is damaged or cannot be read: {error}; copy it again, or write the array again"),
             )
@@ -120,13 +121,13 @@ impl ZarrSource {
     /// Fails if the array is not there any more, or was replaced.
     fn check(&self) -> Result<(), ArrayError> {
         let reason = match inspect_folder(&self.root)? {
-            Found::Array(metadata) if metadata == self.metadata => return Ok(()),
-            Found::Nothing => {
+            ZarrNode::Array(metadata) if metadata == self.metadata => return Ok(()),
+            ZarrNode::Nothing => {
                 "the array is not here: it was removed, or this worker does not see it under this path, as all must"
             }
             _ => "the array was replaced since it was opened: open it again",
         };
-        Err(refused(&self.root, reason))
+        Err(file_error(&self.root, reason))
     }
 }
 
@@ -144,7 +145,7 @@ fn chunk_shape(array: &StoredArray<Store>, dtype: DType, shape: &[usize]) -> Dim
 }
 
 /// The message for opening a group as an array, which lists the group's members.
-fn group_of(root: &str) -> String {
+fn group_error_message(root: &str) -> String {
     let mut names = blobs::names(root).unwrap_or_default();
     names.retain(|name| name.ends_with('/') && !name.starts_with('.'));
     names.sort_unstable();

@@ -30,7 +30,7 @@ pub(crate) struct Store {
     /// The file that was used last, for errors.
     last: Mutex<String>,
     /// True once a requested file was missing.
-    has_gaps: AtomicBool,
+    has_missing_files: AtomicBool,
 }
 
 /// An error's message, followed by those of its sources.
@@ -44,7 +44,7 @@ pub(crate) fn with_sources(error: &dyn Error) -> String {
     text
 }
 
-fn failed(error: ReadError) -> StorageError {
+fn storage_error(error: ReadError) -> StorageError {
     StorageError::Other(with_sources(&error))
 }
 
@@ -56,7 +56,7 @@ fn normalize_metadata(text: &[u8]) -> Bytes {
 
 impl Store {
     pub(crate) fn new(root: &str) -> Store {
-        Store { root: root.to_owned(), last: Mutex::new(root.to_owned()), has_gaps: AtomicBool::new(false) }
+        Store { root: root.to_owned(), last: Mutex::new(root.to_owned()), has_missing_files: AtomicBool::new(false) }
     }
 
     /// The path or URL of the file that was used last.
@@ -65,34 +65,34 @@ impl Store {
     }
 
     /// True if a requested file was missing.
-    pub(crate) fn has_gaps(&self) -> bool {
-        self.has_gaps.load(Ordering::Relaxed)
+    pub(crate) fn has_missing_files(&self) -> bool {
+        self.has_missing_files.load(Ordering::Relaxed)
     }
 
     /// Resolves a key to a path or URL, and records it for error messages.
-    fn place(&self, key: &StoreKey) -> String {
+    fn path(&self, key: &StoreKey) -> String {
         stop_if_cancelled();
-        let place = format!("{}/{key}", self.root);
-        self.last.lock().clone_from(&place);
-        place
+        let path = format!("{}/{key}", self.root);
+        self.last.lock().clone_from(&path);
+        path
     }
 
-    fn read(&self, place: &str, range: Option<Range<u64>>) -> Result<MaybeBytes, StorageError> {
-        let bytes = blobs::read(place, range).map_err(failed)?;
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<MaybeBytes, StorageError> {
+        let bytes = blobs::read(path, range).map_err(storage_error)?;
         if bytes.is_none() {
-            self.has_gaps.store(true, Ordering::Relaxed);
+            self.has_missing_files.store(true, Ordering::Relaxed);
         }
         Ok(bytes)
     }
 
     /// Resolves the ranges to offsets; `None` if the file is missing. Its size is requested only if a range needs it.
-    fn bounds(&self, place: &str, ranges: &[ByteRange]) -> Result<Option<Vec<Range<u64>>>, StorageError> {
+    fn bounds(&self, path: &str, ranges: &[ByteRange]) -> Result<Option<Vec<Range<u64>>>, StorageError> {
         let mut size = 0;
         if ranges.iter().any(|range| !matches!(range, ByteRange::FromStart(_, Some(_)))) {
-            match blobs::size(place).map_err(failed)? {
+            match blobs::size(path).map_err(storage_error)? {
                 Some(found) => size = found,
                 None => {
-                    self.has_gaps.store(true, Ordering::Relaxed);
+                    self.has_missing_files.store(true, Ordering::Relaxed);
                     return Ok(None);
                 }
             }
@@ -104,13 +104,13 @@ impl Store {
             ByteRange::Suffix(len) => size.checked_sub(*len).map(|start| start..size),
         });
         let bounds = bounds.collect::<Option<Vec<_>>>();
-        bounds.map(Some).ok_or_else(|| StorageError::Other(format!("{place} ends too early")))
+        bounds.map(Some).ok_or_else(|| StorageError::Other(format!("{path} ends too early")))
     }
 }
 
 impl ReadableStorageTraits for Store {
     fn get(&self, key: &StoreKey) -> Result<MaybeBytes, StorageError> {
-        let bytes = self.read(&self.place(key), None)?;
+        let bytes = self.read(&self.path(key), None)?;
         let is_json = matches!(key.as_str(), "zarr.json" | ".zarray" | ".zattrs");
         Ok(bytes.map(|bytes| if is_json { normalize_metadata(&bytes) } else { bytes }))
     }
@@ -120,22 +120,22 @@ impl ReadableStorageTraits for Store {
         key: &StoreKey,
         ranges: ByteRangeIterator<'a>,
     ) -> Result<MaybeBytesIterator<'a>, StorageError> {
-        let place = self.place(key);
+        let path = self.path(key);
         let ranges: Vec<ByteRange> = ranges.collect();
         if ranges == [ByteRange::FromStart(0, None)] {
-            let Some(bytes) = self.read(&place, None)? else { return Ok(None) };
+            let Some(bytes) = self.read(&path, None)? else { return Ok(None) };
             return Ok(Some(Box::new(std::iter::once(Ok(bytes)))));
         }
-        let Some(bounds) = self.bounds(&place, &ranges)? else { return Ok(None) };
+        let Some(bounds) = self.bounds(&path, &ranges)? else { return Ok(None) };
         let first = bounds.iter().map(|range| range.start).min().unwrap_or_default();
         let end = bounds.iter().map(|range| range.end).max().unwrap_or_default();
         let wanted = bounds.iter().fold(0_u64, |sum, range| sum.saturating_add(range.end - range.start));
         let parts: Vec<Bytes> = if end - first <= wanted.saturating_add(wanted.max(GAP_BYTES_MAX)) {
-            let Some(bytes) = self.read(&place, Some(first..end))? else { return Ok(None) };
+            let Some(bytes) = self.read(&path, Some(first..end))? else { return Ok(None) };
             let part = |range: Range<u64>| bytes.slice((range.start - first) as usize..(range.end - first) as usize);
             bounds.into_iter().map(part).collect()
         } else {
-            let parts = bounds.into_iter().map(|range| self.read(&place, Some(range)));
+            let parts = bounds.into_iter().map(|range| self.read(&path, Some(range)));
             let Some(parts) = parts.collect::<Result<Option<Vec<_>>, _>>()? else { return Ok(None) };
             parts
         };
@@ -143,7 +143,7 @@ impl ReadableStorageTraits for Store {
     }
 
     fn size_key(&self, key: &StoreKey) -> Result<Option<u64>, StorageError> {
-        blobs::size(&self.place(key)).map_err(failed)
+        blobs::size(&self.path(key)).map_err(storage_error)
     }
 
     fn supports_get_partial(&self) -> bool {
@@ -153,12 +153,12 @@ impl ReadableStorageTraits for Store {
 
 impl WritableStorageTraits for Store {
     fn set(&self, key: &StoreKey, value: Bytes) -> Result<(), StorageError> {
-        let place = self.place(key);
+        let path = self.path(key);
         // The temporary directory is removed when the write ends, and must not be recreated.
         if !is_url(&self.root) && !Path::new(&self.root).is_dir() {
             return Err(StorageError::Other("the write of the array has ended".to_owned()));
         }
-        blobs::write(&place, value).map_err(failed)
+        blobs::write(&path, value).map_err(storage_error)
     }
 
     fn set_partial_many(&self, _: &StoreKey, _: OffsetBytesIterator<'_>) -> Result<(), StorageError> {
@@ -166,7 +166,7 @@ impl WritableStorageTraits for Store {
     }
 
     fn erase(&self, key: &StoreKey) -> Result<(), StorageError> {
-        blobs::remove(&self.place(key)).map_err(failed)
+        blobs::remove(&self.path(key)).map_err(storage_error)
     }
 
     fn erase_prefix(&self, _: &StorePrefix) -> Result<(), StorageError> {

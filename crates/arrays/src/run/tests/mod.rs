@@ -14,18 +14,18 @@ use starling_runtime::task::items::FnRef;
 use starling_runtime::task::{Arg, TaskArgs, Tasks};
 use starling_runtime::value::{Data, Encoded, Value};
 
-use super::{Plan, PlanConfig, Run, Step, plan};
+use super::{Plan, PlanConfig, PlanStep, Run, plan};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::block::{AnyBlock, Block};
-use crate::explain::explained;
+use crate::explain::explain_steps;
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::in_grid;
+use crate::node::rechunk::rechunk_to;
 use crate::node::{Node, NodeKind, id_of};
 use crate::stage::{number_of, position_of};
 use crate::test_rng::TestRng;
 use crate::view::View;
 
-const CONFIG: PlanConfig = PlanConfig { workers: 2, saved_bytes: 0, folded_bytes: 32 << 20, cache_bytes: usize::MAX };
+const CONFIG: PlanConfig = PlanConfig { workers: 2, saved_bytes: 0, reduced_bytes: 32 << 20, cache_bytes: usize::MAX };
 
 fn node(grid: Grid, kind: NodeKind) -> Arc<Node> {
     Arc::new(Node { dtype: DType::Int64, grid, kind })
@@ -45,7 +45,7 @@ fn view(input: &Arc<Node>, view: View) -> Arc<Node> {
 
 fn reduced(input: &Arc<Node>, fold: Fold, axes: &[bool]) -> Arc<Node> {
     let cuts = input.grid.axes.iter().zip(axes);
-    let cuts = cuts.map(|(cuts, is_folded)| if *is_folded { Cuts::whole(1) } else { cuts.clone() });
+    let cuts = cuts.map(|(cuts, is_reduced)| if *is_reduced { Cuts::whole(1) } else { cuts.clone() });
     let (input, reduction, axes) = (Arc::clone(input), Reduction::new(fold), axes.to_vec());
     node(Grid { axes: cuts.collect() }, NodeKind::Reduce { input, reduction, axes })
 }
@@ -60,8 +60,8 @@ fn leaf(rng: &mut TestRng, shape: &[usize]) -> Arc<Node> {
     let grid = grid(rng, shape);
     let mut sum = node(grid.clone(), NodeKind::Full(Scalar::new(rng.below(50) as i64)));
     for axis in 0..shape.len() {
-        let place = node(grid.clone(), NodeKind::Place { axis });
-        sum = map(Op::Add, [&sum, &map(Op::Mul, [&place, &full(rng.below(100) as i64 - 30)])]);
+        let index = node(grid.clone(), NodeKind::Index { axis });
+        sum = map(Op::Add, [&sum, &map(Op::Mul, [&index, &full(rng.below(100) as i64 - 30)])]);
     }
     sum
 }
@@ -79,12 +79,12 @@ fn grid(rng: &mut TestRng, shape: &[usize]) -> Grid {
 }
 
 /// A random expression of this depth.
-fn grown(rng: &mut TestRng, depth: usize) -> Arc<Node> {
+fn random_expression(rng: &mut TestRng, depth: usize) -> Arc<Node> {
     let Some(depth) = depth.checked_sub(1) else {
         let shape: Dims = (0..rng.below(4)).map(|_| rng.below(6) + 1).collect();
         return leaf(rng, &shape);
     };
-    let input = grown(rng, depth);
+    let input = random_expression(rng, depth);
     let shape = input.shape();
     if shape.is_empty() {
         return map(Op::Sub, [&input, &leaf(rng, &[3])]);
@@ -108,11 +108,11 @@ fn grown(rng: &mut TestRng, depth: usize) -> Arc<Node> {
             order.swap(axis, 0);
             let count = rng.below(room) + 1;
             let shown = view(&input, whole.sliced(axis, start, step, count).permuted(&order));
-            in_grid(&shown, grid(rng, &shown.shape()))
+            rechunk_to(&shown, grid(rng, &shown.shape()))
         }
         3 if rng.one_in(2) => view(&input, whole.at(axis, rng.below(len))),
         3 => view(&input, whole.with_axis(axis)),
-        4 => in_grid(&input, grid(rng, &shape)),
+        4 => rechunk_to(&input, grid(rng, &shape)),
         5 => {
             let count = rng.below(6) + 1;
             arranged(rng, &input, axis, |rng| AxisMap::List((0..count).map(|_| rng.below(len)).collect()))
@@ -161,7 +161,7 @@ fn arranged(
     shape[axis] = match &axes[axis] {
         AxisMap::Same => shape[axis],
         AxisMap::Runs(runs) => runs.iter().map(|run| run.len).sum(),
-        AxisMap::List(places) => places.len(),
+        AxisMap::List(indices) => indices.len(),
     };
     let fill = Scalar::new(-7_i64);
     node(grid(rng, &shape), NodeKind::Arranged { input: Arc::clone(input), axes, fill })
@@ -169,9 +169,9 @@ fn arranged(
 
 /// A naive elementwise evaluator of nodes.
 #[derive(Default)]
-struct Evaluated(HashMap<usize, Arc<Vec<i64>>>);
+struct NaiveEvaluator(HashMap<usize, Arc<Vec<i64>>>);
 
-impl Evaluated {
+impl NaiveEvaluator {
     fn of(&mut self, node: &Arc<Node>) -> Arc<Vec<i64>> {
         if let Some(known) = self.0.get(&id_of(node)) {
             return Arc::clone(known);
@@ -179,17 +179,17 @@ impl Evaluated {
         let shape = node.shape();
         let inputs: Vec<(Dims, Arc<Vec<i64>>)> =
             crate::node::inputs_of(node).iter().map(|input| (input.shape(), self.of(input))).collect();
-        let at = |input: usize, place: &[usize]| inputs[input].1[number_of(&inputs[input].0, place)];
+        let at = |input: usize, index: &[usize]| inputs[input].1[number_of(&inputs[input].0, index)];
         let element = |number: usize| {
-            let place = position_of(&shape, number);
+            let index = position_of(&shape, number);
             match &node.kind {
                 NodeKind::Full(value) => value.get(),
-                NodeKind::Place { axis } => place[*axis] as i64,
+                NodeKind::Index { axis } => index[*axis] as i64,
                 NodeKind::Map { op, .. } => {
                     let arg = |input: usize| {
                         let from = &inputs[input].0;
                         let own =
-                            place[place.len() - from.len()..].iter().zip(from).map(|(at, len)| (*at).min(len - 1));
+                            index[index.len() - from.len()..].iter().zip(from).map(|(at, len)| (*at).min(len - 1));
                         at(input, &own.collect::<Dims>())
                     };
                     match op {
@@ -200,39 +200,39 @@ impl Evaluated {
                 }
                 NodeKind::View { view, .. } => {
                     let behind = view.axes.iter().map(|axis| {
-                        let own = axis.axis.map_or(0, |own| place[usize::from(own)]);
+                        let own = axis.axis.map_or(0, |own| index[usize::from(own)]);
                         axis.start.checked_add_signed(own as isize * axis.step).unwrap()
                     });
                     at(0, &behind.collect::<Dims>())
                 }
                 NodeKind::Arranged { axes, fill, .. } => {
-                    let behind = axes.iter().zip(&place).map(|(map, place)| match map {
-                        AxisMap::Same => Some(*place),
-                        AxisMap::List(places) => Some(places[*place]),
+                    let behind = axes.iter().zip(&index).map(|(map, index)| match map {
+                        AxisMap::Same => Some(*index),
+                        AxisMap::List(indices) => Some(indices[*index]),
                         AxisMap::Runs(runs) => {
                             let numbers = runs.iter().flat_map(|run| (0..run.len).map(|number| (run.from, number)));
-                            let (from, number) = numbers.collect::<Vec<_>>()[*place];
+                            let (from, number) = numbers.collect::<Vec<_>>()[*index];
                             from.map(|(start, step)| start.checked_add_signed(step * number as isize).unwrap())
                         }
                     });
                     behind.collect::<Option<Dims>>().map_or_else(|| fill.get(), |behind| at(0, &behind))
                 }
                 NodeKind::Concat { axis, .. } => {
-                    let (mut place, mut input) = (place.clone(), 0);
-                    while place[*axis] >= inputs[input].0[*axis] {
-                        place[*axis] -= inputs[input].0[*axis];
+                    let (mut index, mut input) = (index.clone(), 0);
+                    while index[*axis] >= inputs[input].0[*axis] {
+                        index[*axis] -= inputs[input].0[*axis];
                         input += 1;
                     }
-                    at(input, &place)
+                    at(input, &index)
                 }
                 NodeKind::Reduce { reduction, axes, .. } => {
                     let own = (0..inputs[0].1.len()).filter(|number| {
                         let behind = position_of(&inputs[0].0, *number);
                         behind
                             .iter()
-                            .zip(&place)
+                            .zip(&index)
                             .zip(axes)
-                            .all(|((behind, own), is_folded)| *is_folded || behind == own)
+                            .all(|((behind, own), is_reduced)| *is_reduced || behind == own)
                     });
                     let elements = own.map(|number| inputs[0].1[number]);
                     if reduction.fold == Fold::Sum { elements.sum() } else { elements.max().unwrap() }
@@ -273,9 +273,9 @@ fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
             let mut inputs: Vec<Value> = needs.iter().map(|(step, task)| outputs[*step][task].clone()).collect();
             let all = Arg::Inputs((0..inputs.len() as u32).collect());
             let output = match step {
-                Step::Stage { stage, .. } => {
+                PlanStep::Stage { stage, .. } => {
                     let are_whole =
-                        needs.iter().take_while(|(step, _)| !matches!(plan.steps[*step], Step::Split { .. }));
+                        needs.iter().take_while(|(step, _)| !matches!(plan.steps[*step], PlanStep::Split { .. }));
                     let whole = are_whole.count();
                     for input in &mut inputs[whole..] {
                         *input = Value::live(input.get::<Parts>().unwrap().only(stage.part_of(task)));
@@ -284,18 +284,18 @@ fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
                     let lists = [Arg::Inputs((0..whole).collect()), Arg::Inputs((whole..end).collect())];
                     let args = [&[arg(&task), arg(&**stage)][..], &lists].concat();
                     let output = run_task("stage", &args, inputs.clone());
-                    if stage.passes_on(task) {
+                    if stage.is_pass_through(task) {
                         assert_eq!(inputs[0].get::<AnyBlock>().unwrap(), output.get::<AnyBlock>().unwrap());
                     }
                     output
                 }
-                Step::Merge { reductions, .. } => run_task("merge", &[arg(reductions), all], inputs),
-                Step::Finish { ending, .. } => run_task("finish", &[arg(ending), all], inputs),
-                Step::Split { stage, blocks, .. } => {
+                PlanStep::Merge { reductions, .. } => run_task("merge", &[arg(reductions), all], inputs),
+                PlanStep::Finish { ending, .. } => run_task("finish", &[arg(ending), all], inputs),
+                PlanStep::Split { stage, blocks, .. } => {
                     let splitting = blocks[task].as_ref().unwrap();
                     run_task("split", &[arg(splitting), arg(&**stage), Arg::Input(0)], inputs)
                 }
-                Step::Held(_) | Step::Submitted { .. } => panic!("these tests hold and submit nothing"),
+                PlanStep::Materialized(_) | PlanStep::Submitted { .. } => panic!("these tests hold and submit nothing"),
             };
             let output = if task % 2 == 0 { output } else { Value::Encoded(output.encode().unwrap()) };
             outputs[number].insert(task, output);
@@ -310,8 +310,8 @@ fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
             assert_eq!(chunk.shape(), lens.as_slice());
             for number in 0..chunk.len() {
                 let within = position_of(&lens, number);
-                let place: Dims = within.iter().zip(&spans).map(|(at, span)| at + span.start).collect();
-                elements[number_of(&root.shape(), &place)] = chunk.get(&within).unwrap().get();
+                let index: Dims = within.iter().zip(&spans).map(|(at, span)| at + span.start).collect();
+                elements[number_of(&root.shape(), &index)] = chunk.get(&within).unwrap().get();
             }
         }
         elements
@@ -320,24 +320,24 @@ fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
 }
 
 #[test]
-fn random_expressions_have_the_elements_of_a_plain_evaluation() {
+fn random_expressions_match_a_naive_evaluation() {
     let mut kinds = BTreeMap::new();
     for seed in 0..400 {
         let mut rng = TestRng::new(seed);
         let depth = rng.below(6) + 1;
-        let roots = [grown(&mut rng, depth), grown(&mut rng, 2)];
+        let roots = [random_expression(&mut rng, depth), random_expression(&mut rng, 2)];
         let roots = [&roots[0], &roots[1], &roots[0]];
         let config = PlanConfig {
             workers: rng.below(2) + 1,
-            folded_bytes: [1, 100, 32 << 20][rng.below(3)],
+            reduced_bytes: [1, 100, 32 << 20][rng.below(3)],
             cache_bytes: [0, usize::MAX][rng.below(2)],
             ..CONFIG
         };
         let plan = plan(&roots, &|_| None, config).unwrap();
-        let mut evaluated = Evaluated::default();
+        let mut evaluated = NaiveEvaluator::default();
         let expected = roots.map(|root| evaluated.of(root).to_vec());
         assert_eq!(run(&plan, &roots), expected, "seed {seed}");
-        for step in explained(&plan, 2) {
+        for step in explain_steps(&plan, 2) {
             *kinds.entry(step.kind).or_insert(0) += step.tasks;
         }
     }
@@ -349,12 +349,12 @@ fn random_expressions_have_the_elements_of_a_plain_evaluation() {
 #[test]
 fn reductions_of_the_same_elements_take_one_pass() {
     let grid = Grid::regular(&[100, 30], &[1, 30]);
-    let place = node(grid, NodeKind::Place { axis: 0 });
-    let doubled = map(Op::Add, [&place, &place]);
+    let index = node(grid, NodeKind::Index { axis: 0 });
+    let doubled = map(Op::Add, [&index, &index]);
     let (sum, largest) = (reduced(&doubled, Fold::Sum, &[true, false]), reduced(&doubled, Fold::Max, &[true, false]));
-    let config = PlanConfig { folded_bytes: 1, ..CONFIG };
+    let config = PlanConfig { reduced_bytes: 1, ..CONFIG };
     let plan = plan(&[&sum, &largest], &|_| None, config).unwrap();
-    let steps = explained(&plan, 2);
+    let steps = explain_steps(&plan, 2);
     let tasks: Vec<(&str, usize)> = steps.iter().map(|step| (step.kind.as_str(), step.tasks)).collect();
     assert_eq!(tasks, [("reduce", 100), ("merge", 2), ("finish", 1), ("finish", 1)]);
     assert_eq!(steps[0].operations, "r0 = index(0) + index(0); sum(r0), max(r0) over 0");
@@ -363,30 +363,30 @@ fn reductions_of_the_same_elements_take_one_pass() {
 
 #[test]
 fn the_last_task_of_a_reduction_leaves_out_the_reduced_axes() {
-    let place = node(Grid::regular(&[100, 30], &[1, 30]), NodeKind::Place { axis: 0 });
-    let sum = view(&reduced(&place, Fold::Sum, &[true, false]), View::whole(&[1, 30]).at(0, 0));
-    for folded_bytes in [1, 32 << 20] {
-        let plan = plan(&[&sum], &|_| None, PlanConfig { folded_bytes, ..CONFIG }).unwrap();
-        assert!(explained(&plan, 2).iter().all(|step| step.kind != "compute"), "{folded_bytes}");
+    let index = node(Grid::regular(&[100, 30], &[1, 30]), NodeKind::Index { axis: 0 });
+    let sum = view(&reduced(&index, Fold::Sum, &[true, false]), View::whole(&[1, 30]).at(0, 0));
+    for reduced_bytes in [1, 32 << 20] {
+        let plan = plan(&[&sum], &|_| None, PlanConfig { reduced_bytes, ..CONFIG }).unwrap();
+        assert!(explain_steps(&plan, 2).iter().all(|step| step.kind != "compute"), "{reduced_bytes}");
         assert_eq!(run(&plan, &[&sum]), [vec![4950; 30]]);
     }
 }
 
 #[test]
-fn the_uses_of_blocks_at_the_same_places_are_known_without_a_look_at_each_task() {
+fn uses_of_blockwise_inputs_are_counted_without_enumerating_dependencies() {
     let grid = Grid::regular(&[60, 30], &[7, 30]);
-    let place = node(grid.clone(), NodeKind::Place { axis: 0 });
+    let index = node(grid.clone(), NodeKind::Index { axis: 0 });
     let (function, name, overlap) = (same_block(), "same".to_owned(), [0, 0].into_iter().collect());
-    let kind = NodeKind::Blocks { inputs: vec![place], function, name, overlap, trims: true };
+    let kind = NodeKind::Blocks { inputs: vec![index], function, name, overlap, trims: true };
     let sum = reduced(&map(Op::Mul, [&node(grid, kind), &full(2)]), Fold::Sum, &[true, true]);
-    let plan = plan(&[&sum], &|_| None, PlanConfig { folded_bytes: 4 * 7 * 30 * 8, ..CONFIG }).unwrap();
+    let plan = plan(&[&sum], &|_| None, PlanConfig { reduced_bytes: 4 * 7 * 30 * 8, ..CONFIG }).unwrap();
     assert_eq!(plan.uses(0), plan.uses(usize::MAX));
 }
 
 #[test]
 fn no_output_is_released_while_a_task_needs_it() {
     for seed in 0..200 {
-        let root = grown(&mut TestRng::new(seed), 5);
+        let root = random_expression(&mut TestRng::new(seed), 5);
         let plan = plan(&[&root], &|_| None, CONFIG).unwrap();
         let (estimated, counted) = (plan.uses(0), plan.uses(usize::MAX));
         let mut uses = estimated.iter().flatten().zip(counted.iter().flatten());
@@ -410,11 +410,11 @@ async fn a_cluster_computes_what_the_plan_says() {
     let cluster = Cluster::local(2).await.unwrap();
     for seed in 0..20 {
         let mut rng = TestRng::new(seed);
-        let root = grown(&mut rng, 4);
+        let root = random_expression(&mut rng, 4);
         let run = Run::new(&cluster);
-        let held = run.held(&root).await.unwrap();
+        let held = run.materialize(&root).await.unwrap();
         assert_eq!((held.blocks.len(), &held.grid), (root.grid.count(), &root.grid));
-        let expected = Evaluated::default().of(&root);
+        let expected = NaiveEvaluator::default().of(&root);
         for (number, block) in held.blocks.iter().enumerate() {
             let AnyBlock(chunk) = &*block.shared().await.unwrap();
             let first: Dims = root.grid.spans(number).iter().map(|span| span.start).collect();
@@ -424,30 +424,30 @@ async fn a_cluster_computes_what_the_plan_says() {
             }
         }
         // An array is computed only once per run.
-        assert_eq!(run.held(&root).await.unwrap().blocks[0].task(), held.blocks[0].task());
+        assert_eq!(run.materialize(&root).await.unwrap().blocks[0].task(), held.blocks[0].task());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_become_columns_by_pieces() {
+async fn a_rechunk_from_rows_to_columns_splits_its_input() {
     let cluster = Cluster::local(2).await.unwrap();
     let (rows, columns) = (Grid::regular(&[512, 512], &[64, 512]), Grid::regular(&[512, 512], &[512, 64]));
-    let place = |axis: usize| node(rows.clone(), NodeKind::Place { axis });
-    let numbers = map(Op::Add, [&map(Op::Mul, [&place(0), &full(512)]), &place(1)]);
+    let index = |axis: usize| node(rows.clone(), NodeKind::Index { axis });
+    let numbers = map(Op::Add, [&map(Op::Mul, [&index(0), &full(512)]), &index(1)]);
     let run = Run::new(&cluster);
-    let held = run.held(&numbers).await.unwrap();
-    let turned = in_grid(&node(rows.clone(), NodeKind::Held(held)), columns);
-    let steps = explained(&plan(&[&turned], &|_| None, PlanConfig::of(&cluster)).unwrap(), cluster.workers());
+    let held = run.materialize(&numbers).await.unwrap();
+    let turned = rechunk_to(&node(rows.clone(), NodeKind::Materialized(held)), columns);
+    let steps = explain_steps(&plan(&[&turned], &|_| None, PlanConfig::of(&cluster)).unwrap(), cluster.workers());
     assert_eq!(
         steps.iter().map(|step| (step.kind.as_str(), step.tasks)).collect::<Vec<_>>(),
         [("split", 8), ("compute", 8)]
     );
-    for (number, block) in run.held(&turned).await.unwrap().blocks.iter().enumerate() {
+    for (number, block) in run.materialize(&turned).await.unwrap().blocks.iter().enumerate() {
         let AnyBlock(chunk) = &*block.shared().await.unwrap();
         assert_eq!(chunk.shape(), [512, 64]);
-        for place in [[0, 0], [63, 63], [64, 1], [511, 62]] {
-            let element: i64 = chunk.get(&place).unwrap().get();
-            assert_eq!(element as usize, place[0] * 512 + number * 64 + place[1]);
+        for index in [[0, 0], [63, 63], [64, 1], [511, 62]] {
+            let element: i64 = chunk.get(&index).unwrap().get();
+            assert_eq!(element as usize, index[0] * 512 + number * 64 + index[1]);
         }
     }
 }
@@ -455,9 +455,9 @@ async fn rows_become_columns_by_pieces() {
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_name_the_block_and_the_operation() {
     let cluster = Cluster::local(1).await.unwrap();
-    let place = node(Grid::regular(&[4], &[2]), NodeKind::Place { axis: 0 });
-    let sum = reduced(&map(Op::Mul, [&place, &full(i64::MAX)]), Fold::Sum, &[true]);
-    let held = Run::new(&cluster).held(&sum).await.unwrap();
+    let index = node(Grid::regular(&[4], &[2]), NodeKind::Index { axis: 0 });
+    let sum = reduced(&map(Op::Mul, [&index, &full(i64::MAX)]), Fold::Sum, &[true]);
+    let held = Run::new(&cluster).materialize(&sum).await.unwrap();
     let error = held.blocks[0].result().await.unwrap_err().to_string();
     assert!(error.contains("sum(r0)") && error.contains("does not fit into 64 bits"), "{error}");
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use starling_kernels::{Op, Scalar};
 
-use super::{CONFIG, Evaluated, leaf, map, node, run, same_block};
+use super::{CONFIG, NaiveEvaluator, leaf, map, node, run, same_block};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Grid;
-use crate::node::rechunk::in_grid;
+use crate::node::rechunk::rechunk_to;
 use crate::node::{Node, NodeKind};
-use crate::run::{Plan, PlanConfig, Step, plan};
+use crate::run::{Plan, PlanConfig, PlanStep, plan};
 use crate::stage::StageOutput;
 use crate::test_rng::TestRng;
 
@@ -29,7 +29,7 @@ fn rolled(input: &Arc<Node>, shift: usize, axis: usize) -> Arc<Node> {
     node(input.grid.clone(), NodeKind::Arranged { input: Arc::clone(input), axes, fill: Scalar::new(0_i64) })
 }
 
-fn swept(mut x: Arc<Node>, sweeps: usize) -> Arc<Node> {
+fn apply_sweeps(mut x: Arc<Node>, sweeps: usize) -> Arc<Node> {
     for _ in 0..sweeps {
         let [rows, columns] = [0, 1].map(|axis| {
             let len = x.shape()[axis];
@@ -42,13 +42,13 @@ fn swept(mut x: Arc<Node>, sweeps: usize) -> Arc<Node> {
 
 /// Ten sweeps over 16 blocks.
 fn large() -> Arc<Node> {
-    swept(held(node(Grid::regular(&[8192, 8192], &[2048, 2048]), NodeKind::Place { axis: 0 })), 10)
+    apply_sweeps(held(node(Grid::regular(&[8192, 8192], &[2048, 2048]), NodeKind::Index { axis: 0 })), 10)
 }
 
 /// The largest area, in elements, that the first task of a plan's last stage computes of any source.
 fn most_computed(root: &Arc<Node>) -> Option<usize> {
     let plan = planned(root, 1);
-    let Some(Step::Stage { stage, .. }) = plan.steps.last() else { return None };
+    let Some(PlanStep::Stage { stage, .. }) = plan.steps.last() else { return None };
     let demand = stage.demand(0);
     (0..stage.sources.len()).map(|source| demand.volume(source)).max()
 }
@@ -58,56 +58,56 @@ fn planned(root: &Arc<Node>, workers: usize) -> Plan<'_> {
 }
 
 #[test]
-fn sweeps_have_the_elements_of_a_plain_evaluation() {
+fn sweeps_match_a_naive_evaluation() {
     let mut rng = TestRng::new(6);
     for number in 0..40 {
         let shape = [rng.below(40) + 2, rng.below(6) + 2];
         let block = [shape[0].div_ceil(rng.below(4) + 1), shape[1].div_ceil(rng.below(2) + 1)];
-        let x = in_grid(&leaf(&mut rng, &shape), Grid::regular(&shape, &block));
-        let root = swept(held(x), number % 5);
-        let expected = Evaluated::default().of(&root).to_vec();
+        let x = rechunk_to(&leaf(&mut rng, &shape), Grid::regular(&shape, &block));
+        let root = apply_sweeps(held(x), number % 5);
+        let expected = NaiveEvaluator::default().of(&root).to_vec();
         let plan = planned(&root, rng.below(2) + 1);
         assert_eq!(run(&plan, &[&root]), [expected], "number {number}");
     }
 }
 
 #[test]
-fn ten_sweeps_are_one_step_behind_the_held_array() {
+fn ten_sweeps_fuse_into_one_stage() {
     assert_eq!(planned(&large(), 1).steps.len(), 2);
 }
 
 #[test]
-fn a_block_at_the_ends_of_its_axes_computes_few_elements_of_others() {
+fn an_edge_block_recomputes_only_a_small_halo() {
     assert_eq!(most_computed(&large()), Some(2068 * 2068));
 }
 
 #[test]
-fn the_only_block_repeats_the_elements_beyond_its_edges() {
-    let x = held(node(Grid::whole(&[1024, 1024]), NodeKind::Place { axis: 0 }));
-    assert_eq!(most_computed(&swept(x, 3)), Some(1030 * 1030));
+fn a_single_block_duplicates_only_its_halo() {
+    let x = held(node(Grid::whole(&[1024, 1024]), NodeKind::Index { axis: 0 }));
+    assert_eq!(most_computed(&apply_sweeps(x, 3)), Some(1030 * 1030));
 }
 
 #[test]
-fn an_axis_that_is_rolled_far_is_computed_once_whoever_wants_it_first() {
-    let x = held(node(Grid::whole(&[64, 64]), NodeKind::Place { axis: 0 }));
+fn a_large_roll_computes_the_axis_once_in_any_read_order() {
+    let x = held(node(Grid::whole(&[64, 64]), NodeKind::Index { axis: 0 }));
     let x = map(Op::Mul, [&x, &x]);
     let (far, near) = (rolled(&x, 32, 0), rolled(&x, 1, 1));
     for pair in [[&far, &near], [&near, &far]] {
         let root = map(Op::Sub, pair);
         assert_eq!(most_computed(&root), Some(64 * 65));
-        assert_eq!(run(&planned(&root, 1), &[&root]), [Evaluated::default().of(&root).to_vec()]);
+        assert_eq!(run(&planned(&root, 1), &[&root]), [NaiveEvaluator::default().of(&root).to_vec()]);
     }
 }
 
 #[test]
-fn blocks_that_are_computed_in_bands_have_the_elements_of_a_plain_evaluation() {
-    let place = |axis: usize| node(Grid::regular(&[200, 4], &[100, 4]), NodeKind::Place { axis });
-    let root = swept(held(map(Op::Mul, [&map(Op::Mul, [&place(0), &place(0)]), &place(1)])), 4);
+fn banded_blocks_match_a_naive_evaluation() {
+    let index = |axis: usize| node(Grid::regular(&[200, 4], &[100, 4]), NodeKind::Index { axis });
+    let root = apply_sweeps(held(map(Op::Mul, [&map(Op::Mul, [&index(0), &index(0)]), &index(1)])), 4);
     let plan = planned(&root, 1);
-    let Some(Step::Stage { stage, .. }) = plan.steps.last() else { panic!("the last step is no stage") };
+    let Some(PlanStep::Stage { stage, .. }) = plan.steps.last() else { panic!("the last step is no stage") };
     let StageOutput::Store { root: read } = &stage.output else { panic!("the elements are no result") };
     for block in 0..2 {
         assert!(stage.bands(read, block, &stage.demand(block)).is_some_and(|bands| bands.len() > 1), "block {block}");
     }
-    assert_eq!(run(&plan, &[&root]), [Evaluated::default().of(&root).to_vec()]);
+    assert_eq!(run(&plan, &[&root]), [NaiveEvaluator::default().of(&root).to_vec()]);
 }

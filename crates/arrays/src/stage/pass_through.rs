@@ -4,11 +4,11 @@
 use super::{Stage, StageOutput};
 use crate::grid::Span;
 use crate::source::SourceKind;
-use crate::source::places::{Places, area_of, behind};
+use crate::source::selection::{AxisSelection, area_of, to_base};
 
 impl Stage {
     /// True if a task would return its only input unchanged.
-    pub(crate) fn passes_on(&self, task: usize) -> bool {
+    pub(crate) fn is_pass_through(&self, task: usize) -> bool {
         let StageOutput::Store { root } = &self.output else { return false };
         let (mut read, mut area) = (root, area_of(&self.grid.spans(task)));
         loop {
@@ -18,35 +18,35 @@ impl Stage {
                 if view.axes.len() != area.len() || !axes.all(is_in_order) {
                     return false;
                 }
-                area = behind(view, &area);
+                area = to_base(view, &area);
             }
             match self.sources.get(read.source as usize).map(|source| &source.kind) {
                 Some(SourceKind::Blocks { input }) => {
                     let Some(input) = self.inputs.get(*input as usize).filter(|input| !input.is_split) else {
                         return false;
                     };
-                    return area.iter().zip(&input.grid.axes).all(|(places, cuts)| {
-                        let parts = places.parts(cuts);
+                    return area.iter().zip(&input.grid.axes).all(|(indices, cuts)| {
+                        let parts = indices.parts(cuts);
                         let [part] = parts.as_slice() else { return false };
-                        part.from == Places::of_span(Span { start: 0, ..cuts.span(part.block) })
+                        part.from == AxisSelection::of_span(Span { start: 0, ..cuts.span(part.block) })
                     });
                 }
                 Some(SourceKind::Arranged { input, axes, .. }) => {
-                    for (places, origin) in area.iter_mut().zip(axes) {
-                        let (found, gaps) = places.through(origin);
+                    for (indices, origin) in area.iter_mut().zip(axes) {
+                        let (found, gaps) = indices.map_through(origin);
                         if gaps.is_some() {
                             return false;
                         }
-                        *places = found;
+                        *indices = found;
                     }
                     read = input;
                 }
                 Some(SourceKind::Concat { inputs, axis, cuts }) => {
-                    let Some(places) = area.get_mut(usize::from(*axis)) else { return false };
-                    let parts = places.parts(cuts);
+                    let Some(indices) = area.get_mut(usize::from(*axis)) else { return false };
+                    let parts = indices.parts(cuts);
                     let [part] = parts.as_slice() else { return false };
                     let Some(input) = inputs.get(part.block) else { return false };
-                    *places = part.from.clone();
+                    *indices = part.from.clone();
                     read = input;
                 }
                 _ => return false,

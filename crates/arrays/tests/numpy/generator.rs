@@ -12,7 +12,7 @@ const ELEMENTS_MAX: usize = 5_000;
 pub(crate) type Step = [u16; 3];
 
 /// An expression over the first input, with one method per step. Steps that are invalid for their array are skipped.
-pub(crate) async fn grown(steps: &[Step], inputs: &[AnyArray], context: &Context<'_>) -> Expression {
+pub(crate) async fn random_expression(steps: &[Step], inputs: &[AnyArray], context: &Context<'_>) -> Expression {
     let (mut expression, mut array) = (Expression::Input(0), inputs[0].clone());
     for (number, step) in steps.iter().enumerate() {
         let next = match number + 1 == steps.len() {
@@ -36,8 +36,8 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
     let [kind, a, b] = step.map(usize::from);
     let (shape, dtype, axes) = (array.shape(), array.dtype(), array.ndim());
     // Most methods are invalid for a zero-dimensional array, and are skipped.
-    let place = a % axes.max(1);
-    let (axis, len) = (place as isize, shape.get(place).copied().unwrap_or_default());
+    let position = a % axes.max(1);
+    let (axis, len) = (position as isize, shape.get(position).copied().unwrap_or_default());
     let is_complex = dtype.part() != dtype;
     let neighbour = || call(Method::Roll { shift: b as isize % 5 + 1, axis }, &[x]);
     let whole = Part::Range(0, None, 1);
@@ -46,7 +46,7 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
             let start = b % (len + 1);
             let end = start + (b / 7) % (len + 1 - start);
             let step = [1, 2, -1, -3][b % 4];
-            let mut parts = vec![whole; place];
+            let mut parts = vec![whole; position];
             parts.push(Part::Range(start as isize, Some(end as isize), step));
             Method::Slice { parts }
         }

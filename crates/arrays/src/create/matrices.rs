@@ -3,10 +3,10 @@
 use starling_client::Cluster;
 use starling_kernels::{DType, Dims, Element};
 
-use super::places;
+use super::index_array;
 use crate::error::BuildError;
 use crate::handle::Array;
-use crate::node::views::{check_axes, viewed};
+use crate::node::views::{apply_view, check_axes};
 use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 use crate::view::{View, ViewAxis};
@@ -25,8 +25,8 @@ impl<T: Element> Array<T> {
     #[track_caller]
     pub fn eye(cluster: &Cluster, rows: usize, columns: usize, diagonal: isize, blocks: impl Into<Blocks>) -> Array<T> {
         let (shape, blocks) = ([rows, columns], blocks.into());
-        let row = places(cluster, &shape, 0, blocks.clone());
-        (places(cluster, &shape, 1, blocks) - row).equal(diagonal as i64).astype()
+        let row = index_array(cluster, &shape, 0, blocks.clone());
+        (index_array(cluster, &shape, 1, blocks) - row).equal(diagonal as i64).astype()
     }
 
     /// The elements on a diagonal of the last two axes and below it; those above are 0. The diagonal 0 is the main one.
@@ -44,8 +44,9 @@ impl<T: Element> Array<T> {
     /// A square matrix with the elements of this array, which has one axis, on its main diagonal, and zeros elsewhere.
     #[track_caller]
     pub fn diag(&self) -> Array<T> {
-        let line =
-            self.untyped().then(&[], |node, _| one_axis(&node.shape()).map(|len| viewed(node, View::whole(&[len]))));
+        let line = self
+            .untyped()
+            .then(&[], |node, _| require_one_axis(&node.shape()).map(|len| apply_view(node, View::whole(&[len]))));
         let len = self.shape().first().copied().unwrap_or_default();
         let is_diagonal = Array::<bool>::eye(self.cluster(), len, len, 0, Blocks::Auto);
         is_diagonal.choose(Array::<T>::of(line), T::default())
@@ -54,14 +55,14 @@ impl<T: Element> Array<T> {
     /// The number of the diagonal that each element is on: its column minus its row.
     #[track_caller]
     fn diagonals(&self) -> Array<i64> {
-        self.places_along(-1) - self.places_along(-2)
+        self.indices_along(-1) - self.indices_along(-2)
     }
 
     /// The index of each element along an axis.
     #[track_caller]
-    fn places_along(&self, axis: isize) -> Array<i64> {
+    fn indices_along(&self, axis: isize) -> Array<i64> {
         Array::of(self.untyped().then(&[], |node, _| {
-            let kind = NodeKind::Place { axis: node.axis(axis)? };
+            let kind = NodeKind::Index { axis: node.axis(axis)? };
             Ok(Node { dtype: DType::Int64, grid: node.grid.clone(), kind })
         }))
     }
@@ -98,17 +99,17 @@ pub fn meshgrid<T: Element>(arrays: &[&Array<T>], indexing: Indexing) -> Vec<Arr
     let mut points = Vec::with_capacity(arrays.len());
     for (array, axis) in arrays.iter().zip(axes) {
         points.push(Array::of(array.untyped().then(&[], |node, _| {
-            one_axis(&node.shape())?;
+            require_one_axis(&node.shape())?;
             check_axes(shape.len())?;
             let along = ViewAxis { axis: Some(axis as u8), start: 0, step: 1 };
-            Ok(viewed(node, View { shape: shape.clone(), axes: [along].into_iter().collect() }))
+            Ok(apply_view(node, View { shape: shape.clone(), axes: [along].into_iter().collect() }))
         })));
     }
     points
 }
 
 /// The length of the only axis.
-fn one_axis(shape: &[usize]) -> Result<usize, BuildError> {
+fn require_one_axis(shape: &[usize]) -> Result<usize, BuildError> {
     match shape {
         [len] => Ok(*len),
         _ => Err(BuildError::Shape(format!(

@@ -7,42 +7,42 @@ use crate::source::{Read, SourceKind};
 
 impl Stage {
     /// For each input, true if every task needs exactly the blocks with the same numbers as its own.
-    pub(crate) fn inputs_in_step(&self) -> Vec<bool> {
+    pub(crate) fn blockwise_inputs(&self) -> Vec<bool> {
         // Empty blocks are never needed.
         let is_full = |cuts: &Cuts| matches!(cuts, Cuts::Regular { len, .. } if *len > 0);
-        let mut in_step = vec![self.grid.axes.iter().all(is_full); self.sources.len()];
+        let mut blockwise = vec![self.grid.axes.iter().all(is_full); self.sources.len()];
         match &self.output {
-            StageOutput::Store { root } => read_by(&mut in_step, root, true),
+            StageOutput::Store { root } => record_read(&mut blockwise, root, true),
             StageOutput::Reduce(spec) => {
-                spec.fused.operands.iter().for_each(|operand| read_by(&mut in_step, operand, true));
-                spec.groups.iter().for_each(|groups| read_by(&mut in_step, &groups.labels, false));
+                spec.fused.operands.iter().for_each(|operand| record_read(&mut blockwise, operand, true));
+                spec.groups.iter().for_each(|groups| record_read(&mut blockwise, &groups.labels, false));
             }
             StageOutput::Call(closure) => {
                 let is_extended = closure.overlap.iter().any(|overlap| *overlap > 0);
                 for (read, grid) in &closure.inputs {
-                    read_by(&mut in_step, read, !is_extended && *grid == self.grid);
+                    record_read(&mut blockwise, read, !is_extended && *grid == self.grid);
                 }
             }
         }
         for (number, source) in self.sources.iter().enumerate().rev() {
-            let keeps_places = matches!(source.kind, SourceKind::Fused(_)) && in_step[number];
-            source.reads().iter().for_each(|read| read_by(&mut in_step, read, keeps_places));
+            let is_elementwise = matches!(source.kind, SourceKind::Fused(_)) && blockwise[number];
+            source.reads().iter().for_each(|read| record_read(&mut blockwise, read, is_elementwise));
         }
-        let mut inputs_in_step = vec![false; self.inputs.len()];
-        for (source, is_in_step) in self.sources.iter().zip(in_step) {
+        let mut blockwise_inputs = vec![false; self.inputs.len()];
+        for (source, is_blockwise) in self.sources.iter().zip(blockwise) {
             if let SourceKind::Blocks { input } = source.kind
                 && let Some(known) = self.inputs.get(input as usize)
             {
-                inputs_in_step[input as usize] = is_in_step && !known.is_split && known.grid == self.grid;
+                blockwise_inputs[input as usize] = is_blockwise && !known.is_split && known.grid == self.grid;
             }
         }
-        inputs_in_step
+        blockwise_inputs
     }
 }
 
 /// Records a read of a source, which stays blockwise only if the read is.
-fn read_by(in_step: &mut [bool], read: &Read, keeps_places: bool) {
-    if let Some(source) = in_step.get_mut(read.source as usize) {
-        *source &= keeps_places && read.view.is_none();
+fn record_read(blockwise: &mut [bool], read: &Read, is_elementwise: bool) {
+    if let Some(source) = blockwise.get_mut(read.source as usize) {
+        *source &= is_elementwise && read.view.is_none();
     }
 }

@@ -11,23 +11,23 @@ use starling_kernels::{Chunk, DType, Dims, Element, with_element};
 use starling_runtime::task::{ClientError, Future};
 use tokio::sync::mpsc;
 
-use crate::block::{AnyBlock, converted};
+use crate::block::{AnyBlock, convert_elements};
 use crate::error::ArrayError;
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
-use crate::node::Held;
+use crate::node::Materialized;
 
 /// The number of concurrent fetches, and the capacity of the queue of blocks to copy.
-const AT_ONCE: usize = 4;
+const CONCURRENT_FETCHES: usize = 4;
 
 /// Small blocks are fetched together, up to about this size in bytes.
 const FETCH_NBYTES: usize = 32 << 20;
 
 /// Assembles a result from the blocks of an array.
-pub(super) type Put<R> = fn(Arriving) -> Result<R, ArrayError>;
+pub(super) type Assembler<R> = fn(BlockStream) -> Result<R, ArrayError>;
 
 /// The blocks of an array, in the order in which they arrive.
-pub(super) struct Arriving {
+pub(super) struct BlockStream {
     dtype: DType,
     grid: Grid,
     /// The blocks with their numbers.
@@ -38,12 +38,12 @@ pub(super) struct Arriving {
 ///
 /// # Errors
 /// If it cannot.
-pub(super) fn check_room(array: &AnyArray) -> Result<(), ArrayError> {
+pub(super) fn check_allocatable(array: &AnyArray) -> Result<(), ArrayError> {
     // A failed `try_reserve` is an error, whereas the real allocation would abort the process. `black_box` keeps the
     // compiler from removing the unused allocation.
-    let mut room = Vec::<u8>::new();
-    let reserved = room.try_reserve_exact(array.nbytes());
-    drop(black_box(room));
+    let mut probe = Vec::<u8>::new();
+    let reserved = probe.try_reserve_exact(array.nbytes());
+    drop(black_box(probe));
     reserved.map_err(|_| {
         let (shape, nbytes) = (array.shape(), array.nbytes());
         ArrayError::Data(format!(
@@ -54,20 +54,20 @@ pub(super) fn check_room(array: &AnyArray) -> Result<(), ArrayError> {
 }
 
 /// Fetches the blocks, passes them to `assemble`, and returns its result. Each future is released once it is fetched.
-pub(super) async fn fetched<R: Send + 'static>(
+pub(super) async fn fetch_and_assemble<R: Send + 'static>(
     cluster: &Cluster,
-    held: Held,
-    put: fn(Arriving) -> Result<R, ArrayError>,
+    held: Materialized,
+    assemble: fn(BlockStream) -> Result<R, ArrayError>,
 ) -> Result<R, ArrayError> {
-    let Held { dtype, grid, blocks } = held;
-    let together = (FETCH_NBYTES / grid.largest().saturating_mul(dtype.nbytes()).max(1)).max(1);
+    let Materialized { dtype, grid, blocks } = held;
+    let batch_len = (FETCH_NBYTES / grid.largest().saturating_mul(dtype.nbytes()).max(1)).max(1);
     let numbered: Vec<(usize, Future<AnyBlock>)> = blocks.iter().cloned().enumerate().collect();
     drop(blocks);
-    let batches: Vec<Vec<_>> = numbered.chunks(together).map(<[_]>::to_vec).collect();
+    let batches: Vec<Vec<_>> = numbered.chunks(batch_len).map(<[_]>::to_vec).collect();
     drop(numbered);
 
-    let (arrived, blocks) = mpsc::channel(AT_ONCE);
-    let putting = tokio::task::spawn_blocking(move || put(Arriving { dtype, grid, blocks }));
+    let (arrived, blocks) = mpsc::channel(CONCURRENT_FETCHES);
+    let assembling = tokio::task::spawn_blocking(move || assemble(BlockStream { dtype, grid, blocks }));
     let fetch = |batch: Vec<(usize, Future<AnyBlock>)>| {
         let cluster = cluster.clone();
         async move {
@@ -76,7 +76,7 @@ pub(super) async fn fetched<R: Send + 'static>(
             Ok::<Vec<(usize, AnyBlock)>, ClientError>(numbers.into_iter().zip(blocks).collect())
         }
     };
-    let mut fetches = pin!(stream::iter(batches).map(fetch).buffer_unordered(AT_ONCE));
+    let mut fetches = pin!(stream::iter(batches).map(fetch).buffer_unordered(CONCURRENT_FETCHES));
     'fetching: while let Some(blocks) = fetches.try_next().await? {
         for block in blocks {
             if arrived.send(block).await.is_err() {
@@ -86,17 +86,17 @@ pub(super) async fn fetched<R: Send + 'static>(
         }
     }
     drop(arrived);
-    putting.await.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))?
+    assembling.await.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))?
 }
 
-impl Arriving {
+impl BlockStream {
     /// Assembles a chunk. A single block is returned without a copy.
     pub(super) fn chunk(mut self) -> Result<Chunk, ArrayError> {
         let shape = self.grid.shape();
         if self.grid.count() == 1
             && let Some((_, block)) = self.blocks.blocking_recv()
         {
-            return self.checked(block, &shape);
+            return self.validate_block(block, &shape);
         }
         with_element!(self.dtype, T => Ok(Chunk::new::<T>(&shape, self.elements::<T>()?)?))
     }
@@ -104,7 +104,7 @@ impl Arriving {
     /// Assembles an ndarray.
     pub(super) fn array<T: Element>(self) -> Result<ArrayD<T>, ArrayError> {
         let shape = self.grid.shape();
-        let elements = converted(self.elements::<T>()?, T::of_stored);
+        let elements = convert_elements(self.elements::<T>()?, T::of_stored);
         ArrayD::from_shape_vec(IxDyn(&shape), elements).map_err(|error| {
             ArrayError::Data(format!("an array of shape {shape:?} cannot be converted to an ndarray: {error}"))
         })
@@ -120,14 +120,14 @@ impl Arriving {
         while let Some((number, block)) = self.blocks.blocking_recv() {
             let spans = self.grid.spans(number);
             let shape: Dims = spans.iter().map(|span| span.len).collect();
-            let block = self.checked(block, &shape)?.to_contiguous();
+            let block = self.validate_block(block, &shape)?.to_contiguous();
             copy_into(&mut whole, &spans, &shape, block.elements::<T>().unwrap_or_default());
         }
         Ok(whole.into_raw_vec_and_offset().0)
     }
 
     /// Checks that a block has the expected dtype and shape.
-    fn checked(&self, block: AnyBlock, shape: &[usize]) -> Result<Chunk, ArrayError> {
+    fn validate_block(&self, block: AnyBlock, shape: &[usize]) -> Result<Chunk, ArrayError> {
         let AnyBlock(chunk) = block;
         if chunk.dtype() == self.dtype && chunk.shape() == shape {
             return Ok(chunk);
@@ -141,6 +141,6 @@ impl Arriving {
 fn copy_into<S: Copy>(whole: &mut ArrayD<S>, spans: &Spans, shape: &[usize], elements: &[S]) {
     let block = ArrayViewD::from_shape(IxDyn(shape), elements)
         .unwrap_or_else(|error| unreachable!("a chunk has as many elements as its shape says: {error}"));
-    let place = |axis: usize| Slice::from(spans[axis].start..spans[axis].start + spans[axis].len);
-    whole.slice_each_axis_mut(|axis| place(axis.axis.index())).assign(&block);
+    let slice = |axis: usize| Slice::from(spans[axis].start..spans[axis].start + spans[axis].len);
+    whole.slice_each_axis_mut(|axis| slice(axis.axis.index())).assign(&block);
 }

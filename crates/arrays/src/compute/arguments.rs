@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use ndarray::ArrayD;
 use starling_kernels::Element;
 
-use super::arriving::Put;
+use super::gather::Assembler;
 use crate::handle::{AnyArray, Array};
 
 /// The element types of arrays that [`compute_all`](crate::compute_all) computes: a single one, or a [`TypeTuple`].
@@ -35,12 +35,12 @@ pub(super) type Computed = Box<dyn Any + Send>;
 #[doc(hidden)]
 pub struct Wanted {
     pub(super) array: AnyArray,
-    pub(super) put: Put<Computed>,
+    pub(super) assemble: Assembler<Computed>,
 }
 
 impl Wanted {
     fn new<T: Element>(array: &Array<T>) -> Wanted {
-        Wanted { array: array.untyped().clone(), put: |blocks| Ok(Box::new(blocks.array::<T>()?)) }
+        Wanted { array: array.untyped().clone(), assemble: |blocks| Ok(Box::new(blocks.array::<T>()?)) }
     }
 }
 

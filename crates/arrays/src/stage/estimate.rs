@@ -106,7 +106,7 @@ impl Stage {
     fn result_spans(&self, block: usize) -> Spans {
         let mut spans = self.grid.spans(block);
         if let StageOutput::Reduce(spec) = &self.output {
-            let folded = spans.iter_mut().zip(&spec.axes).filter(|(_, is_folded)| **is_folded);
+            let folded = spans.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
             let len = spec.groups.as_ref().map_or(1, |groups| groups.count);
             folded.for_each(|(span, _)| span.len = len);
         }

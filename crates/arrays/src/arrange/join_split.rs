@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use starling_kernels::Element;
 
-use super::join;
-use super::join::concatenated;
+use super::concatenate;
+use super::concatenate::concatenate_nodes;
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
-use crate::node::rechunk::rechunked;
-use crate::node::views::ranged;
+use crate::node::rechunk::rechunk_node;
+use crate::node::views::slice_axis_node;
 use crate::view::Steps;
 
 /// Joining and splitting. All arrays must have the same dtype.
@@ -25,9 +25,9 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn concat(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>, axis: isize) -> AnyArray {
-        self.joined(others, |nodes| {
+        self.join_with(others, |nodes| {
             let axis = nodes.first().map_or(Ok(0), |node| node.axis(axis))?;
-            concatenated(nodes, axis)
+            concatenate_nodes(nodes, axis)
         })
     }
 
@@ -40,7 +40,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn stack(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>, axis: isize) -> AnyArray {
-        self.joined(others, |nodes| join::stacked(&nodes, axis))
+        self.join_with(others, |nodes| concatenate::stack_nodes(&nodes, axis))
     }
 
     /// Concatenates horizontally: along the second axis, or along the first for one-dimensional arrays.
@@ -52,10 +52,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn hstack(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>) -> AnyArray {
-        self.joined(others, |nodes| {
-            let nodes = nodes.iter().map(|node| join::with_axes(node, 1)).collect::<Result<Vec<_>, _>>()?;
+        self.join_with(others, |nodes| {
+            let nodes = nodes.iter().map(|node| concatenate::with_axes(node, 1)).collect::<Result<Vec<_>, _>>()?;
             let axis = usize::from(nodes.first().is_some_and(|node| node.grid.axes.len() > 1));
-            concatenated(nodes, axis)
+            concatenate_nodes(nodes, axis)
         })
     }
 
@@ -71,9 +71,9 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn vstack(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>) -> AnyArray {
-        self.joined(others, |nodes| {
-            let nodes = nodes.iter().map(|node| join::with_axes(node, 2)).collect::<Result<Vec<_>, _>>()?;
-            concatenated(nodes, 0)
+        self.join_with(others, |nodes| {
+            let nodes = nodes.iter().map(|node| concatenate::with_axes(node, 2)).collect::<Result<Vec<_>, _>>()?;
+            concatenate_nodes(nodes, 0)
         })
     }
 
@@ -112,39 +112,39 @@ impl AnyArray {
         self.split_at((1..parts).map(end).collect::<Vec<_>>(), axis)
     }
 
-    /// Splits an axis before each of the ascending indices `places`. Invalid arguments yield a single array that
+    /// Splits an axis before each of the ascending indices `indices`. Invalid arguments yield a single array that
     /// carries the error.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
-    /// let parts = x.split_at([3, 5], 0); // the places 0 to 2, 3 and 4, and all others
+    /// let parts = x.split_at([3, 5], 0); // the indices 0 to 2, 3 and 4, and all others
     /// # }
     /// ```
     #[track_caller]
-    pub fn split_at(&self, places: impl AsRef<[usize]>, axis: isize) -> Vec<AnyArray> {
-        let places = places.as_ref();
+    pub fn split_at(&self, indices: impl AsRef<[usize]>, axis: isize) -> Vec<AnyArray> {
+        let indices = indices.as_ref();
         let len = axis_len(self, axis).unwrap_or_default();
         let whole = self.then(&[], |node, _| {
             node.axis(axis)?;
-            if !places.is_sorted() || places.last().is_some_and(|last| *last > len) {
-                return Err(BuildError::Shape(format!("axis {axis} of length {len} cannot be split at {places:?}")));
+            if !indices.is_sorted() || indices.last().is_some_and(|last| *last > len) {
+                return Err(BuildError::Shape(format!("axis {axis} of length {len} cannot be split at {indices:?}")));
             }
-            Ok(rechunked(node, node.grid.clone()))
+            Ok(rechunk_node(node, node.grid.clone()))
         });
         if whole.check().is_err() {
             return vec![whole];
         }
-        let starts = std::iter::once(0).chain(places.iter().copied());
-        let ends = places.iter().copied().chain([len]);
+        let starts = std::iter::once(0).chain(indices.iter().copied());
+        let ends = indices.iter().copied().chain([len]);
         let part = |(start, end): (usize, usize)| {
-            let places = Steps { start, step: 1, len: end - start };
-            self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, places)))
+            let indices = Steps { start, step: 1, len: end - start };
+            self.then(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, indices)))
         };
         starts.zip(ends).map(part).collect()
     }
 
     #[track_caller]
-    fn joined(
+    fn join_with(
         &self,
         others: impl IntoIterator<Item = impl Borrow<AnyArray>>,
         build: impl FnOnce(Vec<Arc<Node>>) -> Result<Node, BuildError>,
@@ -207,7 +207,7 @@ impl<T: Element> Array<T> {
 
     /// [`split_at`](AnyArray::split_at) for elements of a known type.
     #[track_caller]
-    pub fn split_at(&self, places: impl AsRef<[usize]>, axis: isize) -> Vec<Array<T>> {
-        self.untyped().split_at(places, axis).into_iter().map(Array::of).collect()
+    pub fn split_at(&self, indices: impl AsRef<[usize]>, axis: isize) -> Vec<Array<T>> {
+        self.untyped().split_at(indices, axis).into_iter().map(Array::of).collect()
     }
 }

@@ -7,9 +7,9 @@ use starling_kernels::Dims;
 use super::reshape::reshaped;
 use crate::error::BuildError;
 use crate::grid::Cuts;
-use crate::node::views::{expanded, repeated_to, viewed};
+use crate::node::views::{apply_view, broadcast_node, expand_axis};
 use crate::node::{Node, NodeKind};
-use crate::sizes::bounded;
+use crate::sizes::limit_block_size;
 use crate::view::View;
 
 /// Concatenates arrays along an axis. The inputs keep their chunks along that axis; the other axes are chunked like the
@@ -17,7 +17,7 @@ use crate::view::View;
 ///
 /// # Errors
 /// If there are no arrays, or their shapes or dtypes are incompatible.
-pub(crate) fn concatenated(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, BuildError> {
+pub(crate) fn concatenate_nodes(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, BuildError> {
     let Some(first) = nodes.first() else { return Err(BuildError::Shape("there are no arrays to join".to_owned())) };
     check(&nodes, first, axis)?;
     let mut inputs: Vec<Arc<Node>> = Vec::with_capacity(nodes.len());
@@ -30,7 +30,7 @@ pub(crate) fn concatenated(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, B
     }
     let (Some(largest), true) = (inputs.iter().rev().max_by_key(|node| node.nbytes()), inputs.len() > 1) else {
         let single = inputs.first().unwrap_or(first);
-        return Ok(viewed(single, View::whole(&single.shape())));
+        return Ok(apply_view(single, View::whole(&single.shape())));
     };
     let mut grid = largest.grid.clone();
     let blocks = inputs.iter().flat_map(|node| {
@@ -40,7 +40,7 @@ pub(crate) fn concatenated(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, B
     grid.axes[axis] = Cuts::of_lengths(blocks);
     // Combining the chunks of different inputs may produce oversized blocks.
     let elements = inputs.iter().map(|node| node.grid.largest()).max().unwrap_or_default().saturating_mul(2);
-    let grid = bounded(grid, &[axis], elements);
+    let grid = limit_block_size(grid, &[axis], elements);
     Ok(Node { dtype: first.dtype, grid, kind: NodeKind::Concat { inputs, axis } })
 }
 
@@ -66,10 +66,10 @@ fn check(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildErro
 }
 
 /// Stacks arrays of the same shape along a new axis.
-pub(super) fn stacked(nodes: &[Arc<Node>], axis: isize) -> Result<Node, BuildError> {
-    let nodes = nodes.iter().map(|node| expanded(node, axis).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
+pub(super) fn stack_nodes(nodes: &[Arc<Node>], axis: isize) -> Result<Node, BuildError> {
+    let nodes = nodes.iter().map(|node| expand_axis(node, axis).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
     let axis = nodes.first().map_or(Ok(0), |node| node.axis(axis))?;
-    concatenated(nodes, axis)
+    concatenate_nodes(nodes, axis)
 }
 
 /// Prepends axes of length 1 until the node has at least this many.
@@ -79,30 +79,30 @@ pub(super) fn with_axes(node: &Arc<Node>, axes: usize) -> Result<Arc<Node>, Buil
     };
     let mut shape = Dims::from_elem(1, missing);
     shape.extend(node.shape());
-    repeated_to(node, &shape).map(Arc::new)
+    broadcast_node(node, &shape).map(Arc::new)
 }
 
 /// NumPy's `repeat`: repeats each element along an axis.
-pub(super) fn repeated(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
-    in_copies(node, count, axis, axis + 1)
+pub(super) fn repeat_node(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
+    repeat_by_broadcast(node, count, axis, axis + 1)
 }
 
 /// NumPy's `tile` along one axis.
-pub(super) fn tiled(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
+pub(super) fn tile_node(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
     // Several blocks are reused as they are. Copies of a single block are merged, to keep the block count low.
     if count > 0 && node.grid.axes[axis].count() > 1 {
-        return concatenated(vec![Arc::clone(node); count], axis);
+        return concatenate_nodes(vec![Arc::clone(node); count], axis);
     }
-    in_copies(node, count, axis, axis)
+    repeat_by_broadcast(node, count, axis, axis)
 }
 
 /// Broadcasts along a new axis at position `at`, then merges that axis with `axis`.
-fn in_copies(node: &Arc<Node>, count: usize, axis: usize, at: usize) -> Result<Node, BuildError> {
-    let single = Arc::new(expanded(node, at as isize)?);
+fn repeat_by_broadcast(node: &Arc<Node>, count: usize, axis: usize, at: usize) -> Result<Node, BuildError> {
+    let single = Arc::new(expand_axis(node, at as isize)?);
     let (mut copies, mut shape) = (single.shape(), node.shape());
     copies[at] = count;
     shape[axis] = shape[axis].checked_mul(count).ok_or_else(|| {
         BuildError::Shape(format!("{count} copies of an array of shape {:?} are too large", node.shape()))
     })?;
-    reshaped(&Arc::new(repeated_to(&single, &copies)?), &shape)
+    reshaped(&Arc::new(broadcast_node(&single, &copies)?), &shape)
 }

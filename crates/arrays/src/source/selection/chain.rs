@@ -3,10 +3,10 @@
 
 use smallvec::SmallVec;
 
-use super::{CHAINED_MAX, Places, place};
+use super::{AxisSelection, CHAINED_MAX, nth_index};
 use crate::view::Steps;
 
-impl Places {
+impl AxisSelection {
     /// True if the selection consists of a few ranges with step 1.
     pub(in crate::source) fn is_chain(&self) -> bool {
         self.0.len() <= CHAINED_MAX && self.0.iter().all(|run| run.step == 1)
@@ -22,14 +22,14 @@ impl Places {
             skipped -= first;
             left -= len;
             if len > 0 {
-                runs.push(Steps { start: place(run, first), step: run.step, len });
+                runs.push(Steps { start: nth_index(run, first), step: run.step, len });
             }
         }
         runs
     }
 
     /// Extends this chain by another that starts within it; `None` if they disagree where they overlap.
-    pub(super) fn continued(&self, other: &Places) -> Option<Places> {
+    pub(super) fn extend_chain(&self, other: &AxisSelection) -> Option<AxisSelection> {
         let first = other.0.first()?.start;
         let mut before = 0;
         for run in &self.0 {
@@ -40,7 +40,8 @@ impl Places {
             let shared = other.len().min(self.len() - start);
             if self.cut(start, shared) == other.cut(0, shared) {
                 let further = other.cut(shared, other.len() - shared);
-                return Some(Places::of_runs(self.0.iter().copied().chain(further))).filter(Places::is_chain);
+                return Some(AxisSelection::of_runs(self.0.iter().copied().chain(further)))
+                    .filter(AxisSelection::is_chain);
             }
         }
         None

@@ -9,7 +9,7 @@ use starling_kernels::{Chunk, Complex32, Complex64, Element, Kind, Scalar, with_
 const DIGITS: usize = 8;
 
 /// Formats a scalar.
-pub(super) fn word(value: Scalar) -> String {
+pub(super) fn format_scalar(value: Scalar) -> String {
     match value.dtype().kind() {
         // Unlike `Display`, this shows that 1.0 is not an integer.
         Kind::Float => with_element!(value.dtype(), T => format!("{:?}", value.get::<T>())),
@@ -18,24 +18,24 @@ pub(super) fn word(value: Scalar) -> String {
 }
 
 /// Formats the elements in C order, with aligned decimal points.
-pub(super) fn words(elements: &Chunk) -> Vec<String> {
+pub(super) fn format_elements(elements: &Chunk) -> Vec<String> {
     let elements = elements.to_contiguous();
     with_element!(elements.dtype(), T => {
         let stored = elements.elements::<T>().unwrap_or_default();
-        T::words(stored.iter().map(|value| <T as Element>::of_stored(*value)).collect())
+        T::format_elements(stored.iter().map(|value| <T as Element>::of_stored(*value)).collect())
     })
 }
 
 /// An element type that can be shown in columns.
-trait Shown: Element {
-    fn words(values: Vec<Self>) -> Vec<String>;
+trait FormatElements: Element {
+    fn format_elements(values: Vec<Self>) -> Vec<String>;
 }
 
 macro_rules! plain {
     ($($type:ident)*) => {
-        $(impl Shown for $type {
-            fn words(values: Vec<$type>) -> Vec<String> {
-                aligned(values.iter().map($type::to_string).collect())
+        $(impl FormatElements for $type {
+            fn format_elements(values: Vec<$type>) -> Vec<String> {
+                right_align(values.iter().map($type::to_string).collect())
             }
         })*
     };
@@ -43,9 +43,9 @@ macro_rules! plain {
 
 macro_rules! floats {
     ($($type:ident)*) => {
-        $(impl Shown for $type {
-            fn words(values: Vec<$type>) -> Vec<String> {
-                decimals(&values, "")
+        $(impl FormatElements for $type {
+            fn format_elements(values: Vec<$type>) -> Vec<String> {
+                format_floats(&values, "")
             }
         })*
     };
@@ -53,10 +53,10 @@ macro_rules! floats {
 
 macro_rules! complex {
     ($($type:ident)*) => {
-        $(impl Shown for $type {
-            fn words(values: Vec<$type>) -> Vec<String> {
-                let real = decimals(&values.iter().map(|value| value.re).collect::<Vec<_>>(), "");
-                let imaginary = decimals(&values.iter().map(|value| value.im).collect::<Vec<_>>(), "+");
+        $(impl FormatElements for $type {
+            fn format_elements(values: Vec<$type>) -> Vec<String> {
+                let real = format_floats(&values.iter().map(|value| value.re).collect::<Vec<_>>(), "");
+                let imaginary = format_floats(&values.iter().map(|value| value.im).collect::<Vec<_>>(), "+");
                 let both = real.iter().zip(&imaginary).map(|(real, imaginary)| {
                     let digits = imaginary.trim_end();
                     format!("{real}{digits}j{}", &imaginary[digits.len()..])
@@ -71,29 +71,30 @@ plain! { i8 i16 i32 i64 u8 u16 u32 u64 }
 floats! { f32 f64 }
 complex! { Complex32 Complex64 }
 
-impl Shown for bool {
-    fn words(values: Vec<bool>) -> Vec<String> {
-        let word = |value: &bool| if *value { " True" } else { "False" };
-        values.iter().map(|value| word(value).to_owned()).collect()
+impl FormatElements for bool {
+    fn format_elements(values: Vec<bool>) -> Vec<String> {
+        let item = |value: &bool| if *value { " True" } else { "False" };
+        values.iter().map(|value| item(value).to_owned()).collect()
     }
 }
 
 /// Right-aligns the strings to the longest one.
-fn aligned(words: Vec<String>) -> Vec<String> {
-    let width = words.iter().map(String::len).max().unwrap_or_default();
-    words.iter().map(|word| format!("{word:>width$}")).collect()
+fn right_align(items: Vec<String>) -> Vec<String> {
+    let width = items.iter().map(String::len).max().unwrap_or_default();
+    items.iter().map(|item| format!("{item:>width$}")).collect()
 }
 
 /// Formats floats. `plus` is the prefix of non-negative numbers.
-fn decimals<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
+fn format_floats<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
     let has_exponents = needs_exponents(values);
-    let numbers: Vec<Option<Number>> = values.iter().map(|value| Number::of(*value, has_exponents)).collect();
+    let numbers: Vec<Option<DecimalDigits>> =
+        values.iter().map(|value| DecimalDigits::of(*value, has_exponents)).collect();
     let finite = || numbers.iter().flatten();
     let fraction = finite().map(|number| number.fraction.len()).max().unwrap_or_default();
     let powers = finite().map(|number| number.exponent.trim_start_matches('-').len());
     let exponent = powers.max().unwrap_or_default().max(2);
-    let word = |(value, number): (&F, &Option<Number>)| {
-        let Some(Number { is_negative, whole, fraction: digits, exponent: power }) = number else {
+    let item = |(value, number): (&F, &Option<DecimalDigits>)| {
+        let Some(DecimalDigits { is_negative, whole, fraction: digits, exponent: power }) = number else {
             let text = value.to_string().to_lowercase();
             return if text.starts_with('-') { text } else { format!("{plus}{text}") };
         };
@@ -105,7 +106,7 @@ fn decimals<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
             format!("{sign}{whole}.{digits:<fraction$}")
         }
     };
-    aligned(values.iter().zip(&numbers).map(word).collect())
+    right_align(values.iter().zip(&numbers).map(item).collect())
 }
 
 /// True if NumPy would use scientific notation.
@@ -117,7 +118,7 @@ fn needs_exponents<F: Element>(values: &[F]) -> bool {
 }
 
 /// The decimal digits of a finite number, without trailing zeros.
-struct Number {
+struct DecimalDigits {
     is_negative: bool,
     whole: String,
     fraction: String,
@@ -125,25 +126,29 @@ struct Number {
     exponent: String,
 }
 
-impl Number {
+impl DecimalDigits {
     /// `None` for NaN and infinity.
-    fn of<F: Element + LowerExp>(value: F, has_exponent: bool) -> Option<Number> {
+    fn of<F: Element + LowerExp>(value: F, has_exponent: bool) -> Option<DecimalDigits> {
         if !value.cast::<f64>().is_finite() {
             return None;
         }
         // The shortest representation that round-trips, limited to `DIGITS` decimals.
         let shortest = if has_exponent { format!("{value:e}") } else { value.to_string() };
-        let number = Number::read(&shortest);
+        let number = DecimalDigits::read(&shortest);
         if number.fraction.len() <= DIGITS {
             return Some(number);
         }
-        Some(Number::read(&if has_exponent { format!("{value:.DIGITS$e}") } else { format!("{value:.DIGITS$}") }))
+        Some(DecimalDigits::read(&if has_exponent {
+            format!("{value:.DIGITS$e}")
+        } else {
+            format!("{value:.DIGITS$}")
+        }))
     }
 
-    fn read(text: &str) -> Number {
+    fn read(text: &str) -> DecimalDigits {
         let (digits, exponent) = text.split_once('e').unwrap_or((text, ""));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        Number {
+        DecimalDigits {
             is_negative: whole.starts_with('-'),
             whole: whole.trim_start_matches('-').to_owned(),
             fraction: fraction.trim_end_matches('0').to_owned(),

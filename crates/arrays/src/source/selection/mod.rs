@@ -20,24 +20,24 @@ use crate::view::{Steps, View, ViewAxis};
 /// An ordered selection of indices along one axis, as a sequence of strided runs. No run is empty, and a run of one
 /// index has step 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Places(SmallVec<[Steps; 1]>);
+pub(crate) struct AxisSelection(SmallVec<[Steps; 1]>);
 
 /// A selection along each axis of an array (outer indexing).
-pub(crate) type Area = SmallVec<[Places; 4]>;
+pub(crate) type Area = SmallVec<[AxisSelection; 4]>;
 
 /// The part of an axis selection that falls into one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct BlockPart {
     /// The position of the block.
     pub(crate) block: usize,
     /// The indices in the block.
-    pub(crate) from: Places,
+    pub(crate) from: AxisSelection,
     /// The positions within the selection.
     pub(crate) to: Target,
 }
 
 /// The parts of one axis.
-pub(crate) type Parts = SmallVec<[Part; 2]>;
+pub(crate) type Parts = SmallVec<[BlockPart; 2]>;
 
 /// An [`AxisMap`] with cumulative run ends, for binary search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl From<&AxisMap> for Origin {
     fn from(map: &AxisMap) -> Origin {
         match map {
             AxisMap::Same => Origin::Same,
-            AxisMap::List(places) => Origin::List(Arc::clone(places)),
+            AxisMap::List(indices) => Origin::List(Arc::clone(indices)),
             AxisMap::Runs(runs) => {
                 let ends = runs.iter().scan(0, |end, run| {
                     *end += run.len;
@@ -76,14 +76,14 @@ impl From<&AxisMap> for Origin {
 }
 
 /// The index with this number in a run.
-fn place(run: &Steps, number: usize) -> usize {
+fn nth_index(run: &Steps, number: usize) -> usize {
     run.start.wrapping_add_signed(run.step.wrapping_mul(number as isize))
 }
 
 /// The number of a run's indices, from number `at` on, that are in `span`. Index number `at` must be in it.
-fn staying(run: &Steps, at: usize, span: Span) -> usize {
+fn count_in_span(run: &Steps, at: usize, span: Span) -> usize {
     let left = run.len - at;
-    let here = place(run, at);
+    let here = nth_index(run, at);
     let further = match run.step {
         0 => left,
         step if step > 0 => (span.start + span.len).saturating_sub(here.saturating_add(1)) / step.unsigned_abs(),
@@ -93,7 +93,7 @@ fn staying(run: &Steps, at: usize, span: Span) -> usize {
 }
 
 /// Converts positions to a copy target, which is a list only if they are not consecutive.
-fn target(positions: &Places) -> Target {
+fn target(positions: &AxisSelection) -> Target {
     match positions.single() {
         Some(run) if run.step == 1 => Target::From(run.start),
         _ => Target::List(positions.iter().collect()),
@@ -104,27 +104,27 @@ fn target(positions: &Places) -> Target {
 const CHAINED_MAX: usize = 8;
 
 /// `count` plus the duplicates that may be computed to avoid a copy.
-pub(super) fn with_repeated(count: usize) -> usize {
+pub(super) fn with_duplicates(count: usize) -> usize {
     count.saturating_add(count / 16)
 }
 
-impl Places {
+impl AxisSelection {
     /// The indices `start`, `start + step` and so on.
-    pub(crate) fn run(start: usize, step: isize, len: usize) -> Places {
+    pub(crate) fn run(start: usize, step: isize, len: usize) -> AxisSelection {
         match len {
-            0 => Places::default(),
-            1 => Places(smallvec![Steps { start, step: 1, len }]),
-            _ => Places(smallvec![Steps { start, step, len }]),
+            0 => AxisSelection::default(),
+            1 => AxisSelection(smallvec![Steps { start, step: 1, len }]),
+            _ => AxisSelection(smallvec![Steps { start, step, len }]),
         }
     }
 
     /// The indices of a span.
-    pub(crate) fn of_span(span: Span) -> Places {
-        Places::run(span.start, 1, span.len)
+    pub(crate) fn of_span(span: Span) -> AxisSelection {
+        AxisSelection::run(span.start, 1, span.len)
     }
 
     /// Concatenates runs, and merges those that continue each other.
-    pub(crate) fn of_runs(runs: impl IntoIterator<Item = Steps>) -> Places {
+    pub(crate) fn of_runs(runs: impl IntoIterator<Item = Steps>) -> AxisSelection {
         let mut joined: SmallVec<[Steps; 1]> = SmallVec::new();
         for run in runs.into_iter().filter(|run| run.len > 0) {
             if let Some(last) = joined.last_mut() {
@@ -136,7 +136,7 @@ impl Places {
                     continue;
                 }
                 // Move the second of two indices to the next run: `[9, 0], [1, 2, 3]` becomes `[9], [0, 1, 2, 3]`.
-                let second = place(last, 1);
+                let second = nth_index(last, 1);
                 if last.len == 2 && run.len > 1 && run.step == 1 && second.wrapping_add(1) == run.start {
                     *last = Steps { start: last.start, step: 1, len: 1 };
                     joined.push(Steps { start: second, step: 1, len: run.len + 1 });
@@ -145,7 +145,7 @@ impl Places {
             }
             joined.push(if run.len == 1 { Steps { step: 1, ..run } } else { run });
         }
-        Places(joined)
+        AxisSelection(joined)
     }
 
     /// The number of indices.
@@ -164,7 +164,7 @@ impl Places {
 
     /// The indices in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().flat_map(|run| (0..run.len).map(move |number| place(run, number)))
+        self.0.iter().flat_map(|run| (0..run.len).map(move |number| nth_index(run, number)))
     }
 
     /// The smallest span that has all of the indices.
@@ -178,22 +178,22 @@ impl Places {
     }
 
     /// Maps indices of a view to indices of its base array.
-    fn behind(&self, axis: &ViewAxis) -> Places {
-        let behind = |run: &Steps| Steps {
+    fn to_base(&self, axis: &ViewAxis) -> AxisSelection {
+        let base = |run: &Steps| Steps {
             start: axis.start.wrapping_add_signed((run.start as isize).wrapping_mul(axis.step)),
             step: if run.len == 1 { 1 } else { run.step.wrapping_mul(axis.step) },
             len: run.len,
         };
-        Places(self.0.iter().map(behind).collect())
+        AxisSelection(self.0.iter().map(base).collect())
     }
 
     /// Maps the indices through `origin`. Also returns the positions of the mapped ones, or `None` if all are mapped.
-    pub(crate) fn through(&self, origin: &Origin) -> (Places, Option<Target>) {
+    pub(crate) fn map_through(&self, origin: &Origin) -> (AxisSelection, Option<Target>) {
         let runs = match origin {
             Origin::Same => return (self.clone(), None),
-            Origin::List(places) => {
-                let found = self.iter().filter_map(|place| places.get(place));
-                return (Places::of_runs(found.map(|place| Steps { start: *place, step: 1, len: 1 })), None);
+            Origin::List(indices) => {
+                let found = self.iter().filter_map(|index| indices.get(index));
+                return (AxisSelection::of_runs(found.map(|index| Steps { start: *index, step: 1, len: 1 })), None);
             }
             Origin::Runs(runs) => runs,
         };
@@ -202,11 +202,11 @@ impl Places {
         for wanted in &self.0 {
             let mut at = 0;
             while at < wanted.len {
-                let here = place(wanted, at);
+                let here = nth_index(wanted, at);
                 let number = runs.partition_point(|run| run.end <= here);
                 let start = number.checked_sub(1).and_then(|before| runs.get(before)).map_or(0, |run| run.end);
                 let run = runs.get(number).copied().unwrap_or(OriginRun { end: here.saturating_add(1), from: None });
-                let len = staying(wanted, at, Span { start, len: run.end.saturating_sub(start) });
+                let len = count_in_span(wanted, at, Span { start, len: run.end.saturating_sub(start) });
                 if let Some((first, step)) = run.from {
                     let start = first.wrapping_add_signed(step.wrapping_mul((here - start) as isize));
                     found.push(Steps { start, step: step.wrapping_mul(wanted.step), len });
@@ -216,7 +216,7 @@ impl Places {
                 position += len;
             }
         }
-        let (found, positions) = (Places::of_runs(found), Places::of_runs(positions));
+        let (found, positions) = (AxisSelection::of_runs(found), AxisSelection::of_runs(positions));
         let has_gaps = positions.len() < position;
         (found, has_gaps.then(|| target(&positions)))
     }
@@ -228,10 +228,10 @@ impl Places {
         for run in &self.0 {
             let mut at = 0;
             while at < run.len {
-                let here = place(run, at);
+                let here = nth_index(run, at);
                 let block = cuts.block_of(here);
                 let span = cuts.span(block);
-                let len = staying(run, at, span);
+                let len = count_in_span(run, at, span);
                 let from = Steps { start: here.wrapping_sub(span.start), step: run.step, len };
                 found.push((block, from, Steps { start: position, step: 1, len }));
                 at += len;
@@ -240,10 +240,10 @@ impl Places {
         }
         found.sort_by_key(|part| part.0);
         let blocks = found.chunk_by(|one, next| one.0 == next.0);
-        let part = |same: &[(usize, Steps, Steps)]| Part {
+        let part = |same: &[(usize, Steps, Steps)]| BlockPart {
             block: same.first().map_or(0, |part| part.0),
-            from: Places::of_runs(same.iter().map(|part| part.1)),
-            to: target(&Places::of_runs(same.iter().map(|part| part.2))),
+            from: AxisSelection::of_runs(same.iter().map(|part| part.1)),
+            to: target(&AxisSelection::of_runs(same.iter().map(|part| part.2))),
         };
         blocks.map(part).collect()
     }
@@ -254,15 +254,15 @@ impl Places {
         let part = |(number, run): (usize, &Steps)| {
             let to = Target::From(position);
             position += run.len;
-            Part { block: number, from: Places(smallvec![*run]), to }
+            BlockPart { block: number, from: AxisSelection(smallvec![*run]), to }
         };
         self.0.iter().enumerate().map(part).collect()
     }
 
     /// The positions of these indices within `others`; `None` unless `others` has few runs and each run is within one.
-    fn among(&self, others: &Places) -> Option<Places> {
+    fn positions_in(&self, others: &AxisSelection) -> Option<AxisSelection> {
         if self == others {
-            return Some(Places::run(0, 1, self.len()));
+            return Some(AxisSelection::run(0, 1, self.len()));
         }
         let count = others.0.len();
         if count > CHAINED_MAX {
@@ -277,20 +277,20 @@ impl Places {
             let before: usize = others.0[..at].iter().map(|run| run.len).sum();
             Some(Steps { start: before + found.start, ..found })
         });
-        runs.collect::<Option<Vec<Steps>>>().map(Places::of_runs)
+        runs.collect::<Option<Vec<Steps>>>().map(AxisSelection::of_runs)
     }
 
     /// A selection that contains both: a chain with few duplicates, or a single ascending run, which may include many
     /// other indices. `None` if there is neither.
-    fn joined(&self, other: &Places) -> Option<Places> {
+    fn union(&self, other: &AxisSelection) -> Option<AxisSelection> {
         let (Some(one), Some(two)) = (self.single(), other.single()) else {
             if !self.is_chain() || !other.is_chain() {
                 return None;
             }
-            let spanned = || Places::of_span(self.span()).joined(&Places::of_span(other.span()));
-            let chains = [self.continued(other), other.continued(self)];
-            let shortest = chains.into_iter().flatten().min_by_key(Places::len);
-            return shortest.filter(|chain| chain.len() <= with_repeated(chain.span().len)).or_else(spanned);
+            let spanned = || AxisSelection::of_span(self.span()).union(&AxisSelection::of_span(other.span()));
+            let chains = [self.extend_chain(other), other.extend_chain(self)];
+            let shortest = chains.into_iter().flatten().min_by_key(AxisSelection::len);
+            return shortest.filter(|chain| chain.len() <= with_duplicates(chain.span().len)).or_else(spanned);
         };
         let step = match (one.len, two.len) {
             (0 | 1, _) => two.step.unsigned_abs(),
@@ -302,18 +302,18 @@ impl Places {
         let start = one.start.min(two.start);
         let end = (one.start + one.len).max(two.start + two.len);
         let is_aligned = one.start.abs_diff(two.start).is_multiple_of(step);
-        is_aligned.then(|| Places::run(start, step as isize, (end - start).div_ceil(step)))
+        is_aligned.then(|| AxisSelection::run(start, step as isize, (end - start).div_ceil(step)))
     }
 }
 
 /// The positions of a run's indices within another run, if that has them all.
 fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
-    let number = |place: usize| {
-        let distance = place.wrapping_sub(whole.start) as isize;
+    let number = |index: usize| {
+        let distance = index.wrapping_sub(whole.start) as isize;
         let number = distance.checked_div(whole.step).filter(|number| number * whole.step == distance)?;
         usize::try_from(number).ok().filter(|number| *number < whole.len)
     };
-    let (first, last) = (number(run.start)?, number(place(run, run.len - 1))?);
+    let (first, last) = (number(run.start)?, number(nth_index(run, run.len - 1))?);
     let step = if run.len == 1 { 1 } else { (last as isize - first as isize) / (run.len as isize - 1) };
     // If the steps do not match, the indices between the ends are not in `whole`.
     (run.len == 1 || step * whole.step == run.step).then_some(Steps { start: first, step, len: run.len })
@@ -321,38 +321,38 @@ fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
 
 /// The number of elements in an area.
 pub(crate) fn volume(area: &Area) -> usize {
-    area.iter().fold(1, |volume: usize, places| volume.saturating_mul(places.len()))
+    area.iter().fold(1, |volume: usize, indices| volume.saturating_mul(indices.len()))
 }
 
 /// The number of indices along each axis.
 pub(crate) fn lens(area: &Area) -> Dims {
-    area.iter().map(Places::len).collect()
+    area.iter().map(AxisSelection::len).collect()
 }
 
 /// The area of a rectangular region.
 pub(crate) fn area_of(spans: &Spans) -> Area {
-    spans.iter().map(|span| Places::of_span(*span)).collect()
+    spans.iter().map(|span| AxisSelection::of_span(*span)).collect()
 }
 
 /// Maps an area of a view to its base array. [`View::apply`] gives those elements the shape of the area.
-pub(crate) fn behind(view: &View, area: &Area) -> Area {
+pub(crate) fn to_base(view: &View, area: &Area) -> Area {
     let along = |axis: &ViewAxis| match axis.axis.and_then(|own| area.get(usize::from(own))) {
-        Some(places) if axis.step != 0 => places.behind(axis),
-        Some(places) => Places::run(axis.start, 1, places.len().min(1)),
-        None => Places::run(axis.start, 1, 1),
+        Some(indices) if axis.step != 0 => indices.to_base(axis),
+        Some(indices) => AxisSelection::run(axis.start, 1, indices.len().min(1)),
+        None => AxisSelection::run(axis.start, 1, 1),
     };
     view.axes.iter().map(along).collect()
 }
 
 /// The positions of an area's indices within another area; `None` if that does not have them all.
-pub(crate) fn among(area: &Area, others: &Area) -> Option<Area> {
-    area.iter().zip(others).map(|(own, others)| own.among(others)).collect()
+pub(crate) fn positions_in(area: &Area, others: &Area) -> Option<Area> {
+    area.iter().zip(others).map(|(own, others)| own.positions_in(others)).collect()
 }
 
 /// Merges two areas; `None` unless that saves a quarter of their elements. The shifted slices of a stencil are thus
 /// read once, and distant slices separately.
-pub(crate) fn joined(one: &Area, other: &Area) -> Option<Area> {
-    let joined: Area = one.iter().zip(other).map(|(one, other)| one.joined(other)).collect::<Option<_>>()?;
+pub(crate) fn union(one: &Area, other: &Area) -> Option<Area> {
+    let joined: Area = one.iter().zip(other).map(|(one, other)| one.union(other)).collect::<Option<_>>()?;
     let apart = volume(one).saturating_add(volume(other));
     (volume(&joined) <= apart - apart / 4).then_some(joined)
 }
@@ -361,12 +361,15 @@ pub(crate) fn joined(one: &Area, other: &Area) -> Option<Area> {
 ///
 /// # Errors
 /// If one of them does not exist.
-pub(crate) fn pick<'a>(chunk: &Chunk, places: impl IntoIterator<Item = &'a Places>) -> Result<Chunk, KernelError> {
+pub(crate) fn pick<'a>(
+    chunk: &Chunk,
+    indices: impl IntoIterator<Item = &'a AxisSelection>,
+) -> Result<Chunk, KernelError> {
     let mut picked = chunk.clone();
-    for (axis, places) in places.into_iter().enumerate() {
-        picked = match places.single() {
+    for (axis, indices) in indices.into_iter().enumerate() {
+        picked = match indices.single() {
             Some(run) => picked.select(axis, run.start, run.step, run.len)?,
-            None => take(&picked, axis, &places.iter().collect::<Vec<_>>())?,
+            None => take(&picked, axis, &indices.iter().collect::<Vec<_>>())?,
         };
     }
     Ok(picked)
@@ -377,8 +380,11 @@ pub(crate) fn pick<'a>(chunk: &Chunk, places: impl IntoIterator<Item = &'a Place
 ///
 /// # Errors
 /// The first error of `visit`.
-pub(crate) fn combined<E>(axes: &[Parts], mut visit: impl FnMut(&[&Part]) -> Result<(), E>) -> Result<(), E> {
-    let Some(mut chosen) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<[&Part; 4]>>>() else {
+pub(crate) fn for_each_combination<E>(
+    axes: &[Parts],
+    mut visit: impl FnMut(&[&BlockPart]) -> Result<(), E>,
+) -> Result<(), E> {
+    let Some(mut chosen) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<[&BlockPart; 4]>>>() else {
         return Ok(());
     };
     let mut position = Dims::from_elem(0, axes.len());

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use super::consolidated;
 use crate::error::ArrayError;
-use crate::formats::errors::refused;
-use crate::formats::zarr::metadata::{Described, Found, group_file, inspect_folder};
+use crate::formats::errors::file_error;
+use crate::formats::zarr::metadata::{Described, ZarrNode, group_file, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
 /// The parent groups of an array: its ancestor directories, starting at the first whose name ends in `.zarr`.
@@ -29,38 +29,40 @@ pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Resu
     blobs::check_writable(target)?;
     for above in groups_above(target) {
         match inspect_folder(above)? {
-            Found::Array(_) => return Err(refused(above, "this is an array, which cannot contain another array")),
-            Found::Group(other) if other != version => {
-                return Err(refused(
+            ZarrNode::Array(_) => {
+                return Err(file_error(above, "this is an array, which cannot contain another array"));
+            }
+            ZarrNode::Group(other) if other != version => {
+                return Err(file_error(
                     above,
                     format!("this is a group of another Zarr version: set the version to {other:?}"),
                 ));
             }
-            Found::Group(_) | Found::Nothing => {}
+            ZarrNode::Group(_) | ZarrNode::Nothing => {}
         }
     }
     let problem = match inspect_folder(target)? {
-        Found::Array(_) if overwrite => return Ok(true),
-        Found::Array(_) => "there is an array already: set overwrite to replace it, or choose another path",
-        Found::Group(_) => "there is a group: add a name for the array to the path",
-        Found::Nothing if !is_url(target) && Path::new(target).is_file() => "there is a file: choose another path",
-        Found::Nothing => {
+        ZarrNode::Array(_) if overwrite => return Ok(true),
+        ZarrNode::Array(_) => "there is an array already: set overwrite to replace it, or choose another path",
+        ZarrNode::Group(_) => "there is a group: add a name for the array to the path",
+        ZarrNode::Nothing if !is_url(target) && Path::new(target).is_file() => "there is a file: choose another path",
+        ZarrNode::Nothing => {
             let names = blobs::names(target)?;
             if names.is_empty() {
                 return Ok(false);
             }
-            let is_rest = names.iter().all(|name| is_chunk(name));
-            if is_rest && overwrite {
+            let is_partial_array = names.iter().all(|name| is_chunk(name));
+            if is_partial_array && overwrite {
                 return Ok(true);
             }
-            if is_rest {
+            if is_partial_array {
                 "there is a part of an array: set overwrite to replace it, or choose another path"
             } else {
                 "there are other files: choose another path"
             }
         }
     };
-    Err(refused(target, problem))
+    Err(file_error(target, problem))
 }
 
 /// True for the names of chunks, and of folders of them.
@@ -72,7 +74,7 @@ fn is_chunk(name: &str) -> bool {
 /// Writes group metadata to the parent directories that lack it.
 fn write_groups(target: &str, version: ZarrVersion) -> Result<(), ArrayError> {
     for above in groups_above(target) {
-        if inspect_folder(above)? == Found::Nothing {
+        if inspect_folder(above)? == ZarrNode::Nothing {
             write_files(above, &[group_file(version)])?;
         }
     }
@@ -87,7 +89,7 @@ fn write_files(root: &str, files: &[Described]) -> Result<(), ArrayError> {
 }
 
 /// Creates a hidden temporary directory next to `target`, with the array's metadata. It is removed on drop.
-pub(super) fn begin(target: &str, files: &[Described]) -> Result<TempDir, ArrayError> {
+pub(super) fn create_temp_directory(target: &str, files: &[Described]) -> Result<TempDir, ArrayError> {
     let made = || -> io::Result<TempDir> {
         let path = Path::new(target);
         let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
@@ -96,13 +98,13 @@ pub(super) fn begin(target: &str, files: &[Described]) -> Result<TempDir, ArrayE
         fs::create_dir_all(above)?;
         tempfile::Builder::new().prefix(&format!(".{}.", name.to_string_lossy())).suffix(".part").tempdir_in(above)
     };
-    let folder = made().map_err(|error| refused(target, error.to_string()))?;
+    let folder = made().map_err(|error| file_error(target, error.to_string()))?;
     write_files(&folder.path().display().to_string(), files)?;
     Ok(folder)
 }
 
 /// Renames the complete array to `target`, replacing any existing array.
-pub(super) fn put_in_place(
+pub(super) fn commit_directory(
     folder: &TempDir,
     target: &str,
     version: ZarrVersion,
@@ -111,7 +113,7 @@ pub(super) fn put_in_place(
     // Another writer may have used the destination in the meantime.
     check(target, version, overwrite)?;
     write_groups(target, version)?;
-    replace(folder.path(), Path::new(target)).map_err(|error| refused(target, error.to_string()))?;
+    replace(folder.path(), Path::new(target)).map_err(|error| file_error(target, error.to_string()))?;
     consolidated::update(target, version)
 }
 
@@ -133,7 +135,7 @@ fn replace(new: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// Writes the metadata, which turns the chunks in an object store into an array.
-pub(super) fn describe(target: &str, files: &[Described], version: ZarrVersion) -> Result<(), ArrayError> {
+pub(super) fn write_metadata(target: &str, files: &[Described], version: ZarrVersion) -> Result<(), ArrayError> {
     write_groups(target, version)?;
     write_files(target, files)?;
     consolidated::update(target, version)
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_known_by_their_names() {
+    fn chunks_are_recognized_by_their_names() {
         assert!(["c/", "c", "0.0", "12", "0/"].into_iter().all(is_chunk));
         assert!(!["notes.txt", "zarr.json", ".zattrs", "", "data/"].into_iter().any(is_chunk));
     }
