@@ -1,21 +1,26 @@
 //! Data frames and SQL: Apache DataFusion plans and optimizes queries, and the cluster's workers run them.
 //!
-//! [`Frames`] holds a session of DataFusion, with all of its SQL and its `DataFrame`. Only the physical plan runs
-//! elsewhere: `cut` divides it into stages, and each partition of a stage is a task (`stage`).
+//! [`Frames`] wraps a DataFusion session, with all of its SQL and its `DataFrame` API. Only execution is distributed:
+//! the physical plan is split into stages, and each partition of a stage is a task.
 //!
 //! ```text
-//!  client:  SQL -> logical plan -> physical plan (planner) -> stages (cut), equal ones only once (statement)
-//!           -> encoded (codec) and compared (guard) -> tasks, all submitted at once (mesh_exec)
-//!  worker:  plan decoded (codec) -> one partition of it (slice) -> run (stage) -> an output in parts (sink, batches)
+//!  client:  SQL -> logical plan (sql, semantics) -> physical plan -> stages (plan) -> protobuf (codec) -> tasks (exec)
+//!  worker:  decode the plan (codec) -> slice it to one partition -> execute -> a partitioned output (exec)
 //! ```
 //!
-//! Tasks write files too (`write`). The client gives them their names when all are complete (`write_exec`), and
-//! protects existing files (`existing`). CSV, JSON and most Parquet files have readers of their own (`csv`, `json`,
-//! `parquet_scan`). Joins are ordered by guesses of their rows (`estimate`), and tell scans their keys (`keys`).
+//! | module | contents |
+//! |---|---|
+//! | `sql` | parsing, parameter binding, and limits on the size of statements |
+//! | `semantics` | corrections where DataFusion departs from the SQL standard |
+//! | `plan` | physical optimizer rules, cardinality estimates, and stages |
+//! | `codec` | serialization of stage plans |
+//! | `exec` | task submission, shuffle exchanges, memory limits and spilling |
+//! | `read`, `write` | tables over files, with readers for CSV, JSON and Parquet; `COPY` and `INSERT` |
+//! | [`files`] | object stores, and the placement of scans on the nodes that have the files |
+//! | `rows`, `python` | conversion to and from bags; queries from Python clients |
 //!
-//! A task's inputs are the outputs of other stages' tasks, which a leaf of its plan reads (`exchange`). They lie in the
-//! store of the worker that made them, are spilled when memory is short, and are computed again if the worker is lost.
-//! Each reader fetches only its part.
+//! A task's inputs are the outputs of upstream stages. These stay in the store of the worker that produced them, spill
+//! under memory pressure, and are recomputed if the worker is lost. Each consumer fetches only its own part.
 
 mod codec;
 mod exec;

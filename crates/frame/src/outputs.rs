@@ -41,7 +41,7 @@ pub async fn outputs(frame: DataFrame) -> Result<(Cluster, Vec<Future<Parts>>), 
     rows::outputs(frame).await
 }
 
-/// A frame of partitions that the cluster holds, until nobody uses it. There is at least one.
+/// Creates a frame over one or more partitions in the cluster. They are released when the frame is no longer used.
 ///
 /// # Errors
 /// If two columns have the same name.

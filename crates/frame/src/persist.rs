@@ -1,4 +1,4 @@
-//! Frames that are computed once and stay in the cluster.
+//! Persisted frames, which are computed once and cached on the workers.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Persist for DataFrame {
         let plan = state.create_physical_plan(&plan).await?;
         let (outputs, plan) = store(plan, &state).await?;
         let table = StoredTable::new(plan.schema(), outputs, plan.output_ordering().cloned());
-        // Fails for columns of the same name while the old table is still there.
+        // Reject duplicate column names before the old table is deregistered.
         DFSchema::try_from(plan.schema())?;
         let context = SessionContext::new_with_state(state);
         context.deregister_table(name)?;
@@ -81,7 +81,7 @@ pub(crate) async fn store(
 ) -> Result<(Vec<Future<Parts>>, Arc<dyn ExecutionPlan>)> {
     let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster)?;
     let plan = with_subqueries_run(plan, state).await?;
-    // The subqueries may have left outputs in it.
+    // Reuse the plan's statement, which may hold stage outputs that the subqueries have computed.
     let mut statement = Arc::default();
     let whole = plan.transform_down(|node| {
         Ok(match node.downcast_ref::<MeshExec>() {

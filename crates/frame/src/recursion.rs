@@ -1,8 +1,8 @@
-//! Gives recursion over deep plans and expressions enough stack. It refuses those that are too deep even after
-//! `chains` has flattened them.
+//! Stack overflow protection for deep plans and expressions, and limits on their depth.
 //!
-//! DataFusion recurses into such trees, and a client's threads may have small stacks. The recursion moves to a new
-//! stack if its thread's is short.
+//! DataFusion recurses into these trees, and a client's threads may have small stacks. So the recursion switches to a
+//! new stack segment when little space is left. Trees that are still too deep after `sql::chains` has flattened them
+//! are rejected.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -21,7 +21,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::sql::syntax_tree::{Rewriter, visit};
 
-/// The deepest nesting of a statement's expressions, and of its operators.
+/// The maximum nesting depth of a statement's expressions, and of its operators.
 pub(crate) const LEVELS_MAX: usize = 1_000;
 
 /// The largest number of operators in a plan. A view or CTE counts once for each use, so that a short statement can have
@@ -31,22 +31,21 @@ const OPERATORS_MAX: usize = 200_000;
 /// The largest number of operators and operands in one chain.
 const CHAIN_TOKENS_MAX: usize = 1_000_000;
 
-/// The stack that a token of a chain takes when a syntax tree is dropped before it is flattened.
+/// Stack bytes per token for dropping a syntax tree that has not been flattened.
 const TOKEN_BYTES: usize = 128;
 
-/// With less stack left than this, the next step into a plan or an expression gets a new one of `STEP_STACK_BYTES`.
+/// With less stack left than this, the next recursive call gets a new segment of `STACK_SEGMENT_BYTES`.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_STACK_BYTES: usize = 4 << 20;
 
-/// The stack that one level takes when an expression is compared, copied or dropped. This recursion is derived code,
-/// which cannot move to a new stack.
+/// Stack bytes per level for comparing, cloning or dropping an expression. These are derived impls, which cannot grow
+/// the stack.
 const LEVEL_BYTES: usize = if cfg!(debug_assertions) { 24 << 10 } else { 8 << 10 };
 
-/// The stack that one level takes on the thread of the frame's user, where DataFusion recurses to name columns by their
-/// expressions.
+/// Stack bytes per level on the caller's thread, where DataFusion recurses to derive column names from expressions.
 const USERS_LEVEL_BYTES: usize = if cfg!(debug_assertions) { 12 << 10 } else { 5 << 9 };
 
-/// The largest stack of a statement. The system provides its memory only as far as it is used.
+/// The maximum stack size for a statement. The OS commits only the pages that are used.
 const STATEMENT_STACK_BYTES_MAX: usize = 4 << 30;
 
 /// Every thread has enough stack for this many levels.
@@ -57,15 +56,15 @@ pub(crate) fn step<T>(run: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STEP_BYTES, STEP_STACK_BYTES, run)
 }
 
-/// Runs a task whose encoded plan has this size, on a stack that is large enough. Under `ulimit` that of a task's thread
-/// may be small.
+/// Runs a task on a stack that is large enough for an encoded plan of this size. `ulimit` may have made the stack of
+/// the task's thread small.
 pub(crate) fn task<T>(plan_bytes: usize, run: impl FnOnce() -> T) -> T {
     const ENCODED_LEVEL_BYTES_MIN: usize = 4;
     let bytes = (plan_bytes / ENCODED_LEVEL_BYTES_MIN).min(LEVELS_MAX) * LEVEL_BYTES;
     stacker::maybe_grow(bytes, bytes + STEP_STACK_BYTES, run)
 }
 
-/// Polls a future that recurses into expressions of this many levels, and drops it, on a stack that is large enough.
+/// Polls and drops `future` on a stack that is large enough for expressions of depth `levels`.
 pub(crate) async fn statement<F: Future>(levels: usize, future: F) -> F::Output {
     if levels <= LEVELS_SHALLOW {
         return future.await;
@@ -110,7 +109,7 @@ pub(crate) fn levels_max() -> usize {
     stacker::remaining_stack().map_or(usize::MAX, |bytes| bytes / USERS_LEVEL_BYTES)
 }
 
-/// Fails if a parsed statement is too deep. `stack_levels` is the result of [`levels_max`] on the user's thread.
+/// Fails if a parsed statement is too deep. `stack_levels` is the result of [`levels_max`] on the caller's thread.
 pub(crate) fn check_statement(statement: &mut Statement, stack_levels: usize) -> Result<()> {
     let mut levels = Levels::default();
     visit(statement, &mut levels)?;
@@ -203,7 +202,7 @@ pub(crate) fn check_nesting(levels: usize) -> Result<()> {
     check_expression(levels, usize::MAX)
 }
 
-/// The largest number of expression levels in a plan.
+/// The maximum expression depth in a plan.
 pub(crate) fn levels(plan: &LogicalPlan) -> Result<usize> {
     let mut most = 0;
     plan.apply_with_subqueries(|node| {
@@ -228,19 +227,19 @@ fn levels_of(expr: &Expr) -> Result<usize> {
     Ok(most)
 }
 
-/// An upper estimate of the expression levels in a statement, from its text: each operator and operand counts as a
-/// level, and a comma starts over. Each query adds the levels of its operators.
+/// An upper bound on the expression depth of a statement, from its tokens: each operator and operand counts as a
+/// level, and a comma resets the count. Each query adds the levels of its operators.
 fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
     let tokens = dialect_from_str(dialect).map(|dialect| Tokenizer::new(&*dialect, sql).tokenize());
-    // The parser fails for a string that has no tokens.
+    // The parser will report the tokenizer's error.
     let Some(Ok(tokens)) = tokens else { return 0 };
     let keywords = [Keyword::SELECT, Keyword::VALUES, Keyword::JOIN];
     let is_query = |token: &&Token| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
     let query_levels = 4 * tokens.iter().filter(is_query).count();
     let (mut most, mut words) = (0, 0);
-    // The largest count of words so far within the innermost open parenthesis.
+    // The maximum token count so far within the innermost open parenthesis.
     let mut inner = 0;
-    // For each open parenthesis: the count of words before it, and `inner` of the one around it.
+    // For each open parenthesis: the token count before it, and the `inner` of the enclosing one.
     let mut outer: Vec<(usize, usize)> = Vec::new();
     for token in tokens {
         match token {
@@ -250,7 +249,7 @@ fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
                 inner = words;
             }
             Token::RParen | Token::RBracket => {
-                // An operator behind the parenthesis is a level above the deeper of its two sides.
+                // An operator after the parenthesis is one level above the deeper of its operands.
                 let (before, inner_before) = outer.pop().unwrap_or_default();
                 words = before.max(inner - before) + 1;
                 inner = inner.max(inner_before);

@@ -21,7 +21,7 @@ use crate::settings::SessionSettings;
 use crate::sql::plan_text;
 use starling_frame_common::FrameError;
 
-/// The largest size of a join's smaller side that is sent whole to every worker, if the size is known.
+/// The largest build side that is broadcast to every worker, if its size is known.
 const BROADCAST_BYTES_MAX: usize = 16 << 20;
 const BROADCAST_ROWS_MAX: usize = 1_000_000;
 
@@ -131,22 +131,22 @@ fn config(cluster: &Cluster) -> SessionConfig {
     let options = config.options_mut();
     // These features share state between the partitions of a plan, which here run in different processes.
     options.execution.enable_file_stream_work_stealing = false;
-    // With a small side on every worker the other side needs no exchange, and its scan can be filtered by the small
-    // one. Each task builds its own hash table.
+    // With a broadcast build side, the probe side needs no shuffle, and its scan can be filtered by the build side's
+    // keys. Each task builds its own hash table.
     options.optimizer.hash_join_single_partition_threshold = BROADCAST_BYTES_MAX;
     options.optimizer.hash_join_single_partition_threshold_rows = BROADCAST_ROWS_MAX;
     // DataFusion's logical and physical plans disagree on whether `x IS TRUE` is nullable, and this check refuses that.
     options.execution.skip_physical_aggregate_schema_check = true;
-    // The filter that `min` and `max` give to a scan drops rows that another aggregate of the query needs, as in
-    // `min(a), max(a + b)`, or one whose values have all been NULL so far.
+    // The dynamic filter of `min` and `max` drops rows that another aggregate needs: in `min(a), max(a + b)`, or if an
+    // aggregate has seen only NULLs so far.
     options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-    // Errors then have their place in the statement.
+    // Errors then include their position in the statement.
     options.sql_parser.collect_spans = true;
     config
 }
 
-/// The number of partitions of exchanges: two for each slot, so that a slow last task holds up few slots. Large
-/// clusters have one for each slot, since each task of a stage reads from all tasks of the stage before.
+/// The number of shuffle partitions: two per slot, so that a straggler leaves few slots idle. Large clusters get one
+/// per slot, because each task reads from all tasks of the upstream stage.
 fn partitions_for(slots: u32) -> usize {
     let slots = slots.max(1) as usize;
     if slots <= 64 { slots * 2 } else { slots }

@@ -1,4 +1,4 @@
-//! Dictionaries of dictionaries, which Arrow IPC cannot encode.
+//! Flattens nested dictionaries, which Arrow IPC cannot encode.
 
 use std::sync::Arc;
 

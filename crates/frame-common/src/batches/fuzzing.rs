@@ -1,4 +1,4 @@
-//! A valid Arrow IPC stream, with any types and lengths beside it.
+//! Fuzz target for decoding batches: a valid Arrow IPC stream with arbitrary types and lengths.
 
 use std::sync::LazyLock;
 

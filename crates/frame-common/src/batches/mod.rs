@@ -1,6 +1,6 @@
-//! The record batches that one stage hands to the next. On their own node they are live values; to another node they
-//! travel as Arrow IPC. Outputs that are large for the worker's memory go to its disk at once, and are read one batch
-//! at a time.
+//! Shuffle data: the record batches that one stage passes to the next. They stay decoded on their own node, and travel to
+//! other nodes as Arrow IPC. Outputs that are large for the worker's memory are spilled immediately, and are read back
+//! one batch at a time.
 
 mod flat;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -131,7 +131,7 @@ impl Batches {
         self.batches.iter().map(OutputBatch::rows).sum()
     }
 
-    /// Cuts the rows into `count` runs of equal length, wherever the batches end. Whole batches stay where they are.
+    /// Splits the rows into `count` runs of equal length. Batches that need no slicing stay in memory or on disk.
     pub fn split(&self, count: usize) -> Result<Vec<Batches>, ArrowError> {
         let mut runs = vec![Vec::new(); count.max(1)];
         let run_rows = (self.rows() as usize).div_ceil(runs.len());
@@ -205,7 +205,7 @@ impl Batches {
             let types = protobuf::Schema::decode(&*types);
             let types = types.map_err(|error| ArrowError::IpcError(format!("malformed types: {error}")))?;
             let types = Schema::try_from(&types).map_err(|error| ArrowError::ExternalError(Box::new(error)))?;
-            // A cast to any other type could take memory by a length that the type only claims.
+            // A cast to any other type could allocate memory for an untrusted length in that type.
             if batches.first().is_some_and(|batch| !flattens_to(&types, batch.schema_ref())) {
                 return Err(ArrowError::IpcError("the types are not those of the batches".to_owned()));
             }
@@ -256,13 +256,13 @@ impl Write for CountedWriter<'_> {
 /// The approximate size of a message without the bytes of its columns, padding included.
 const MESSAGE_HEAD_BYTES: usize = 4096;
 
-/// The encoded size of a batch. Of buffers that it shares with others only its own rows count.
+/// The encoded size of a batch. For shared buffers, only its own rows count.
 pub fn nbytes_of(batch: &RecordBatch) -> u64 {
     let columns = batch.columns().iter().map(|column| column.to_data());
     columns.map(|data| (data.get_slice_memory_size().unwrap_or_default() + viewed_bytes(&data)) as u64).sum()
 }
 
-/// The size of the strings that the views in an array name. Arrow leaves them out of the size of a slice.
+/// The size of the strings that an array's views refer to. Arrow omits them from the size of a slice.
 fn viewed_bytes(data: &ArrayData) -> usize {
     let texts = match data.data_type() {
         DataType::Utf8View | DataType::BinaryView => {

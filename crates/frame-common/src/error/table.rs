@@ -1,4 +1,4 @@
-//! Errors of files that are to be tables.
+//! Errors of opening files as tables.
 
 use datafusion_common::DataFusionError;
 use starling_runtime::command::command_name;

@@ -69,7 +69,7 @@ pub(crate) struct Subqueries {
 /// The parts of an expression that DataFusion's message leaves out.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ExprNode {
-    /// The message of a whole expression as bytes, where nesting is too deep. With a field it is the
+    /// A serialized subexpression, used where messages would nest too deeply. If `field` is set, it is the
     /// [substitute](super::substitutes) of a function.
     #[prost(bytes = "vec", optional, tag = "1")]
     encoded: Option<Vec<u8>>,
@@ -89,7 +89,7 @@ impl PlanEncoder {
         self.subqueries.into_inner()
     }
 
-    /// Runs `encode` one level deeper. The flag says that its message has to be encoded as bytes.
+    /// Runs `encode` one level deeper. The returned flag is true if its message must be embedded as bytes.
     fn level<T>(&self, encode: impl FnOnce() -> Result<T>) -> Result<(T, bool)> {
         let levels = self.levels.get();
         let is_encoded = levels == LEVELS_MAX;
@@ -140,7 +140,7 @@ impl PlanEncoder {
         })
     }
 
-    /// The number that a dynamic filter has in this encoding. The ids of the process would make equal plans different.
+    /// Renumbers a dynamic filter for this encoding. Process-wide ids would make identical plans differ.
     fn number_of(&self, id: u64) -> u64 {
         let mut known = self.filters.borrow_mut();
         let place = known.iter().position(|known| *known == id);
@@ -209,7 +209,7 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
 #[derive(Default)]
 pub(crate) struct PlanDecoder {
     shared: RefCell<HashMap<u64, Arc<dyn PhysicalExpr>>>,
-    /// True if the plan is to run, and not to be compared. Its expressions then limit their memory.
+    /// True if the plan is decoded for execution rather than for comparison. Its expressions then get size checks.
     is_for_task: bool,
     /// True while the children of an expression are decoded.
     is_in_expr: Cell<bool>,
@@ -291,13 +291,13 @@ fn is_encoded_in_full(literal: &Literal) -> bool {
     is_plain || again().is_some_and(|again| again.data_type() == value.data_type() && again == *value)
 }
 
-/// True for the column that DataFusion has made of `file_row_index()`.
+/// True for the column to which DataFusion rewrites `file_row_index()`.
 fn is_row_index(expr: &Arc<dyn PhysicalExpr>) -> bool {
     let column = expr.downcast_ref::<CastExpr>().and_then(|cast| cast.expr().downcast_ref::<Column>());
     column.is_some_and(|column| column.name().starts_with(ROW_INDEX_COLUMN))
 }
 
-/// The call of `file_row_index()`, of which the scan on the worker makes its own column.
+/// A call of `file_row_index()`, which the scan on the worker rewrites again.
 fn row_index() -> Result<PhysicalExprNode> {
     let call = PhysicalScalarUdfNode {
         name: "file_row_index".to_owned(),
@@ -387,8 +387,8 @@ pub(crate) fn function_of(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUDFExpr> 
     expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()
 }
 
-/// Completes DataFusion's message of a window operator: sets for each function if it ignores NULLs, and replaces
-/// reversed functions by those that they are the reverse of. Returns the indices of the reversed functions.
+/// Completes DataFusion's message of a window operator: sets `ignore_nulls` for each function, and replaces reversed
+/// functions with their forward forms. Returns the indices of the reversed functions.
 fn set_window_flags(exprs: &[Arc<dyn WindowExpr>], window: &mut WindowAggExecNode) -> Result<Vec<u32>> {
     let mut reversed = Vec::new();
     for (number, (expr, message)) in exprs.iter().zip(&mut window.window_expr).enumerate() {
@@ -419,8 +419,7 @@ pub(crate) struct WindowFlags {
 }
 
 impl WindowFlags {
-    /// Reads the flags from the end of the function's debug text, since they are private; `None` if the text ends
-    /// otherwise.
+    /// Parses the flags, which are private, from the end of the function's `Debug` output; `None` if that fails.
     pub(crate) fn of(function: &WindowUDFExpr) -> Option<WindowFlags> {
         let text = format!("{function:?}");
         for (is_reversed, ignores_nulls) in [(false, false), (false, true), (true, false), (true, true)] {

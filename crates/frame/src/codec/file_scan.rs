@@ -1,5 +1,5 @@
-//! Wraps a scan of files for its way to a worker, with the options that DataFusion's encoding leaves out: the
-//! compression of the files, the options of JSON, and what a table's log says about Parquet files.
+//! Wraps a file scan for serialization, with the options that DataFusion's encoding omits: file compression, JSON
+//! options, and the Delta Lake or Iceberg metadata of Parquet files.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +16,7 @@ use crate::plan::node_macros::unchanging;
 use crate::read::json::{JsonRows, JsonScanOptions};
 use crate::read::parquet_adapter::{LakeScan, needs_readers, with_readers};
 
-/// A scan with these options.
+/// A file scan and its extra options.
 #[derive(Debug)]
 pub(crate) struct ScanExec {
     pub(crate) scan: Arc<dyn ExecutionPlan>,
@@ -36,7 +36,7 @@ impl ScanExec {
     /// Wraps a scan; `None` if its encoding is complete.
     ///
     /// # Errors
-    /// The scan reads streams of Arrow IPC, which the encoding cannot tell from files of Arrow IPC.
+    /// The scan reads the Arrow IPC stream format, which the encoding cannot distinguish from the file format.
     pub(crate) fn wrap(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<ScanExec>> {
         let Some(scan) = config_of(plan) else { return Ok(None) };
         if scan.file_source.file_type() == "arrow_stream" {

@@ -1,4 +1,4 @@
-//! The plans of stages with Starling's own operators, with any content.
+//! Fuzz target for decoding stage plans with Starling's own operators.
 
 use std::sync::{Arc, LazyLock};
 

@@ -18,7 +18,7 @@ pub(crate) struct ExtensionNode {
     /// The sink of a [`WriteFilesExec`](crate::write::WriteFilesExec).
     #[prost(bytes = "vec", optional, tag = "4")]
     pub(crate) write: Option<Vec<u8>>,
-    /// The message of a whole plan as bytes, where nesting is too deep.
+    /// A serialized subplan, used where messages would nest too deeply.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub(crate) encoded: Option<Vec<u8>>,
     /// The indices of the reversed functions in the window operator that is the input.
@@ -77,15 +77,15 @@ pub(crate) struct ExchangeNode {
     pub(crate) schema: Option<protobuf::Schema>,
     #[prost(message, optional, tag = "5")]
     pub(crate) partitioning: Option<protobuf::Partitioning>,
-    /// The orders of each output.
+    /// The sort orders of each output.
     #[prost(message, repeated, tag = "6")]
     pub(crate) orderings: Vec<OrderingNode>,
     #[prost(message, optional, tag = "7")]
     pub(crate) constants: Option<ExpressionsNode>,
-    /// Classes of expressions that equal each other.
+    /// Equivalence classes of expressions.
     #[prost(message, repeated, tag = "8")]
     pub(crate) equal: Vec<ExpressionsNode>,
-    /// Expressions that are constant within each partition. Sorts leave them out, and windows need to know why.
+    /// Expressions that are constant within each partition. Sorts omit them, so windows need them to verify their order.
     #[prost(message, optional, tag = "9")]
     pub(crate) partition_constants: Option<ExpressionsNode>,
 }

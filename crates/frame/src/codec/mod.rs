@@ -1,4 +1,4 @@
-//! Encodes the plan of a stage: DataFusion's protobuf encoding, extended by what that leaves out.
+//! Serialization of stage plans: DataFusion's protobuf encoding, with extensions for what it omits.
 //!
 //! ```text
 //!  4 bytes   the length of the values
@@ -68,7 +68,7 @@ pub(crate) struct EncodedPlan {
 /// stage.
 ///
 /// # Errors
-/// A node cannot be sent to workers. [`check`](crate::codec::round_trip::check) finds nodes that would be different after decoding.
+/// A node cannot be encoded. `round_trip` detects nodes that encode, but lose information.
 pub(crate) fn encode(plan: &Arc<dyn ExecutionPlan>) -> Result<EncodedPlan> {
     let plan = Arc::clone(plan).transform_up(sendable).data()?;
     let (encoder, codec) = (PlanEncoder::default(), FrameCodec::default());
@@ -93,7 +93,7 @@ impl EncodedPlan {
         self.bytes.len()
     }
 
-    /// True if workers are sent the same plan with the same results of subqueries.
+    /// True if both have the same encoding and the same subquery results.
     pub(crate) fn is_same(&self, other: &EncodedPlan) -> bool {
         let has_same_values = match (&self.subqueries, &other.subqueries) {
             (None, None) => true,
@@ -105,7 +105,7 @@ impl EncodedPlan {
         has_same_values && self.bytes == other.bytes
     }
 
-    /// The bytes that a worker is sent: the plan with the results of its subqueries.
+    /// The bytes to send to a worker: the plan and the results of its subqueries.
     ///
     /// # Errors
     /// A subquery has not been run yet.
@@ -135,7 +135,7 @@ impl EncodedPlan {
     }
 }
 
-/// Replaces a node that would lose something in the encoding.
+/// Replaces a node whose encoding would be lossy with an equivalent one.
 fn sendable(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     if let Some(scan) = ScanExec::wrap(&plan)? {
         return Ok(Transformed::yes(Arc::new(scan)));
@@ -184,8 +184,8 @@ pub(crate) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn Exec
 struct FrameCodec {
     /// The results of subqueries that decoded expressions refer to.
     subqueries: Option<ScalarSubqueryResults>,
-    /// The first operator or expression that could not be encoded, in a sentence. DataFusion's own error holds the text of the whole
-    /// plan and asks for a bug report.
+    /// A message about the first operator or expression that could not be encoded. DataFusion's own error contains the
+    /// whole plan and asks for a bug report.
     refused: OnceLock<String>,
 }
 

@@ -1,7 +1,7 @@
-//! Finds plans that would change in the encoding before they are sent: a stage's plan is decoded as a worker does, and
-//! every operator, expression, aggregate and window function is compared with the original.
+//! Round-trip verification of stage plans. Before a plan is sent, it is decoded as on a worker, and every operator,
+//! expression, aggregate and window function is compared with the original.
 //!
-//! Of a plan with many files or large tables a sample is compared, in which each scan has one file and no table rows.
+//! A plan with many files or large in-memory tables is first reduced to one file per scan and empty tables.
 
 use std::fmt::{self, Debug, Write};
 use std::hash::{BuildHasher, RandomState};
@@ -30,10 +30,10 @@ use super::{EncodedPlan, encode};
 use crate::exec::slice::orders_of;
 use crate::read::csv::CsvScanExec;
 
-/// The largest encoding that is compared whole. Larger ones consist of lists of files or of tables.
+/// The largest encoding that is compared in full. Larger ones are mostly file lists or table data.
 const WHOLE_BYTES_MAX: usize = 64 << 10;
 
-/// Compares a plan with its decoded encoding. `context` must be like a worker's.
+/// Checks that a plan survives encoding and decoding. `context` must match a worker's.
 ///
 /// # Errors
 /// [`DataFusionError::NotImplemented`] names the operator and the part of it that would be lost.
@@ -140,12 +140,12 @@ fn are_same(sent: &[Arc<dyn PhysicalExpr>], got: &[Arc<dyn PhysicalExpr>]) -> Re
     Ok(true)
 }
 
-/// An expression, and the functions that it calls as sums of [`words`].
+/// An expression, and a [`debug_hash`] of each function that it calls.
 type Comparable = (Arc<dyn PhysicalExpr>, Vec<(u64, u64)>);
 
-/// Makes an expression comparable: a dynamic filter, which is never equal to another, becomes a literal, and functions
-/// lose the session's settings, which take long to compare. Functions count as equal if their debug strings have the
-/// same words, since the decoded ones are other objects.
+/// Normalizes an expression for comparison. A dynamic filter, which never equals another, becomes a literal, and
+/// functions lose the session's settings, which are slow to compare. Decoded functions are different objects, so they
+/// are compared by their `Debug` output.
 fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
     static SETTINGS: OnceLock<Arc<ConfigOptions>> = OnceLock::new();
     let mut functions = Vec::new();
@@ -177,7 +177,7 @@ fn is_same_aggregate(sent: &AggregateFunctionExpr, got: &AggregateFunctionExpr) 
         && are_same(&sent.expressions(), &got.expressions())?)
 }
 
-/// The words of an aggregate function's debug text, without the order of its input, which the worker finds out again.
+/// Hashes an aggregate function's `Debug` output, without its input order, which the worker derives again.
 fn words_of_aggregate(function: &AggregateUDF) -> (u64, u64) {
     let unordered = function.clone().with_beneficial_ordering(false).ok().flatten();
     words(unordered.as_ref().unwrap_or(function).inner())
@@ -211,12 +211,12 @@ pub(crate) fn aggregate_of(expr: &Arc<dyn WindowExpr>) -> Option<&AggregateFunct
     plain.or_else(|| expr.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr))
 }
 
-/// True if an aggregate over a window has a `FILTER`. Only the end of its debug text tells.
+/// True if a window aggregate has a `FILTER`. Only its `Debug` output exposes this.
 fn has_filter(expr: &Arc<dyn WindowExpr>) -> bool {
     !format!("{expr:?}").ends_with("filter: None }")
 }
 
-/// The words that an operator shows in `EXPLAIN`, without the order of its input, which the worker finds out again.
+/// Hashes an operator's `EXPLAIN` line, without its input order, which the worker derives again.
 fn shown(plan: &Arc<dyn ExecutionPlan>) -> (u64, u64) {
     const FOUND_OUT: [&str; 2] = [", maintains_sort_order=", ", sort_prefix="];
     let text = format!("{:?}", OperatorText(plan));
@@ -232,12 +232,12 @@ impl Debug for OperatorText<'_> {
     }
 }
 
-/// The sum of the hashes of a debug text's words, and their number. The order of the words does not matter, since
-/// metadata is in hash maps.
+/// The sum of the hashes of the tokens in a value's `Debug` output, and their count. The hash ignores token order,
+/// because metadata is stored in hash maps.
 fn words<T: Debug + ?Sized>(value: &T) -> (u64, u64) {
     static HASHER: OnceLock<RandomState> = OnceLock::new();
     let mut words = Words { hasher: HASHER.get_or_init(RandomState::new), word: String::new(), sum: 0, count: 0 };
-    // Writing to `Words` never fails.
+    // Writing to a `TokenHasher` never fails.
     let _ = write!(words, "{value:?}");
     words.end();
     (words.sum, words.count)

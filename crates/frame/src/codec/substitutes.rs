@@ -1,11 +1,11 @@
-//! Equivalents of the expressions and operators that workers of protocol 10 lack, so that queries run during a rolling
+//! Substitutes for the expressions and operators that protocol 10 workers lack, so that queries run during a rolling
 //! upgrade.
 //!
-//! A plan is sent with the substitute, and with a mark that such a worker ignores. Other workers restore the original.
+//! A plan is sent with the substitute and a marker. Old workers ignore the marker, and new ones restore the original.
 //!
 //! | original | substitute |
 //! |---|---|
-//! | `checked_add(a, b)` and its kin | the operator on decimals, and a cast back that fails on overflow |
+//! | `checked_add(a, b)` and the like | the operator on decimals, and a cast back that fails on overflow |
 //! | `starling_opaque(x)` | a chain of the one term `x` |
 //! | `OpaqueExec` | a projection with such a chain for each column |
 
@@ -24,7 +24,7 @@ use super::messages::malformed;
 use crate::semantics::{CheckedOperator, OpaqueExec, opaque_function};
 use crate::sql::chains::chain_function;
 
-/// It holds every integer. A product that Arrow cannot compute in it is too large for all integer types.
+/// Holds every integer. A product that overflows this type overflows every integer type.
 const WIDE: DataType = DataType::Decimal128(20, 0);
 
 /// `None` if every worker knows the function.

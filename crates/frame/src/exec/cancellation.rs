@@ -1,10 +1,10 @@
-//! Stops operators when their task is cancelled.
+//! Cooperative cancellation of operators.
 //!
-//! DataFusion's operators can be interrupted only where they read a source. A join without a condition makes very many
-//! rows of few, and would run on. Here every operator checks before each batch if its task was cancelled. `EXPLAIN` and
-//! downcasts see the original operators.
+//! DataFusion's operators yield only where they read a source, so a cross join of small inputs could run for hours
+//! after its task was cancelled. A wrapper around every operator checks for cancellation before each batch. `EXPLAIN`
+//! and downcasts see the original operators.
 //!
-//! The inputs of sorts also get buffers of their own here, by [`owned`].
+//! The wrapper also compacts the input batches of sorts, with [`owned`].
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) fn watched(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Execution
     watch(plan, false, &Cancellation::current())
 }
 
-/// `is_sorted` says that a sort reads the plan's batches.
+/// `is_sorted` is true if the plan's parent is a sort.
 fn watch(
     plan: &Arc<dyn ExecutionPlan>,
     is_sorted: bool,
@@ -48,7 +48,7 @@ fn watch(
     Ok(Arc::new(WatchedExec { inner, is_sorted, cancellation: cancellation.clone() }))
 }
 
-/// The error of a cancelled operator. Nobody reads it.
+/// The error of a cancelled operator. It is never reported.
 fn cancelled() -> DataFusionError {
     DataFusionError::Execution("the task was cancelled".to_owned())
 }

@@ -1,4 +1,4 @@
-//! The leaf of a stage's plan that reads the outputs of another stage.
+//! The shuffle reader: the leaf of a stage's plan that reads the outputs of an upstream stage.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use starling_runtime::parts::Parts;
 use crate::plan::node_macros::unchanging;
 use starling_frame_common::batches::Batches;
 
-/// The way in which the partitions of an [`ExchangeSourceExec`] are put together from a stage's outputs.
+/// How a stage's outputs map to the partitions of an [`ExchangeSourceExec`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExchangeRead {
-    /// Partition `p` is part `p` of every output, one after the other.
+    /// Partition `p` is the concatenation of part `p` of every output.
     Part,
-    /// Partition `p` is part `p` of every output, merged in their common order.
+    /// Partition `p` is the sorted merge of part `p` of every output.
     MergePart,
-    /// There is one partition: all outputs, one after the other.
+    /// There is one partition: the concatenation of all outputs.
     Gather,
     /// Partition `p` is output `p`.
     Each,
@@ -38,7 +38,7 @@ impl ExchangeRead {
     }
 }
 
-/// Reads the outputs of a stage. A task has them in the [`TaskInputs`] of its session.
+/// Reads the outputs of a stage, from the [`TaskInputs`] in the task's session.
 #[derive(Debug)]
 pub(crate) struct ExchangeSourceExec {
     /// The number of the stage in the query.
@@ -185,7 +185,7 @@ impl ExecutionPlan for ExchangeSourceExec {
 }
 
 impl ExchangeSourceExec {
-    /// Merges a part of all outputs, each of which becomes a partition of a leaf of its own.
+    /// Merges one part of all outputs, by exposing each output as a partition of a temporary leaf.
     fn merge(
         &self,
         outputs: Vec<Arc<Parts>>,

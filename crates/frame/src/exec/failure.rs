@@ -1,5 +1,5 @@
-//! Turns the failure of a query's task into the error that DataFusion gives when it runs alone, so that programs can
-//! tell a division by zero from a missing file. The message ends with the task and its node.
+//! Converts a task failure back to the original `DataFusionError` variant, so that programs can distinguish a division
+//! by zero from a missing file. The task and its node are appended to the message.
 
 use std::fmt;
 
@@ -69,7 +69,7 @@ fn error_of_text(message: &str, place: &str) -> Option<DataFusionError> {
         }
         "IO error" => DataFusionError::IoError(std::io::Error::other(text)),
         "Parquet error" => DataFusionError::ParquetError(Box::new(parquet(rest, place)?)),
-        // The place becomes the backtrace, which is shown behind the text. Some kinds of Arrow errors have no text.
+        // The location goes in the backtrace field, which is displayed last. Some Arrow errors have no message.
         "Arrow error" => DataFusionError::ArrowError(Box::new(arrow(rest)?), Some(place.to_owned())),
         _ => return None,
     })

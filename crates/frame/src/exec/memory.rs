@@ -1,5 +1,5 @@
-//! Limits the memory and disk of the operators on a node. They share the disk limit `--spill-limit`, and the directory,
-//! with the node's outputs.
+//! Memory and disk limits for the operators on a node. Operators share the spill directory and `--spill-limit` with
+//! the node's task outputs.
 
 use std::io;
 use std::path::Path;
@@ -22,13 +22,13 @@ use crate::plan::low_memory::merge_join::is_exhausted;
 /// The fraction of a node's memory limit for its operators. The rest is for outputs.
 const OPERATORS_FRACTION: f64 = 0.4;
 
-/// The largest share of the operators' memory that a sort reserves for merging.
+/// A sort reserves at most the operators' memory divided by this for merging.
 const SORT_RESERVATION_SHARE: usize = 16;
 
-/// With this much memory for the operators batches have DataFusion's usual number of rows, with less memory fewer.
+/// With at least this much operator memory, batches have DataFusion's default size. With less, they shrink.
 const FULL_BATCHES_BYTES: usize = 192 << 20;
 
-/// The smallest number of rows of a batch. Smaller ones cost more than their content.
+/// The minimum batch size. Below it, per-batch overhead dominates.
 const BATCH_ROWS_MIN: usize = 1024;
 
 /// The number of bytes that are read from a spill file at a time.
@@ -76,10 +76,10 @@ fn runtime_env(memory: &MemoryConfig, store: &Arc<Store>) -> Result<Arc<RuntimeE
     builder.with_disk_manager_builder(DiskManagerBuilder::default().with_mode(mode)).build_arc()
 }
 
-/// The largest share of the operators' memory for a task's output while that grows.
+/// A task's output may buffer up to the operators' memory divided by this.
 const OUTPUT_SHARE: usize = 4;
 
-/// Counts the memory of a task's output while it grows, and has the scratch file for what exceeds the limit.
+/// Tracks the memory of a task's growing output, and owns the scratch file to which it spills.
 pub(crate) struct OutputRoom {
     max: u64,
     /// The size in bytes of the output's batches in memory.
@@ -90,7 +90,7 @@ pub(crate) struct OutputRoom {
 }
 
 impl OutputRoom {
-    /// The room on this node; `None` if there is no memory limit.
+    /// The budget on this node; `None` if there is no memory limit.
     pub(crate) fn of(memory: &MemoryConfig, store: &Arc<Store>) -> Option<OutputRoom> {
         Some(OutputRoom::new((operators_bytes(memory)? / OUTPUT_SHARE) as u64, store))
     }
@@ -99,13 +99,13 @@ impl OutputRoom {
         OutputRoom { max, used: 0, store: Arc::clone(store), file: None }
     }
 
-    /// Counts this many more bytes. False if they exceed the limit.
+    /// Adds `nbytes` to the usage. Returns false if the usage now exceeds the limit.
     pub(crate) fn takes(&mut self, nbytes: u64) -> bool {
         self.used += nbytes;
         self.used <= self.max
     }
 
-    /// Says that all batches are on disk.
+    /// Resets the usage after a spill.
     pub(crate) fn clear(&mut self) {
         self.used = 0;
     }
@@ -124,7 +124,7 @@ impl OutputRoom {
     }
 }
 
-/// Adds the options that give more memory to an error of an operator that ran out of it.
+/// Adds advice about memory options to an out-of-memory error.
 pub(crate) fn with_remedy(error: DataFusionError, memory: &MemoryConfig) -> DataFusionError {
     if !is_exhausted(&error) {
         return error;

@@ -1,8 +1,8 @@
-//! The memory of a node's operators, and how they share it.
+//! The memory pool of a node's operators.
 //!
-//! Operators that can spill, such as sorts, share it evenly, but leave at least a quarter to those that cannot, and to
-//! what a sort needs while it merges and writes its rows. Without this quarter two sorts at once would fill the memory,
-//! and then neither could spill.
+//! Spillable operators, such as sorts, get equal shares. At least a quarter of the pool is left for unspillable
+//! operators, and for the merge and write phases of sorts. Otherwise two concurrent sorts could fill the pool, and
+//! then neither could spill.
 
 use std::fmt;
 
@@ -24,9 +24,9 @@ pub(crate) struct OperatorPool {
 struct Shares {
     /// The number of operators that can spill.
     spillers: usize,
-    /// The bytes of those operators.
+    /// The bytes reserved by spillable operators.
     spillable: usize,
-    /// The bytes of all others.
+    /// The bytes reserved by unspillable operators.
     fixed: usize,
 }
 
@@ -41,7 +41,7 @@ impl OperatorPool {
 }
 
 impl Shares {
-    /// The bytes that an operator may have in all, if it can spill.
+    /// The maximum reservation of one spillable operator.
     fn spiller_max(&self, limit: usize) -> usize {
         limit.saturating_sub(self.fixed.max(limit / 4)) / self.spillers.max(1)
     }
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(pool.reserved(), 1600);
         drop((sorts, merge));
         assert_eq!(pool.reserved(), 0);
-        // A lone operator may have all that operators which spill may have.
+        // A single operator may use the whole spillable share.
         MemoryConsumer::new("c").with_can_spill(true).register(&pool).try_grow(1200).unwrap();
     }
 }

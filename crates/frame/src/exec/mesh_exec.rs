@@ -1,5 +1,5 @@
-//! The root of a plan that runs on the cluster. It submits the tasks of all stages when it is first polled. Its
-//! partitions are the outputs of the last stage.
+//! `MeshExec`, the client-side root of a distributed plan. It submits the tasks of all stages when it is first polled.
+//! Its partitions are the outputs of the last stage.
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,12 +50,12 @@ use crate::read::skipped_rows::SkippedRows;
 use crate::write::WriteTask;
 use starling_frame_common::batches::Batches;
 
-/// The largest total size of a plan's copies in the arguments of a stage's tasks. Beyond it the plan is sent once, and
+/// The limit on the total size of the plan copies in a stage's task arguments. Above it, the plan is sent once, and
 /// each worker fetches it.
 const PLAN_BYTES_INLINE_MAX: usize = 256 * 1024;
 
-/// The largest plan that is the output of a task, which runs again if its worker is lost. A larger plan has tables in
-/// it and does not fit into a task's arguments: the client scatters it.
+/// The largest plan that is stored as a task output, which is recomputed if its worker is lost. A larger plan contains
+/// table data and exceeds the limit on task arguments, so the client scatters it.
 const PLAN_BYTES_HELD_MAX: usize = 12 << 20;
 
 /// The parts of a session that its queries need.
@@ -66,7 +66,7 @@ pub(crate) struct MeshSession {
     pub(crate) files: MeshFiles,
     /// The runtime with the session's stores of files.
     pub(crate) runtime: Arc<RuntimeEnv>,
-    /// Receives the progress of the running query, if somebody watches.
+    /// Publishes the progress of the running query.
     pub(crate) progress: Arc<watch::Sender<QueryProgress>>,
 }
 
@@ -99,7 +99,7 @@ struct SubmittedStages {
     outputs: Vec<Mutex<Option<Future<Parts>>>>,
     /// The metrics of each stage that was submitted, with its number.
     metrics: Vec<(u32, Future<StageMetrics>)>,
-    /// The task that reports the progress, if somebody watches.
+    /// The Tokio task that reports progress, if there is a subscriber.
     watcher: Option<JoinHandle<()>>,
 }
 
@@ -197,8 +197,8 @@ impl MeshExec {
         &self.whole
     }
 
-    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the future waits for
-    /// its stages and logs these rows.
+    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future waits
+    /// for the stages and logs the skipped rows.
     pub(crate) async fn start(
         &self,
         options: &ConfigOptions,
@@ -263,9 +263,9 @@ struct Submission {
     stages: Arc<PlanStages>,
     settings: Arc<Vec<(String, String)>>,
     wants_metrics: bool,
-    /// The number of the write's run, if the last stage writes files.
+    /// The id of the write attempt, if the last stage writes files.
     write: Option<u64>,
-    /// The beginning of the query, if it is known.
+    /// The query text for task labels, if it is known.
     query: Option<Arc<QueryTitle>>,
 }
 
@@ -374,9 +374,8 @@ impl Submission {
         Ok(tasks)
     }
 
-    /// The outputs that a task reads. If it reads one part of an exchange's outputs, only that part is fetched. This
-    /// works for several exchanges only if the task reads the same part of each; of the others it fetches whole
-    /// outputs.
+    /// The inputs of a task. If it reads one part of an exchange's outputs, only that part is fetched. A task can select
+    /// only one part index, so exchanges that need another index are fetched in full.
     fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
         let mut inputs = StageInputs::default();
         let mut parted = Vec::new();

@@ -24,7 +24,7 @@ pub(crate) struct StageMetrics {
     pub(crate) nbytes: u64,
 }
 
-/// The kind of a metric, which tells how it is added and shown.
+/// The kind of a metric, which determines how it is aggregated and displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum FigureKind {
     OutputRows,
@@ -33,7 +33,7 @@ enum FigureKind {
     SpilledBytes,
     SpilledRows,
     Count,
-    /// The sum of a gauge is its largest value.
+    /// Gauges are aggregated by their maximum.
     Gauge,
     Nanoseconds,
 }
@@ -99,7 +99,7 @@ impl StageMetrics {
     }
 }
 
-/// A metric as a number that can be added; `None` for a point in time, and for metrics that are not a number.
+/// Converts a metric to a number that can be aggregated; `None` for timestamps and non-numeric metrics.
 fn figure(value: &MetricValue) -> Option<(String, FigureKind, u64)> {
     let kind = match value {
         MetricValue::OutputRows(_) => FigureKind::OutputRows,

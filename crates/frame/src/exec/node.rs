@@ -1,4 +1,4 @@
-//! The state that a node's tasks share to run queries: memory, disk and stores of files, and a runtime for each thread.
+//! Per-node query state (memory pool, spill disk, object stores), and a Tokio runtime for each task thread.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use starling_client::CurrentNode;
 
 use super::memory::FrameNode;
 
-/// Calls `take` with the shared state of the node on which the current task runs.
+/// Calls `read` with the shared state of the node on which the current task runs.
 pub(crate) fn with_shared<T>(take: impl FnOnce(&FrameNode) -> Result<T>) -> Result<T> {
     let node =
         CurrentNode::get().ok_or_else(|| DataFusionError::Internal("a stage runs outside of a node".to_owned()))?;
@@ -27,15 +27,15 @@ thread_local! {
     static RUNTIME: RefCell<Option<tokio::runtime::Runtime>> = const { RefCell::new(None) };
 }
 
-/// Calls `run` with this thread's runtime. No task that `run` has spawned is left afterwards.
+/// Calls `run` with this thread's runtime. No Tokio task that `run` spawns outlives the call.
 pub(crate) fn with_runtime<T>(run: impl FnOnce(&tokio::runtime::Runtime) -> T) -> Result<T> {
     let runtime = match RUNTIME.take() {
         Some(runtime) => runtime,
         None => tokio::runtime::Builder::new_current_thread().enable_all().build()?,
     };
     let outcome = run(&runtime);
-    // Operators that are dropped abort their tasks. These keep all that they hold until the runtime runs again or ends.
-    // This thread may get no more work before that: the end of a write waits for whatever still holds the write.
+    // Dropped operators abort their Tokio tasks, which hold their resources until the runtime is polled or shut down.
+    // That may never happen, because finishing a write waits for everything that still holds the write.
     if runtime.metrics().num_alive_tasks() == 0 {
         RUNTIME.set(Some(runtime));
     } else {

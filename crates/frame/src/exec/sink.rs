@@ -1,4 +1,4 @@
-//! Collects the rows of a stage's task as an output, with a part for each partition that reads it.
+//! The shuffle writer: collects a task's rows into an output with one part per downstream partition.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use super::memory::OutputRoom;
 use crate::plan::low_memory::compact::is_owned;
 use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
 
-/// Collects the rows of each part in full batches. This also copies strings out of large buffers, which otherwise every
-/// part would keep. If there is one part, large batches with buffers of their own are not copied.
+/// Coalesces the rows of each part into full batches. This also copies strings out of large buffers, which every part
+/// would otherwise retain. With a single part, large compact batches are not copied.
 pub(crate) struct OutputSink {
     /// `None` if the output has one part.
     partitioner: Option<BatchPartitioner>,
@@ -63,7 +63,7 @@ impl OutputPart {
         }
     }
 
-    /// Makes a batch of the rows that are left.
+    /// Flushes the buffered rows as a final batch.
     fn take_rest(&mut self) -> Result<()> {
         self.coalescer.finish_buffered_batch()?;
         self.take_completed();

@@ -1,8 +1,8 @@
 //! Reduces a stage's plan to one of its partitions.
 //!
-//! A task cannot run one partition of the whole plan, since operators share state between partitions: scans take files
-//! from each other, and joins wait for all partitions. Client and worker use the same [`route`]: the client to find the
-//! inputs of a task, the worker to run it.
+//! A task cannot just execute one partition of the whole plan, because operators share state between partitions: scans
+//! steal files from each other, and joins wait for all partitions. Client and worker use the same [`route`]: the client
+//! to find a task's inputs, the worker to run it.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 use super::exchange::ExchangeSourceExec;
 use crate::read::csv::CsvScanExec;
 
-/// The part of a node that one of its partitions needs.
+/// The inputs that one output partition of a node needs.
 enum Route {
     /// This partition of a leaf.
     Leaf,
@@ -101,7 +101,7 @@ pub(crate) fn slice(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<S
     Ok(Slice { plan, origins })
 }
 
-/// `next` is the index of `plan` in the pre-order of the whole plan. Afterwards it is the index behind the subtree.
+/// `next` is the pre-order index of `plan` in the whole plan. On return it is the first index after the subtree.
 fn slice_node(
     plan: &Arc<dyn ExecutionPlan>,
     partition: Option<usize>,
@@ -168,8 +168,8 @@ pub(crate) fn slice_leaf(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Res
     Err(DataFusionError::NotImplemented(format!("{} cannot be reduced to one partition", plan.name())))
 }
 
-/// The orders of a table in memory, for all of its columns. The table itself reports them for the columns that are
-/// read.
+/// The sort orders of an in-memory table, in terms of its full schema. The table reports them in terms of the
+/// projected schema.
 pub(crate) fn orders_of(memory: &MemorySourceConfig) -> Vec<LexOrdering> {
     project_orderings(memory.sort_information(), &memory.original_schema())
 }

@@ -1,4 +1,4 @@
-//! The task that runs one partition of a stage. It reads outputs of other tasks, and makes one of its own.
+//! The worker-side task that executes one partition of a stage.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub(crate) struct StageCall {
     pub(crate) exchanges: Vec<ExchangeInputs>,
     /// If set, the output has one more part with the operators' metrics.
     pub(crate) wants_metrics: bool,
-    /// The number of the write's run, if the stage writes files.
+    /// The id of the write attempt, if the stage writes files.
     pub(crate) write: Option<u64>,
 }
 
@@ -110,15 +110,15 @@ pub(crate) fn stage(
     })
 }
 
-/// The share of the operators' memory that a careful sort keeps free for merging: one of this many.
+/// In low-memory mode, a sort reserves the operators' memory divided by this for merging.
 const CAREFUL_SORT_SHARE: usize = 6;
 
-/// The way in which a partition runs.
+/// How a partition trades speed for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Thrift {
     /// As planned, which is fastest.
     Usual,
-    /// With little memory, after operators ran out of it: joins merge sorted sides, and sorts spill earlier.
+    /// The retry after memory was exhausted: with sort-merge joins, and with sorts that spill earlier.
     Careful,
 }
 

@@ -1,4 +1,4 @@
-//! Tables whose partitions are outputs that stay in the cluster.
+//! Tables backed by task outputs in the cluster, such as persisted frames.
 
 use std::fmt;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl TableProvider for StoredTable {
 pub(crate) struct StoredExec {
     pub(crate) outputs: Arc<Vec<Future<Parts>>>,
     properties: Arc<PlanProperties>,
-    /// Those of all partitions together, if they were measured.
+    /// The statistics of all partitions together, if they were measured.
     statistics: Option<Arc<Statistics>>,
 }
 

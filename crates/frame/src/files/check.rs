@@ -1,8 +1,7 @@
-//! Finds files that changed after a query was planned.
+//! Detects files that changed after a query was planned.
 //!
-//! A plan has the sizes, byte ranges and statistics of its files. If a file changes, its ranges are wrong, and so may
-//! be the answer, without an error. A worker therefore compares the files before it runs a part of a plan, and again
-//! afterwards.
+//! A plan contains the sizes, byte ranges and statistics of its files. If a file changes, these are stale, and the result
+//! may be silently wrong. So a worker verifies the files before it runs a plan fragment, and again afterwards.
 //!
 //! Copies on different nodes may have different times, and the plan has the newest one. A copy that is newer than the
 //! plan has changed. While the plan runs, no file may change at all.
@@ -67,7 +66,7 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
     let mut checked = Checked { local: Vec::new(), remote: Vec::new() };
     for_each_scan(plan, |scan| {
         let is_local = is_local(scan);
-        // Such files never change, so they are not worth a request.
+        // Data files of lake tables are immutable, so they are not worth a request.
         let is_lake = crate::read::parquet_adapter::is_lake(scan);
         let mut metas: Vec<&ObjectMeta> = metas_of(scan).collect();
         // A plan can have several ranges of one file.
@@ -112,7 +111,7 @@ impl Checked {
                 (Some(then), Some(now)) => then == now,
                 _ => true,
             };
-            // The rest is a hash of the tag, which a listing may lack.
+            // The sub-millisecond part is a hash of the ETag, which a listing may lack.
             let whole_millis = |meta: &ObjectMeta| nanos(meta) - nanos(meta) % NANOS_PER_MILLI;
             if now.size != meta.size || !is_same_tag || !same_time(whole_millis(&now), whole_millis(meta)) {
                 return Err(changed(path(), difference(meta.size, now.size, "it was written to or replaced")));
@@ -157,7 +156,7 @@ fn gone(path: String) -> DataFusionError {
     StoreError::Gone { path, node: here() }.into()
 }
 
-/// Calls `look` with each scan of files in a plan.
+/// Calls `visit` with each file scan in a plan.
 pub(super) fn for_each_scan(
     plan: &Arc<dyn ExecutionPlan>,
     mut look: impl FnMut(&FileScanConfig) -> Result<()>,

@@ -1,9 +1,8 @@
-//! The node's own disk as an object store, which reads on the calling thread.
+//! An `ObjectStore` over the node's own disk that reads on the calling thread.
 //!
-//! The local store of `object_store` hands each read to a thread pool. The task of a query has its own thread, and
-//! switching threads costs more than a read from the page cache. A whole file is returned as an open file, which
-//! DataFusion reads in place. A part of a file is read here. A written file gets its name only when it is completely on
-//! the disk. The store of `object_store` does everything else.
+//! `LocalFileSystem` hands each read to a thread pool. A query task has its own thread, and switching threads costs more
+//! than a read from the page cache. A whole file is returned as an open file, which DataFusion reads directly; ranges
+//! are read here. A written file is renamed into place only once it is synced. `LocalFileSystem` does everything else.
 
 use std::fmt;
 use std::fs::{self, File, Metadata};

@@ -1,11 +1,11 @@
-//! The workers' disks as the client's `file://`.
+//! An `ObjectStore` that presents the workers' disks to the client as `file://`.
 //!
-//! Workers read the files of a query, so the client asks all workers for whatever it lists or looks up under `file://`.
-//! DataFusion thus plans with the files that will be read, even if the client does not have them. The client reads a
-//! file itself if it has a copy with the same size and time. Otherwise it reads ranges from a worker.
+//! Workers read the files of a query, so each listing and lookup under `file://` goes to all workers. DataFusion thus
+//! plans with the files that will be read, even if the client does not have them. The client reads a file itself if it
+//! has a copy with the same size and time. Otherwise it reads ranges from a worker.
 //!
-//! Each listing and look-up asks the workers again, so that each scan of a table sees its present files. The results
-//! are remembered for the reads and the placement of the plan.
+//! Listings and lookups are never served from a cache, so each scan sees a table's current files. Their results are kept
+//! for the plan's reads and placement.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
@@ -115,7 +115,7 @@ impl MeshFiles {
         url.scheme() != "file" && self.shared.registered.contains(url)
     }
 
-    /// Sets if it is an error that some workers lack a file. By default they lead to a warning, and tasks run only on
+    /// Sets whether a file that some workers lack is an error. By default it causes a warning, and tasks run only on
     /// nodes that have the file.
     pub fn require_everywhere(&self, required: bool) {
         self.shared.require_everywhere.store(required, Ordering::Relaxed);
@@ -217,7 +217,7 @@ impl MeshFiles {
         self.lock().files.get(&path).cloned().ok_or_else(|| absent(format!("{path} has disappeared")))
     }
 
-    /// Looks up the file at each location, with one question to each worker.
+    /// Looks up the file at each location, with one request to each worker.
     pub(crate) async fn find_each(&self, locations: Vec<Path>) -> Result<Vec<(ObjectMeta, MeshFile)>> {
         let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
         let cluster = self.cluster().map_err(of_files)?;
@@ -255,7 +255,7 @@ impl MeshFiles {
         Err(Error::Generic { store: STORE, source: text.into() })
     }
 
-    /// Reads a range in pieces, of which the first are small.
+    /// Streams a range in chunks of increasing size.
     fn stream(&self, known: Arc<KnownFile>, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
         let mut at = range.start;
         let mut nbytes = STREAM_BYTES_FIRST;

@@ -1,10 +1,10 @@
-//! The files of tables: their stores, the nodes that have them, and changes during a query.
+//! Object stores for tables, data locality, and detection of files that change during a query.
 //!
-//! - [`registry`] has the stores of files on a node: its disk, web servers, S3, GCS, Azure and HDFS. Each is made from
-//!   the node's environment when a URL first needs it.
-//! - [`MeshFiles`] takes the place of the client's own disk under `file://`. It looks for paths on the workers, since
-//!   they read the files, and knows the nodes that have a file ([`MeshFiles::placement_of`]).
-//! - [`check`] finds on a worker the files that changed after the plan was made.
+//! - [`registry`] has a node's stores: its disk, web servers, S3, GCS, Azure and HDFS. Each is created from the node's
+//!   environment when a URL first needs it.
+//! - [`MeshFiles`] replaces the client's own disk under `file://`. It looks up paths on the workers, since they read the
+//!   files, and knows the nodes that have a file ([`MeshFiles::placement_of`]).
+//! - [`check`] detects, on a worker, the files that changed after planning.
 //!
 //! ```no_run
 //! # use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Finds the nodes that have all files for a part of a plan.
+//! Data locality: finds the nodes that have all the files of a plan fragment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The stores of files on a node, as DataFusion looks them up. [`stores::open`] makes a store when a URL first needs
-//! it.
+//! The `ObjectStoreRegistry` of a node. [`stores::open`] creates a store when a URL first needs it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use starling_files::stores::{self, MakeError, Remote};
 ///
 /// - `file://` and paths: the node's disk.
 /// - `http://`, `https://`: web servers. If a server does not support ranges, each part of a file is read from the
-///   file's start. Directories can be listed only on WebDAV servers. The query of a URL, behind a `?`, is not sent, so
+///   file's start. Directories can be listed only on WebDAV servers. The query string of a URL is not sent, so
 ///   signed URLs cannot be read. `SSL_CERT_FILE` names the trusted certificates, instead of the system's.
 /// - `s3://BUCKET`, `s3a://BUCKET`: Amazon S3, or with `AWS_ENDPOINT_URL` any service with the same protocol. Further
 ///   variables are `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`,
@@ -114,7 +113,7 @@ fn host_of(url: &Url) -> &str {
     without_user(url.scheme(), url.authority())
 }
 
-/// The part of a URL that identifies its store: all before the path, but without a user name.
+/// The part of a URL that identifies its store: scheme and authority, without a user name.
 fn key_of(url: &Url) -> String {
     format!("{}://{}", url.scheme(), host_of(url))
 }

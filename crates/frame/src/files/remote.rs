@@ -1,4 +1,4 @@
-//! Adds advice to the errors of a remote store, and their versions to the times of its objects.
+//! A wrapper for remote stores. It adds advice to errors, and encodes each object's version in its timestamp.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use object_store::{
 use super::error::StoreError;
 use super::versions::with_object_version;
 
-/// A store whose errors tell what to check.
+/// A store whose errors say what to check.
 #[derive(Debug)]
 pub(super) struct ExplainedStore {
     pub(super) store: Arc<dyn ObjectStore>,

@@ -1,8 +1,8 @@
-//! Makes the modification time of a file tell its versions apart.
+//! Encodes a file's version in its modification time, for cache invalidation.
 //!
 //! DataFusion caches footers and statistics by path, size and time, and a plan carries nothing else to workers. But
-//! archives and copies set the time, and object stores report whole seconds, so a replaced file can have the same three.
-//! The time that DataFusion gets is therefore later by less than a millisecond, which is a hash of what did change.
+//! archives and copies preserve the time, and object stores report whole seconds, so a replaced file can match in all
+//! three. So a sub-millisecond offset is added to the time: a hash of the inode and ctime, or of the ETag.
 
 use std::fs::Metadata;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -17,9 +17,9 @@ pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 pub(super) fn file_version(modified: DateTime<Utc>, own_copy: Option<&Metadata>) -> DateTime<Utc> {
     match own_copy {
         Some(file) if (file.ctime(), file.ctime_nsec()) == (file.mtime(), file.mtime_nsec()) => modified,
-        // No program can set the time of the inode's last change.
+        // No program can set the ctime.
         Some(file) => with_version(modified, (file.ino(), file.ctime(), file.ctime_nsec())),
-        // Workers do not report that time. Whole seconds identify no version, so each look-up counts as a new one.
+        // Workers do not report the ctime. Whole seconds identify no version, so each lookup counts as a new one.
         None if modified.timestamp_subsec_nanos() == 0 => with_version(modified, rand::random::<u64>()),
         None => modified,
     }

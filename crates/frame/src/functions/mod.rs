@@ -1,5 +1,5 @@
-//! The functions that queries can call. A plan names them, so each node's binary must have them: DataFusion's, and
-//! those that users link into it.
+//! The function registry. Plans refer to functions by name, so every node's binary must contain them: DataFusion's
+//! built-in functions, Starling's, and linked UDFs.
 
 pub(crate) mod nan_to_null;
 
@@ -36,7 +36,7 @@ pub(crate) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
 /// The functions that tasks on a node can call.
 struct NodeFunctions {
     state: SessionState,
-    /// Functions that depend on the session's settings, such as those of time on its time zone.
+    /// Functions that depend on session settings, such as the time zone.
     configured: Vec<Arc<ScalarUDF>>,
 }
 

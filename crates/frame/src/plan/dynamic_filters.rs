@@ -1,9 +1,8 @@
-//! Removes the filters of a stage that nobody fills, or that nobody reads.
+//! Removes dynamic filters whose producer and consumer are in different stages.
 //!
-//! Joins, sorts for the first rows and some aggregates tell the scans below them which rows they still need. DataFusion
-//! gives their dynamic filters to the scans before the plan is cut. If the operator is then in another stage, its
-//! filter lets all rows pass, and only makes the stage look different from others that compute the same. A join would
-//! still look for the least and the largest key of its rows.
+//! Joins, top-k sorts and some aggregates produce dynamic filters, which DataFusion pushes into scans before the plan
+//! is split into stages. A filter from another stage is never updated, so it passes all rows, but it makes otherwise
+//! identical stages look different. And a join would still compute the bounds of its keys for it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +19,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder};
 
 use crate::recursion;
 
-/// The plan of a stage, whose scans have only the dynamic filters that an operator of the stage fills, and whose joins
-/// fill only those that a scan of the stage reads.
+/// Keeps only the dynamic filters that are both produced and consumed within this stage.
 pub(crate) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut filled = BTreeSet::new();
     plan.apply(|node| {
@@ -38,7 +36,7 @@ pub(crate) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<d
     plan.data()
 }
 
-/// The scan without filters that are not in `filled`; `None` if the plan is not a scan that has any.
+/// Removes the dynamic filters that are not in `produced` from a scan; `None` if there is nothing to remove.
 fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
@@ -56,7 +54,7 @@ fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result
     Ok(Some(DataSourceExec::from_data_source(scan)))
 }
 
-/// The join without its filter; `None` if the plan is not a join with a filter, or if the stage reads it.
+/// Removes the dynamic filter of a join if no scan of the stage consumes it; `None` if there is nothing to remove.
 fn join_without(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(None) };
     let filters = join.dynamic_expressions_produced();
@@ -87,7 +85,7 @@ fn reads(plan: &Arc<dyn ExecutionPlan>, filter: u64) -> Result<bool> {
     })
 }
 
-/// The terms of a predicate that are left; `None` if there are none.
+/// Removes the dynamic filters that are not in `produced` from a conjunction; `None` if no term remains.
 fn without(expr: &Arc<dyn PhysicalExpr>, filled: &BTreeSet<u64>) -> Option<Arc<dyn PhysicalExpr>> {
     if expr.is::<DynamicFilterPhysicalExpr>() {
         let is_filled = expr.expression_id().is_some_and(|id| filled.contains(&id));
@@ -105,8 +103,8 @@ fn without(expr: &Arc<dyn PhysicalExpr>, filled: &BTreeSet<u64>) -> Option<Arc<d
     }
 }
 
-/// A source without a predicate, with everything else that workers are sent; `None` if it makes row numbers, to which
-/// its projection refers.
+/// Rebuilds a source without its predicate, keeping all other serialized options; `None` if it has virtual columns,
+/// such as row numbers, to which its projection refers.
 fn without_predicate(source: &ParquetSource) -> Result<Option<Arc<dyn FileSource>>> {
     let table = source.table_schema();
     let Some(projection) = source.projection().filter(|_| table.virtual_columns().is_empty()) else { return Ok(None) };

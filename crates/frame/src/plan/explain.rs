@@ -1,5 +1,5 @@
-//! The plan that `EXPLAIN` shows: each stage stands below the leaf that reads it, with the metrics that its tasks have
-//! reported. It never runs.
+//! The display-only plan for `EXPLAIN`. Each stage is nested under the exchange that reads it, with the metrics that
+//! its tasks have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,8 +32,8 @@ impl QueryMetrics {
     }
 }
 
-/// Shows the last stage of a plan, with the others below it. A stage is shown once, by the first plan that runs it. Its
-/// other readers name its number.
+/// Builds the display tree of a plan, with its last stage at the root. A stage is expanded once, in the first plan
+/// that runs it. Other consumers show only its number.
 pub(crate) fn show(stages: &PlanStages, metrics: &Arc<QueryMetrics>) -> Result<Arc<dyn ExecutionPlan>> {
     let last = stages.last().ok_or_else(|| DataFusionError::Internal("a plan has no stages".to_owned()))?;
     let unshown = stages.own().map(|stage| stage.number).collect();

@@ -1,12 +1,12 @@
-//! The labels of a query's tasks: the beginning of the query, and the number and the steps of the stage.
+//! Task labels: a prefix of the query text, the stage number, and the stage's main operations.
 //!
 //! ```text
 //! SELECT type, count(*) FROM posts GROUP BY 1 ORDER BY 1 :: 0 scan posts
 //! SELECT type, count(*) FROM posts GROUP BY 1 ORDER BY 1 :: 1 group by type, sort
 //! ```
 //!
-//! Ordered by name, the stages of a query follow each other. Where room is short, the dashboard shows only the part after
-//! the last `::`, as it does with the paths of functions.
+//! Sorting by label keeps a query's stages together and in order. Where space is short, the dashboard shows only the
+//! part after the last `::`, as for function paths.
 
 use std::sync::Arc;
 
@@ -28,15 +28,15 @@ use crate::exec::exchange::ExchangeSourceExec;
 use crate::read::csv::CsvScanExec;
 use crate::write::WriteFilesExec;
 
-/// The largest part of a query that is in a label, in bytes. The steps of the stage need the rest.
+/// The maximum length in bytes of the query text in a label. The rest is left for the stage's operations.
 const QUERY_BYTES_MAX: usize = 80;
 
-/// The beginning of a frame's query. An extension of the frame's session.
+/// A prefix of the query text, stored as a session extension of the frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct QueryTitle(String);
 
 impl QueryTitle {
-    /// The first line of a query that is not empty, shortened.
+    /// The first non-empty line of a query, truncated.
     fn of(query: &str) -> QueryTitle {
         let query = query.trim();
         let line = query.lines().next().unwrap_or_default().trim_end();
@@ -46,7 +46,7 @@ impl QueryTitle {
     }
 }
 
-/// Has the tasks of a frame be labelled with its query.
+/// Attaches the query text to a frame, for the labels of its tasks.
 pub(crate) fn titled(frame: DataFrame, query: &str) -> DataFrame {
     let (mut state, plan) = frame.into_parts();
     state.config_mut().set_extension(Arc::new(QueryTitle::of(query)));
@@ -55,7 +55,7 @@ pub(crate) fn titled(frame: DataFrame, query: &str) -> DataFrame {
 
 /// The label of the tasks of a stage. `last` is the largest number of a stage in the plan.
 pub(crate) fn label_of(query: Option<&QueryTitle>, stage: &QueryStage, last: u32) -> Arc<str> {
-    // All numbers have the same length, so that the names have the order of the stages.
+    // Zero-padded, so that labels sort in stage order.
     let digits = last.to_string().len();
     let (number, steps) = (stage.number, steps_of(stage.body()));
     match query {
@@ -64,7 +64,7 @@ pub(crate) fn label_of(query: Option<&QueryTitle>, stage: &QueryStage, last: u32
     }
 }
 
-/// The steps of a plan that a person would name, in the order in which rows take them.
+/// The main operations of a plan, in execution order.
 fn steps_of(plan: &Arc<dyn ExecutionPlan>) -> String {
     let mut steps = Vec::new();
     add_steps(plan, &mut steps);
@@ -106,7 +106,7 @@ fn step(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
         return Some("join".to_owned());
     }
     if let Some(groups) = plan.downcast_ref::<AggregateExec>() {
-        // Partial sums only make the way to the next stage shorter.
+        // A partial aggregate only shrinks the shuffle, and is not named.
         let is_last = !matches!(groups.mode(), AggregateMode::Partial | AggregateMode::PartialReduce);
         let names: Vec<&str> = groups.group_expr().expr().iter().map(|(_, name)| name.as_str()).collect();
         let text = if names.is_empty() { "aggregate".to_owned() } else { format!("group by {}", names.join(", ")) };
@@ -129,14 +129,13 @@ fn join_on(keys: JoinOnRef<'_>) -> String {
     format!("join on {}", keys.collect::<Vec<_>>().join(", "))
 }
 
-/// A short name of some files: that of the only one without its extension, or else the beginning that their paths
-/// share.
+/// A short name for a set of files: the stem of a single file, or else the common prefix of the paths.
 fn name_of_files(mut paths: impl Iterator<Item = String>) -> String {
     let Some(first) = paths.next() else { return "no files".to_owned() };
     let mut shared = first.len();
     for path in paths.filter(|path| *path != first) {
         let same = first.bytes().zip(path.bytes()).take_while(|(one, other)| one == other).count();
-        // A path that goes on where the first one ends is another file, too.
+        // A path that extends the first one is a different file too.
         shared = shared.min(same).min(first.len().saturating_sub(1));
     }
     if shared == first.len() {

@@ -1,7 +1,6 @@
-//! Methods that DataFusion requires of all plan nodes, for nodes without expressions. Macros define them inside an
-//! `impl ExecutionPlan`.
+//! Macros for the boilerplate `ExecutionPlan` methods of nodes without expressions.
 
-/// The methods of a node that no optimizer changes. It does not run the nodes that it shows as children.
+/// The methods of a node that optimizers cannot rewrite. Its children, if any, are only for display.
 macro_rules! unchanging {
     () => {
         fn apply_expressions(
@@ -30,8 +29,8 @@ macro_rules! unchanging {
     };
 }
 
-/// The methods of a node that runs one other node, its field `input`. Its own method `with_input` makes the same node
-/// with another input.
+/// The methods of a node with one child, in the field `input`. The node must have a method `with_input` that rebuilds
+/// it over another child.
 macro_rules! one_input {
     () => {
         fn children(&self) -> Vec<&std::sync::Arc<dyn ExecutionPlan>> {

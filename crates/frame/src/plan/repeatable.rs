@@ -1,4 +1,4 @@
-//! Tells if a plan may run once instead of twice.
+//! Determinism of plans: whether one execution can stand in for two.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::codec::round_trip::aggregate_of;
 use crate::recursion;
 use crate::write::WriteFilesExec;
 
-/// True if the plan has the same rows in every run of one statement: its functions are declared immutable or stable,
-/// and it writes nothing. Asynchronous functions may ask other systems, so they count as volatile.
+/// True if the plan returns the same rows in every execution within a statement: its functions are immutable or stable,
+/// and it writes nothing. Async functions may call external systems, so they count as volatile.
 pub(crate) fn is_repeatable(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     if plan.is::<WriteFilesExec>() || plan.is::<AsyncFuncExec>() || calls_volatile(plan) {
         return Ok(false);

@@ -1,5 +1,4 @@
-//! A plan node that requires its input in one partition. The optimizer then puts a node below it that gathers the
-//! partitions.
+//! A plan node that requires a single input partition, so that the optimizer inserts a coalesce or merge below it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 use super::node_macros::one_input;
 
-/// Passes on its input, which has one partition.
+/// Passes its single input partition through.
 #[derive(Debug)]
 pub(crate) struct SinglePartitionExec {
     input: Arc<dyn ExecutionPlan>,

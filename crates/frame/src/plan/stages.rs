@@ -1,16 +1,15 @@
-//! Cuts a physical plan into stages, where rows move to another partition.
+//! Splits a physical plan into stages at shuffle boundaries.
 //!
 //! ```text
-//!  RepartitionExec         ends a stage, whose outputs have a part for each partition
-//!  CoalescePartitionsExec  ends the stage below it; its reader takes all outputs
-//!  SortPreservingMergeExec ends the stage below it; it stays, and merges the outputs as streams
-//!  HashJoinExec            ends the stage of its left side, if scans of its right side are to know its keys
-//!  UnionExec               of very many small inputs ends a stage for each group of them
+//!  RepartitionExec         ends a stage, whose outputs have one part per target partition
+//!  CoalescePartitionsExec  ends the stage below it; the consumer reads all outputs
+//!  SortPreservingMergeExec ends the stage below it; it stays in the plan, and merges the outputs as streams
+//!  HashJoinExec            ends the stage of its build side, if probe-side scans get a key filter
+//!  UnionExec               with very many small inputs ends a stage for each group of inputs
 //! ```
 //!
-//! The partitions of a persisted table are the outputs of a stage that has already run. A recursive query is not cut,
-//! since the plan below it runs many times. It cannot be encoded, so the client runs it. The client also runs operators
-//! whose partitions wait for each other.
+//! A persisted table is a stage that has already run. A recursive query is not split, because its plan runs many times
+//! and cannot be encoded, so the client runs it. The client also runs operators whose partitions wait for each other.
 
 use std::sync::Arc;
 
@@ -43,9 +42,8 @@ pub(crate) fn tasks_of(plan: &Arc<dyn ExecutionPlan>) -> usize {
     body(plan).output_partitioning().partition_count()
 }
 
-/// Cuts a plan into stages. `add` gets the plan of each stage after those that it reads, and returns the stage's
-/// number. An exchange has the number of the stage whose outputs it reads. Returns the number of the last stage, which
-/// has the plan's own partitions.
+/// Splits a plan into stages. `add` is called with each stage in dependency order, and returns the stage's number, by
+/// which exchanges refer to it. Returns the number of the last stage, whose outputs are the plan's partitions.
 pub(crate) fn cut(
     plan: &Arc<dyn ExecutionPlan>,
     add: impl FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>,
@@ -55,8 +53,7 @@ pub(crate) fn cut(
     (cutter.add)(last)
 }
 
-/// Limits each partition of an input to this many rows. Partitions in one process stop each other when there are enough
-/// rows; tasks cannot.
+/// Adds a per-partition limit. In one process all partitions stop once a global limit is reached, but tasks cannot.
 pub(crate) fn limited(input: &Arc<dyn ExecutionPlan>, rows: Option<usize>) -> Arc<dyn ExecutionPlan> {
     match rows {
         Some(rows) if input.fetch().is_none_or(|fetch| fetch > rows) => {
@@ -71,7 +68,7 @@ struct Cutter<A> {
 }
 
 impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
-    /// The plan in which leaves replace the stages that were cut off.
+    /// Returns the plan with its upstream stages replaced by exchanges.
     fn cut(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         if plan.is::<RecursiveQueryExec>() {
             return Err(DataFusionError::NotImplemented("workers cannot run recursive queries".to_owned()));
@@ -130,22 +127,22 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
         Ok(plan)
     }
 
-    /// Makes stages of groups of a union's inputs, which have one partition each. A task decodes its whole stage, so that
-    /// one stage would take quadratic time. For larger inputs that costs less than storing their rows.
+    /// Groups a union's single-partition inputs into stages. Each task decodes its whole stage, so one stage would take
+    /// quadratic time. For larger inputs, that is still cheaper than materializing their rows.
     fn cut_union(&mut self, inputs: &[Arc<dyn ExecutionPlan>]) -> Result<Arc<dyn ExecutionPlan>> {
         let groups =
             inputs.chunks(inputs.len().isqrt() / 2).map(|group| self.apart(&UnionExec::try_new(group.to_vec())?));
         UnionExec::try_new(groups.collect::<Result<_>>()?)
     }
 
-    /// Cuts the sides of a join. The left one comes first, so that scans of the right one can read its keys.
+    /// Splits the inputs of a join. The build side comes first, so that probe-side scans can read its keys.
     fn cut_sides(&mut self, join: &HashJoinExec) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
         let wanted = wanted_keys(join)?;
         let (mut left, mut right) = (self.cut(join.left())?, Arc::clone(join.right()));
         if !wanted.is_empty() && !left.is::<ExchangeSourceExec>() {
             left = self.apart(&left)?;
         }
-        // Rows that go to every worker anyway are few, so each task makes their set itself.
+        // A broadcast build side is small, so each task builds the key set itself.
         let is_gathered = left.downcast_ref().is_some_and(|of: &ExchangeSourceExec| of.read == ExchangeRead::Gather);
         for WantedKey { left: column, right: filtered } in wanted {
             let set: Arc<dyn ExecutionPlan> = Arc::new(KeySetExec::try_new(Arc::clone(&left), column)?);
@@ -155,7 +152,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
         Ok(vec![left, self.cut(&right)?])
     }
 
-    /// Makes a stage of a plan, and returns the leaf that has the same partitions.
+    /// Makes `plan` a stage of its own, and returns an exchange with the same partitions.
     fn apart(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let (read, partitioning) = match plan.output_partitioning() {
             several if several.partition_count() > 1 => (ExchangeRead::Each, several.clone()),
@@ -164,7 +161,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
         self.exchange(plan, Arc::clone(plan), read, partitioning)
     }
 
-    /// Adds a stage, and returns the leaf that takes the place of `replaced` in the plan that reads its outputs.
+    /// Adds a stage, and returns the exchange that replaces `replaced` in the consuming plan.
     fn exchange(
         &mut self,
         replaced: &Arc<dyn ExecutionPlan>,

@@ -1,7 +1,7 @@
 //! The tasks that convert between Python's partitions and the outputs of stages.
 //!
-//! A Python value is encoded as a list of buffers. That of a partition has two: a pickle, and the Arrow stream that it
-//! loads. This crate does not know the value's type, so these tasks take and return its encoding.
+//! A Python value is encoded as a list of buffers. A partition has two: a pickle, and the Arrow stream that it loads.
+//! This crate does not know the value's type, so these tasks take and return its encoding.
 
 use std::collections::HashMap;
 use std::sync::Arc;

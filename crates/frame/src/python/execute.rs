@@ -36,9 +36,9 @@ use crate::exec::mesh_exec::MeshExec;
 use crate::exec::stored::StoredExec;
 use crate::persist::{store, with_subqueries_run};
 
-/// A result of up to this size goes to an undecided client.
+/// With `Destination::BySize`, a result of up to this size goes to the client.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
-/// So does one with a `LIMIT` of up to this many rows, which need not wait for all partitions.
+/// A result with a `LIMIT` of up to this many rows also goes to the client, without waiting for all partitions.
 const SMALL_LIMIT_MAX: usize = 100_000;
 
 /// The result of a query whose stages are done.
@@ -131,7 +131,7 @@ pub(super) async fn wait_for_all<T>(tasks: &[Future<T>]) -> Result<()> {
     ends.try_collect::<()>().await.map_err(failed)
 }
 
-/// The size of each output in bytes. One that was lost just now is taken for as large as the largest.
+/// The size of each output in bytes. An output that was just lost is assumed to be as large as the largest.
 pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>]) -> Result<Vec<u64>> {
     wait_for_all(outputs).await?;
     let held = cluster.who_has(outputs).await.map_err(failed)?;

@@ -30,7 +30,7 @@ use crate::persist::no_cluster;
 
 type Outputs = Vec<Future<Parts>>;
 
-/// An extension of a session whose query has waited for its inputs. Its scans measure them.
+/// A session extension that makes scans collect statistics. It is set once the query has waited for its inputs.
 #[derive(Debug)]
 pub(super) struct MeasureInputs;
 
@@ -40,7 +40,7 @@ pub(super) struct InputTable {
     cluster: WeakCluster,
     schema: SchemaRef,
     inputs: Vec<Future<Value>>,
-    /// The imported partitions that plans still use, by their columns. Equal scans then make equal stages.
+    /// The imported partitions that plans still use, by projected schema, so that equal scans yield equal stages.
     imported: Mutex<HashMap<SchemaRef, Weak<Outputs>>>,
 }
 
@@ -100,7 +100,7 @@ impl TableProvider for InputTable {
 struct PartitionStatistics {
     rows: usize,
     nbytes: usize,
-    /// The least and the largest value of each column of integers, dates or timestamps.
+    /// The minimum and maximum of each integer, date or timestamp column.
     bounds: Vec<Option<(i64, i64)>>,
 }
 

@@ -1,7 +1,7 @@
-//! Arranges the outputs of a query as partitions of sizes that suit pandas.
+//! Repartitions a query's outputs into sizes that suit pandas.
 //!
-//! A large output is split only by what is [stable](super::stability): by position, by hash, or by
-//! [ranges](super::ranges) if it is sorted. If nothing is, it stays whole. A query can also number the partitions itself.
+//! A large output is split only by a criterion that is [stable](super::stability) under recomputation: position, hash,
+//! or [ranges](super::ranges) if it is sorted. Otherwise it is not split. A query can also assign partitions explicitly.
 
 use std::sync::Arc;
 
@@ -30,9 +30,9 @@ use crate::persist::store;
 
 /// Larger outputs are split. Workers with little memory get smaller partitions.
 const PARTITION_BYTES_MAX: u64 = 128 << 20;
-/// Neighbouring outputs are joined up to this size.
+/// Adjacent outputs are coalesced up to this size.
 const PARTITION_BYTES_MIN: u64 = 1 << 20;
-/// The size of sorted rows from which another task is worth it.
+/// The minimum size of a range that justifies another merge task.
 const RANGE_BYTES_MIN: u64 = 16 << 20;
 const BATCH_ROWS: usize = 8192;
 
@@ -102,12 +102,12 @@ impl Exporter<'_> {
         Exporter { bytes_max: u64::MAX, ..self }
     }
 
-    /// Joins small outputs, and splits large ones.
+    /// Coalesces small outputs, and splits large ones.
     fn export_by_size(&self, outputs: &[Future<Parts>], sizes: &[u64], keys: &[usize]) -> Vec<Future<Value>> {
         let (mut partitions, mut start, mut nbytes) = (Vec::new(), 0, 0);
         let mut export = |group: &[Future<Parts>], nbytes: u64| {
             let mut count = nbytes.div_ceil(self.bytes_max).max(1) as usize;
-            // The same hash may have chosen the output. With a common divisor some parts would stay empty.
+            // The outputs may be partitioned by the same hash. With a common divisor some parts would stay empty.
             let is_common =
                 |divisor, count: usize| count.is_multiple_of(divisor) && outputs.len().is_multiple_of(divisor);
             while !keys.is_empty() && (2..=count).any(|divisor| is_common(divisor, count)) {

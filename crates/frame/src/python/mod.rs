@@ -1,7 +1,7 @@
 //! SQL queries of Python clients. Rows pass between Python and a query as Arrow streams in shared memory.
 //!
 //! ```text
-//!  JSON (request) -> plan -> stages (running) -> the client
+//!  JSON (request) -> plan -> stages (execute) -> the client
 //!                     ^                     |-> a file (partition_file)
 //!                     |                     `-> partitions (layout, ranges, convert) -> Python tasks
 //!  Python tasks -> a table (convert, input_table)
@@ -40,14 +40,13 @@ use crate::{FrameExt, recursion};
 
 inventory::submit! { QueryAnswerer(rows) }
 
-/// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
-/// does not come between.
+/// Held while a query's tables are registered and it is planned, so that a concurrent query cannot replace them.
 static PLANNING: Mutex<()> = Mutex::const_new(());
 
 /// Limits the threads that plan. They come from the runtime's blocking pool, which they also need to read files.
 static PLANNERS: Semaphore = Semaphore::const_new(8);
 
-/// The rows of a query that the Python package has written in JSON.
+/// Runs a query that the Python package has encoded as JSON.
 fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture<'static, Result<QueryRows, String>> {
     Box::pin(async move {
         let mut query: QueryRequest =
@@ -62,7 +61,7 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
             Ok((Box::new(state), plan, awaited))
         }));
         let (mut state, plan, awaited) = logical.await?;
-        // The order of joins needs the sizes of their inputs. Other queries read each partition as it comes.
+        // Join reordering needs the sizes of the inputs. Other queries read each partition as soon as it is ready.
         if !awaited.is_empty() {
             wait_for_all(&awaited).await.map_err(message)?;
             state.config_mut().set_extension(Arc::new(MeasureInputs));
@@ -93,8 +92,8 @@ fn may_join(plan: &LogicalPlan) -> Result<bool> {
     Ok(end == TreeNodeRecursion::Stop)
 }
 
-/// Runs `work` with the stack for any statement. On a thread of the runtime, a long statement would hold up the client's
-/// other requests and its keep-alives. Dropping the future cancels the work.
+/// Runs `work` on a blocking thread, with enough stack for any statement. On a runtime thread, a long statement would
+/// delay the client's other requests and its keep-alives. Dropping the future cancels the work.
 async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
     let permit = PLANNERS.acquire().await;
     let (_wanted, unwanted) = oneshot::channel::<()>();

@@ -25,8 +25,8 @@ use crate::exec::exchange::batches_of;
 use crate::exec::failure::failed;
 use crate::persist::store;
 
-/// A column with more distinct values goes on without a dictionary. At the usual 1 MiB, most of the time for a partition
-/// goes into dictionaries that save nothing.
+/// A column whose dictionary exceeds this falls back to plain encoding. With the default of 1 MiB, most of the time goes
+/// into dictionaries that save nothing.
 const DICTIONARY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()>
         // Dask takes the statistics of an index as its divisions.
         .set_statistics_truncate_length(None)
         .set_key_value_metadata(Some(metadata.collect()));
-    // A worker that was given up may still be writing the same file.
+    // A worker that was declared lost may still be writing the same file.
     let path = format!("{}.{:016x}", file.path, random());
     let _draft = Draft::new(path.clone());
     let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;

@@ -1,4 +1,4 @@
-//! Merges sorted outputs in parallel: each task merges one range of the sort keys. A sample chooses the ranges.
+//! Parallel merge of sorted outputs by range partitioning. The split points come from a sample of the sort keys.
 
 use std::sync::Arc;
 
@@ -27,8 +27,7 @@ use crate::plan::movable::is_movable;
 
 const SAMPLES_PER_RANGE: u64 = 32;
 
-/// The plan that gives a sorted result in up to `count` partitions, which follow each other. `None` if one task has to
-/// gather the result.
+/// A plan for the sorted result in up to `count` consecutive partitions. `None` if one task has to gather the result.
 pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(merge) = divisible_merge(&result.gather).filter(|_| count > 1) else { return Ok(None) };
     let (schema, ordering) = (merge.schema(), merge.expr());
@@ -79,12 +78,12 @@ fn split_points(sample: &RecordBatch, ordering: &LexOrdering, count: usize) -> R
     Ok(points.into_iter().map(SplitPoint::new).collect())
 }
 
-/// About `rows` rows of an output, at equal distances.
+/// Samples about `rows` evenly spaced rows of an output.
 #[task(crate = starling_runtime, json = false)]
 fn sample_output(output: &Parts, rows: u64) -> Result<Batches> {
     let batches = batches_of(output, 0)?;
     let step = (batches.rows() / rows.max(1)).max(1) as usize;
-    // With the same start, outputs of equal distributions would all give the same few keys.
+    // A random start, or else outputs with the same distribution would all yield the same few keys.
     let (mut next, mut sample) = (rand::random_range(0..step), Vec::new());
     for batch in batches.iter() {
         let batch = batch?;

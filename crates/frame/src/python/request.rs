@@ -1,4 +1,4 @@
-//! A query as the Python package writes it in JSON, and its tables.
+//! The JSON request in which the Python package sends a query and its tables.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -49,7 +49,7 @@ pub(super) struct QueryRequest {
     pub(super) destination: Destination,
     /// The column with the partition of each row, if the client has numbered them.
     pub(super) partition_column: Option<String>,
-    /// Takes the rows in place of the destination.
+    /// If set, the rows are written to this file instead of `destination`.
     pub(super) file: Option<PartitionFile>,
     /// True if the query needs none of the session's tables, and so does not wait for earlier statements. Such a query
     /// is the translation of a frame of Dask, so its integers wrap around as in pandas.

@@ -1,4 +1,4 @@
-//! Queries from Python, with any options of tables and any parameters. No table is opened.
+//! Fuzz target for query requests from Python, with their table options and parameters. No table is opened.
 
 use datafusion::sql::parser::DFParser;
 use starling_fuzzing::decoder;

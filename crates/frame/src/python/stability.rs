@@ -1,7 +1,8 @@
-//! Tells what stays the same when a plan's output is computed again, and so how it may be split.
+//! Determines which properties of a plan's output survive recomputation, and so how the output may be split.
 //!
-//! An operator that is short of memory gives its rows in another order. That also changes values such as `first_value`,
-//! `row_number` and sums of floats. If these chose a row's partition, a loss could leave it in two partitions or in none.
+//! An operator under memory pressure emits its rows in a different order. That also changes values such as
+//! `first_value`, `row_number` and float sums. If these chose a row's partition, recomputing a lost output could put the
+//! row in two partitions or in none.
 
 use std::sync::Arc;
 

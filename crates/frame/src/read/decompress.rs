@@ -1,5 +1,5 @@
-//! Decompresses the files of tables with the decoders of bags. DataFusion's own decoders stop after the first member of
-//! a streamed file, and fail on padding and long windows.
+//! Decompression of table files, with the same decoders as bags. DataFusion's own decoders stop after the first member
+//! of a multi-member stream, and fail on padding and large windows.
 
 use std::io::{self, BufReader, Read};
 

@@ -1,6 +1,5 @@
-//! Names the column in errors of casts from a Parquet file's types to the table's types.
-//!
-//! DataFusion makes these casts. Its error has the value that does not fit, but not its column.
+//! Adds the column name to errors of casts from a Parquet file's types to the table's. DataFusion's error has only the
+//! offending value.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -68,8 +67,7 @@ struct NamedCastsOf {
 impl PhysicalExprAdapter for NamedCastsOf {
     fn rewrite(&self, expression: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let cast = self.casts.rewrite(expression)?;
-        // Filters are left as they are: DataFusion compares them with the statistics of the file's row groups, and has
-        // to know their casts.
+        // Leave filters unwrapped: DataFusion must recognize their casts to prune row groups.
         let is_filter = cast.data_type(&self.file).is_ok_and(|data_type| data_type == DataType::Boolean);
         if is_filter && !may_truncate_times(&cast, &self.file)? {
             return Ok(cast);

@@ -1,7 +1,7 @@
-//! Reports rows that scans skip, from the tasks that count them to the client, which logs them.
+//! Reporting of skipped bad rows, from the scan tasks to the client's log.
 //!
-//! A task's scan reports them as metrics, which are numbers with names. The name of a file's metric holds its path and
-//! the error in the first skipped row.
+//! Scans report them as metrics. A metric is only a name and a number, so a per-file metric encodes the path and the
+//! first error in its name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::exec::metrics::StageMetrics;
 /// The metric of a scan that counts its skipped rows.
 const ROWS: &str = "bad_rows_skipped";
 
-/// The beginning of the names of metrics for single files.
+/// The name prefix of per-file metrics.
 const OF_FILE: &str = "bad_rows_skipped\0";
 
 /// The largest number of files that a partition of a scan reports, and that the client logs.
@@ -51,8 +51,7 @@ impl SkipCounter {
             MetricBuilder::new(&self.metrics).counter(name, self.partition).add(rows);
         }
         if CurrentNode::get().is_some() {
-            // The client logs it too, perhaps in the same process. The target tells the worker's line from the
-            // client's.
+            // The client logs it too, perhaps in the same process. The target distinguishes the two lines.
             tracing::warn!(target: "starling_worker", "{}", message_of(path, rows as u64, first));
         } else {
             tracing::warn!("{}", message_of(path, rows as u64, first));

@@ -212,8 +212,7 @@ impl CellMisfit {
         CellMisfit::Cell { at, reason: format!("{} does not fit into {data_type}", cell.described()) }
     }
 
-    /// Turns the misfit of a list's item into one of the list. Each entry of `ends` is the index behind a list's last
-    /// item.
+    /// Converts the mismatch of a list item to that of its list. `ends` has the end offset of each list.
     fn of_item(self, ends: &[usize]) -> CellMisfit {
         match self {
             CellMisfit::Cell { at, reason } => {
@@ -432,7 +431,7 @@ impl<'a> TypedCells<'a> {
         self.cells.iter().map(|cell| cell.is_some_and(|cell| !cell.is_null())).collect::<Vec<bool>>().into()
     }
 
-    /// The items of all lists, and for each list the index behind its last item.
+    /// The items of all lists, and the end offset of each list.
     fn items(&self) -> Result<(Vec<Option<&'a Cell>>, Vec<usize>), CellMisfit> {
         let lists = self.values(|cell| if let Cell::List(items) = cell { Some(items) } else { None })?;
         let mut items = Vec::new();

@@ -210,9 +210,9 @@ impl RowsToFrame<Row> for Cluster {
 }
 
 impl Frames {
-    /// Makes a frame with these columns from the rows of a bag. The workers compute the bag, and keep its partitions as
-    /// those of the frame until no frame uses them. [`Bag::persist`] tells what happens to lost ones. The call returns
-    /// as soon as the tasks are submitted.
+    /// Creates a frame with this schema from the rows of a bag. The workers compute the bag, and keep its partitions
+    /// until no frame uses them. See [`Bag::persist`] for what happens to lost partitions. The call returns as soon as
+    /// the tasks are submitted.
     ///
     /// A row's cells are found by the columns' names, and other cells are dropped. A cell must fit its column's type
     /// exactly: an integer fits any numeric type that can represent it. Only floats are rounded, to narrower ones.
@@ -292,7 +292,8 @@ fn rows_of(output: &Parts) -> Result<Buckets, RowsError> {
     Ok(Buckets::one(rows.finish()))
 }
 
-/// The column that [`RowsExt::column`] wants, and the type of its values.
+/// The column that [`RowsExt::column`] selects, and its item type. The type's name is part of the id of
+/// [`fn@items_of`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Wanted {
     column: String,

@@ -1,7 +1,7 @@
-//! Rows of frames for closures: cells with the names of their columns, which postcard can encode.
+//! Dynamically typed rows for bag closures: cells and their column names, serializable with postcard.
 //!
-//! A few types of cells stand for Arrow's many: all integers are `Int` or `UInt`, all strings are `Text`, and a
-//! dictionary's value stands for its key.
+//! Cell types are coarser than Arrow's: all integers are `Int` or `UInt`, all strings are `Text`, and dictionaries are
+//! decoded to their values.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -50,7 +50,7 @@ pub enum Cell {
     Decimal {
         /// The number without its decimal point.
         digits: i128,
-        /// The number of digits behind the decimal point.
+        /// The number of digits after the decimal point.
         scale: i8,
     },
     /// A string.
@@ -97,11 +97,11 @@ pub enum Cell {
 pub enum Unit {
     /// Seconds.
     Second,
-    /// Thousandths of a second.
+    /// Milliseconds.
     Milli,
-    /// Millionths of a second.
+    /// Microseconds.
     Micro,
-    /// Billionths of a second.
+    /// Nanoseconds.
     Nano,
 }
 

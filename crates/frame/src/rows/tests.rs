@@ -142,7 +142,7 @@ async fn every_type_comes_back_as_it_was() {
     }
 }
 
-/// The column without the values behind NULLs.
+/// The column without the values in its NULL slots.
 fn canonical(column: &ArrayRef) -> ArrayRef {
     let cells = cells::cells(column).unwrap();
     let cells: Vec<Option<&Cell>> = cells.iter().map(Some).collect();
@@ -329,7 +329,7 @@ async fn rows_that_do_not_fit_are_told_with_their_place() {
         (row!["m" => 1], DataType::Int64, "has no column \"n\", which the schema has; it has \"m\""),
     ];
     for (bad, data_type, expected) in cases {
-        // Rows count from the partition's start, also behind the end of the first batch.
+        // Rows count from the partition's start, also after the first batch.
         let good = match &data_type {
             DataType::List(_) => row!["n" => vec![1_i64]],
             DataType::Float32 => row!["n" => 1.0],

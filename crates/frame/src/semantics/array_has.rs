@@ -1,7 +1,7 @@
-//! `array_has` with the same answer for a list that is written out as for one in a column.
+//! An `array_has` that gives the same result for a list literal as for a list column.
 //!
-//! DataFusion simplifies the former to `IN`, which is NULL in place of false if the list has a NULL. That is right for
-//! `x = ANY (list)`, which calls DataFusion's function without asking the session.
+//! DataFusion simplifies the former to `IN`, which is NULL instead of false if the list has a NULL. That is correct for
+//! `x = ANY (list)`, which calls DataFusion's function directly and so is not affected.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) fn array_has_function() -> Arc<ScalarUDF> {
 #[derive(PartialEq, Eq, Hash)]
 struct ArrayHas(Arc<ScalarUDF>);
 
-/// The check of a plan's encoding compares functions by this text, and workers run either one for the other.
+/// `codec::round_trip` compares functions by this output, and workers may run either version for the other.
 impl fmt::Debug for ArrayHas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self.0.inner(), f)

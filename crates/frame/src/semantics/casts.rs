@@ -1,4 +1,4 @@
-//! Keeps DataFusion from moving a comparison through a cast or a function where that changes the answer.
+//! Guards against cast unwrapping and preimage rewrites that would change the result of a comparison.
 //!
 //! It turns `CAST(x AS t) = c` into `x = c`, in the optimizer and again in each scan, and `extract(year FROM x) = c`
 //! into a range of `x`. That lets statistics skip row groups. But it is wrong if the cast rounds or shifts values, if `c`
@@ -15,7 +15,7 @@ use datafusion::logical_expr_common::casts::try_cast_literal_to_type;
 use super::opaque::{is_opaque, opaque};
 use super::simplifier::{Comparison, constant_value};
 
-/// True for a cast that DataFusion wrongly takes for reversible, or for one that keeps the order of values.
+/// True for a cast that DataFusion wrongly assumes to be reversible or order-preserving.
 pub(super) fn is_misjudged(expr: &Expr, context: &SimplifyContext) -> bool {
     let Some(cast) = AnyCast::of(expr) else { return false };
     let (Some(from), Some(to)) = (value_type(cast.input, context), value_type(expr, context)) else { return false };
@@ -29,14 +29,14 @@ pub(super) fn is_misjudged(expr: &Expr, context: &SimplifyContext) -> bool {
     }
 }
 
-/// True for a cast from or to a string. In a projection, DataFusion takes the cast minimum and maximum for those of the
-/// result, although `'9'` is larger than `'10'`. A hidden input has neither.
+/// True for a cast from or to a string. In a projection, DataFusion casts the input's bounds to get the result's,
+/// although `'9'` is larger than `'10'`. An opaque expression has no bounds.
 pub(super) fn changes_order(expr: &Expr, context: &SimplifyContext) -> bool {
     let is_string = |expr| value_type(expr, context).is_some_and(|data_type| data_type.is_string());
     AnyCast::of(expr).is_some_and(|cast| is_string(cast.input) != is_string(expr)) && !cast_chain(expr).any(is_opaque)
 }
 
-/// Fails if a chain of casts has so many hidden ones that the recursion through them could exhaust the stack.
+/// Fails if a chain has so many opaque casts that recursing through them could overflow the stack.
 pub(super) fn check_hidden_depth(expr: &Expr) -> Result<()> {
     const HIDDEN_CASTS_MAX: usize = 32;
     let chain = std::iter::successors(Some(expr), |expr| match expr {
@@ -99,7 +99,7 @@ impl<'a> AnyCast<'a> {
     }
 }
 
-/// The expression, followed by the input of each cast around which it is built.
+/// The expression, followed by the input of each nested cast.
 fn cast_chain(expr: &Expr) -> impl Iterator<Item = &Expr> {
     std::iter::successors(Some(expr), |expr| Some(AnyCast::of(expr)?.input))
 }
@@ -124,7 +124,7 @@ fn is_numeric_call(operand: &Expr, context: &SimplifyContext) -> bool {
     call.and_then(|call| value_type(call, context)).is_some_and(|result| result.is_numeric())
 }
 
-/// The number of which all values of a timestamp are multiples, because it was cast from a coarser unit. Otherwise 1.
+/// The granularity in ticks of a timestamp that was cast from a coarser unit. Otherwise 1.
 fn timestamp_step(operand: &Expr, context: &SimplifyContext) -> i64 {
     let mut ticks_per_second = cast_chain(operand).map_while(|expr| match value_type(expr, context)? {
         DataType::Timestamp(TimeUnit::Second, _) => Some(1),
@@ -136,7 +136,7 @@ fn timestamp_step(operand: &Expr, context: &SimplifyContext) -> i64 {
     ticks_per_second.next().map_or(1, |own| own / ticks_per_second.fold(own, i64::min))
 }
 
-/// Moves the bound of `x op bound` to the multiple of `step` that selects the same multiples. Returns true if it moved.
+/// Rounds the bound of `x op bound` to an equivalent multiple of `step`. Returns true if it changed.
 fn round_bound(bound: &mut ScalarValue, op: Operator, step: i64) -> bool {
     use ScalarValue::{TimestampMicrosecond, TimestampMillisecond, TimestampNanosecond};
     let (TimestampMillisecond(Some(ticks), _)
@@ -155,7 +155,7 @@ fn round_bound(bound: &mut ScalarValue, op: Operator, step: i64) -> bool {
     rounded.is_some()
 }
 
-/// True if the constant loses nothing on its way into the operand, as far as DataFusion moves it.
+/// True if DataFusion can move the constant through the operand's casts and functions without loss.
 fn moves_exactly(value: &ScalarValue, operand: &Expr, context: &SimplifyContext) -> bool {
     if let Some(cast) = AnyCast::of(operand) {
         let moved = context.get_data_type(cast.input).ok().and_then(|from| try_cast_literal_to_type(value, &from));

@@ -1,8 +1,8 @@
-//! Gives the operands of a subquery's conditions on the outer row columns of their own.
+//! Projects the operands of a subquery's correlated predicates into uniquely named columns.
 //!
-//! DataFusion adds the columns of such a condition to the subquery's output, and to the keys of its groupings. It then
-//! finds them by their names without their tables, so it takes `b.k` for `c.k`. For `CAST(s AS BIGINT) = outer.k` it
-//! groups by `s`, and so makes several groups for one outer row.
+//! To decorrelate, DataFusion adds the columns of such a predicate to the subquery's output and grouping keys. It then
+//! resolves them by unqualified name, so it confuses `b.k` with `c.k`. For `CAST(s AS BIGINT) = outer.k` it groups by
+//! `s`, and so creates several groups for one outer row.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ fn with_own_columns(plan: LogicalPlan, count: &mut usize) -> Result<Transformed<
     }))
 }
 
-/// Computes the operands between the filter's own conditions, which may guard them, and those on the outer row.
+/// Computes the operands above the filter's uncorrelated terms, which may guard them, and below its correlated terms.
 fn project_operands(filter: Filter, count: &mut usize) -> Result<LogicalPlan> {
     let mut columns = output_columns(&filter.input);
     let (correlated, own): (Vec<_>, _) =

@@ -1,6 +1,6 @@
-//! Refuses correlated subqueries that DataFusion would turn into a join with other rows.
+//! Rejects correlated subqueries that DataFusion would decorrelate incorrectly.
 //!
-//! It moves a subquery's conditions on the outer row up into the join, also past operators that need them first.
+//! It pulls correlated predicates up into a join, even past operators whose results depend on them.
 
 use std::collections::HashSet;
 
@@ -35,8 +35,8 @@ fn exists_loses_limit(expr: &Expr) -> bool {
     matches!(expr, Expr::Exists(test) if loses_limit(&test.subquery.subquery, false, &mut false))
 }
 
-/// In `EXISTS` DataFusion drops each `LIMIT` that it leaves after it has met a condition on the outer row. That is right
-/// only if no operator above the limit looks at the rows.
+/// In `EXISTS`, DataFusion drops each `LIMIT` that it visits, bottom-up, after a correlated predicate. That is correct
+/// only if no operator above the limit depends on the rows.
 fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool) -> bool {
     use LogicalPlan::{Limit, Projection, SubqueryAlias};
     let reads_rows = are_rows_read || !matches!(plan, Limit(_) | Projection(_) | SubqueryAlias(_));
@@ -46,8 +46,8 @@ fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool
     is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
 
-/// The conditions on the outer row in a plan, without those of its own subqueries. Only in a lateral join does it
-/// matter how often the plan has a row.
+/// The correlated predicates of a plan, without those of its own subqueries. Duplicate rows matter only in a lateral
+/// join.
 fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> {
     if matches!(plan, LogicalPlan::Subquery(_)) {
         return Ok(Vec::new());
@@ -97,7 +97,7 @@ fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr], is_lateral: b
             conditions.iter().any(|term| !term.column_refs().is_subset(&keys)).then_some("DISTINCT ON")
         }
         LogicalPlan::Window(window) => {
-            // Conditions on the keys of the partitions keep or drop these as a whole.
+            // Predicates on the partition keys keep or drop whole partitions.
             let columns: HashSet<_> = conditions.iter().flat_map(|term| term.column_refs()).collect();
             let mut splits_partition = false;
             for expr in &window.window_expr {

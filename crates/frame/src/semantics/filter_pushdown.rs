@@ -1,8 +1,8 @@
-//! Keeps conditions where they are written if they would mean something else further down.
+//! Guards against filter pushdown that would change a predicate's meaning.
 //!
-//! DataFusion moves `random() < 0.5` below joins, groupings and windows, and copies a condition on the key of a join to
-//! its other side. It also merges the comparisons of a column as if each had the column first and no NULL: `1 = k AND
-//! k = 1` becomes false.
+//! DataFusion pushes `random() < 0.5` below joins, aggregates and windows, and copies a predicate on a join key to the
+//! other side. It also merges the comparisons on a column as if each had the column on the left and no NULL:
+//! `1 = k AND k = 1` becomes false.
 
 use std::sync::Arc;
 
@@ -32,11 +32,11 @@ pub(super) fn push_down_safely(
         return add_filter(add_filter(input.clone(), others)?, volatile).map(Transformed::yes);
     }
     match input {
-        // Below the grouping, a condition on such a key would draw it again.
+        // Below the aggregate, a predicate on a volatile key would evaluate it a second time.
         LogicalPlan::Aggregate(grouping) if grouping.group_expr.iter().any(Expr::is_volatile) => {
             Ok(Transformed::no(node))
         }
-        // These have a row for an empty input too, so not even a condition without columns may pass them.
+        // These return a row even for an empty input, so not even a constant predicate may move below them.
         LogicalPlan::Aggregate(grouping) if matches!(grouping.group_expr[..], [] | [Expr::GroupingSet(_)]) => {
             Ok(Transformed::no(node))
         }

@@ -1,11 +1,11 @@
-//! Keeps a branch of `CASE` from being computed for rows that do not reach it.
+//! Preserves the short-circuit evaluation of `CASE`.
 //!
-//! DataFusion simplifies a boolean `CASE WHEN k <> 0 THEN 100 / k > 1 END` to `k <> 0 AND 100 / k > 1`, and computes
-//! both terms for all rows. It leaves `CASE true WHEN k <> 0 THEN ...` alone, which means the same. `coalesce`
-//! and its kin become a `CASE` first.
+//! DataFusion simplifies a boolean `CASE WHEN k <> 0 THEN 100 / k > 1 END` to `k <> 0 AND 100 / k > 1`, and evaluates
+//! both terms on all rows. It does not simplify the equivalent `CASE true WHEN k <> 0 THEN ...`, so this rule rewrites
+//! to that form. `coalesce` and similar functions are expanded to `CASE` first.
 //!
-//! It also computes the argument of an aggregate for the rows that its `FILTER` drops, so that gets such a `CASE`.
-//! And it computes the parts of a join's condition that read one side for all rows of that side.
+//! DataFusion also evaluates an aggregate's argument on rows that its `FILTER` drops, so the argument is wrapped in such
+//! a `CASE`. And it evaluates the one-sided parts of a join filter on all rows of that side.
 
 use std::sync::Arc;
 
@@ -144,7 +144,7 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
     }
 }
 
-/// DataFusion's rule that moves projections down. It leaves the conditions of joins alone if one has a `CASE`.
+/// Wraps DataFusion's projection pushdown, so that it leaves join filters alone if one contains a `CASE`.
 #[derive(Debug)]
 pub(crate) struct OutsideJoinedCases(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 

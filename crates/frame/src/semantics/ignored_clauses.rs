@@ -1,4 +1,4 @@
-//! Refuses the clauses that would change the answer, and that DataFusion parses and ignores.
+//! Rejects clauses that DataFusion parses but ignores, although they would change the result.
 
 use datafusion::common::not_impl_err;
 use datafusion::error::Result;

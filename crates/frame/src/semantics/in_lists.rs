@@ -1,4 +1,4 @@
-//! Keeps the NULL of `IN` with a list.
+//! Preserves the NULL semantics of `IN` lists.
 //!
 //! DataFusion merges two lists for the same value as if they were sets of constants: `k NOT IN (1, 2) OR k NOT IN (3, 4)`
 //! becomes true, also where `k` is NULL, and a NULL or a column in a list is an element that equals no other. It takes

@@ -1,10 +1,10 @@
-//! Keeps DataFusion's rules for joins from changing a join's condition or its number of rows.
+//! Guards against DataFusion's join rules that would change a join's condition or cardinality.
 //!
 //! | rule | without a guard |
 //! |---|---|
-//! | `eliminate_cross_join` | gives all joins of a tree the treatment of NULL keys that the top one has, and loses a key such as `a.x + b.x = c.x` if it joins `c` before `b` |
+//! | `eliminate_cross_join` | applies the top join's NULL equality to all joins of a tree, and loses a key such as `a.x + b.x = c.x` if it joins `c` before `b` |
 //! | `extract_equijoin_predicate` | adds an equality to keys of `IS NOT DISTINCT FROM`, where NULL then matches NULL |
-//! | `eliminate_join` | drops duplicates below `DISTINCT` that `random()` would tell apart |
+//! | `eliminate_join` | drops duplicates below `DISTINCT` that `random()` would distinguish |
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Join, JoinType, LogicalPlan, Op
 
 use super::has_expr;
 
-/// Separates the joins that must not be rearranged from their neighbours, by projections that a later rule removes.
+/// Isolates joins that must not be reordered, with projections that a later rule removes.
 pub(super) fn isolate_special_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up_with_subqueries(|node| {
         if !matches!(node, LogicalPlan::Filter(_)) && inner_join(&node).is_none() {
@@ -46,7 +46,7 @@ fn has_special_keys(join: &Join) -> bool {
         || join.on.iter().any(|(left, right)| may_span_tables(left, &join.left) || may_span_tables(right, &join.right))
 }
 
-/// Moves keys whose NULLs match back into the condition if that has an equality. The keys are then chosen again.
+/// Moves null-safe keys back into the join filter if that has an equality. The keys are then extracted again.
 pub(super) fn separate_null_equality(mut node: LogicalPlan) -> Transformed<LogicalPlan> {
     let is_equality = |term: &&Expr| matches!(term, Expr::BinaryExpr(BinaryExpr { op: Operator::Eq, .. }));
     if let LogicalPlan::Join(join) = &mut node

@@ -1,10 +1,10 @@
-//! Keeps a `LIMIT` out of the operators below it where it would change the rows.
+//! Guards against limit pushdown that would change the result.
 //!
-//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has an aggregate that keeps only the best groups. It loses a NaN or
-//! panics at it. It is also chosen below a window function, which needs all groups, and for a sort key that only has the
-//! name of the aggregate's column, as in `SELECT -k AS k`. The plain aggregate and the sort give the rows instead.
+//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has a top-k aggregate, which loses a NaN or panics on it. It is also
+//! chosen below a window function, which needs all groups, and for a sort key that merely shares the name of the
+//! aggregate's column, as in `SELECT -k AS k`. In these cases the regular aggregate and a sort are used instead.
 //!
-//! DataFusion also limits the input of windows, but does not add up how far several of them look ahead.
+//! DataFusion also pushes limits below windows, but does not add up the lookahead of several windows.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::codec::converter::window_exprs;
 use crate::plan::cardinality::index_of;
 use crate::recursion;
 
-/// Takes the limit from the aggregates that must keep all groups. This rule directly follows the one that sets it.
+/// Removes the limit from aggregates that must keep all groups. This rule directly follows the one that sets it.
 #[derive(Debug)]
 pub(crate) struct SoundTopK;
 

@@ -1,18 +1,18 @@
-//! Gives the SQL standard's answers where DataFusion gives others.
+//! Corrections for the cases in which DataFusion's results depart from the SQL standard.
 //!
 //! ```text
 //!  statement      ignored_clauses, using_joins, shared_ctes, unique_keys, overflow     only in `plan_statement`
 //!  relations      table_sample, shared_ctes
-//!  analyzer       aggregates, correlation, correlated_columns, distant_times, guarded_case, overflow, set_operations,
-//!                 shared_ctes, single_row, signed_zeros, orderings
+//!  analyzer       aggregates, correlation, correlated_columns, timestamp_range, guarded_case, overflow,
+//!                 set_operations, shared_ctes, single_row, signed_zeros, orderings
 //!  optimizer      subqueries, unique_keys; around DataFusion's rules: simplifier, casts, signed_zeros, guarded_case,
 //!                 in_lists, negation, filter_pushdown, joins, single_row
 //!  physical plan  nan_statistics, orderings, limits, guarded_case, overflow
 //!  functions      aggregates, array_has
 //! ```
 //!
-//! A rule leaves the plans alone that DataFusion answers correctly. `python/tests/sql_differential.py` compares the
-//! answers to random queries with those of DuckDB.
+//! Each rule leaves alone the plans that DataFusion already gets right. `python/tests/sql_differential.py` compares the
+//! results of random queries with DuckDB's.
 
 mod aggregates;
 mod array_has;
@@ -129,8 +129,8 @@ impl AnalyzerRule for StandardSemantics {
     }
 }
 
-/// Rewrites each node of a plan and of its subqueries. If a column becomes nullable or a unique key goes, the nodes
-/// above learn of it.
+/// Rewrites each node of a plan and of its subqueries. If a column becomes nullable or a unique key is removed, the
+/// schemas of the nodes above are recomputed.
 fn rewrite_bottom_up(
     plan: LogicalPlan,
     mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,

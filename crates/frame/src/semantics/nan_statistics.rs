@@ -1,7 +1,7 @@
-//! Keeps the statistics of Parquet files from hiding NaN.
+//! NaN-safe use of Parquet statistics.
 //!
-//! Writers leave NaN out of a column's minimum and maximum, and nothing tells whether there is any. In comparisons it is
-//! beyond all numbers. So the bounds of floats are only estimates, and only conditions that no NaN meets may prune.
+//! Writers exclude NaN from a column's minimum and maximum, and do not record whether there is any. In comparisons NaN
+//! lies beyond all numbers. So float bounds are only estimates, and only predicates that no NaN satisfies may prune.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::signed_zeros::is_float_zero;
 use crate::recursion;
 
-/// Marks the bounds of floats as inexact. Exact ones would answer `max`, and replace a column by its only number. This
-/// rule comes first.
+/// Marks float bounds as inexact. The optimizer would use exact ones to answer `max`, and to replace a column with a
+/// constant. This rule runs first.
 #[derive(Debug)]
 pub(crate) struct InexactFloatBounds;
 
@@ -72,7 +72,7 @@ fn loosen_bounds(statistics: &Statistics, schema: &Schema) -> Statistics {
     statistics
 }
 
-/// Takes the conditions that a NaN may meet out of pruning. This rule comes after those that give filters to scans.
+/// Excludes the predicates that a NaN may satisfy from pruning. This rule runs after filter pushdown.
 #[derive(Debug)]
 pub(crate) struct NanSafePruning;
 
@@ -118,7 +118,7 @@ fn safe_predicate(
         if (is_in_range || may_prune(term, schema)) && (filters_rows || !tests_for_zero(term)) {
             safe.push(Arc::clone(term));
         }
-        // Pruning cannot read this form, so it takes no row group for one in which all rows, or none, meet the term.
+        // Pruning cannot interpret this form, so it marks no row group as fully matching or not matching.
         if filters_rows && !term.is::<DynamicFilterPhysicalExpr>() && reads_float(term, schema) {
             safe.push(Arc::new(BinaryExpr::new(Arc::clone(term), Operator::IsNotDistinctFrom, lit(true))));
         }

@@ -1,4 +1,4 @@
-//! Keeps DataFusion's simplifier from taking `-x` for the bitwise complement, as in `x & -x = 0`.
+//! Guards against DataFusion's simplifier, which mistakes `-x` for the bitwise complement, as in `x & -x = 0`.
 
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode};

@@ -1,8 +1,8 @@
-//! Tells where NULL and false have the same effect.
+//! The positions in an expression tree at which NULL and false are interchangeable.
 
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 
-/// Where an expression stands.
+/// The position of an expression, as far as it affects the meaning of NULL.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Position {
     /// A term of a filter's conjunction.
@@ -14,7 +14,7 @@ pub(super) enum Position {
 }
 
 impl Position {
-    /// The position of the operands of an expression that stands here.
+    /// The position of the operands of `expr`, which is at this position.
     pub(super) fn below(self, expr: &Expr) -> Position {
         match expr {
             Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => self,

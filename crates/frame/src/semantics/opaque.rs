@@ -1,5 +1,4 @@
-//! An identity function and an identity operator. DataFusion infers nothing through them, so they stop an inference
-//! that would be wrong.
+//! Optimization barriers: an identity function and an identity operator, through which DataFusion infers nothing.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -29,7 +28,7 @@ pub(crate) fn opaque_function() -> Arc<ScalarUDF> {
     Arc::clone(&FUNCTION)
 }
 
-/// An expression with the same value, whose form and order the optimizer does not see. A constant is still folded.
+/// Wraps an expression, so that the optimizer sees neither its structure nor its ordering. Constants are still folded.
 pub(super) fn opaque(expr: Expr) -> Expr {
     opaque_function().call(vec![expr])
 }
@@ -72,7 +71,7 @@ impl ScalarUDFImpl for Opaque {
     }
 }
 
-/// Passes on its input's rows and partitioning, but not its orderings, constants, equal columns and unique keys.
+/// Passes rows and partitioning through, but hides orderings, constants, equivalences and unique keys.
 ///
 /// It stays in the plan that workers get, since they infer all of these again, and a sort does nothing if its input
 /// seems to be sorted.

@@ -1,6 +1,6 @@
-//! Puts corrections around the rules of DataFusion's optimizer.
+//! Wraps DataFusion's logical optimizer rules with corrections.
 //!
-//! They run in each pass, since expressions also meet when filters move and projections merge.
+//! The corrections run in every pass, because filter pushdown and projection merging create new expressions.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl OptimizerRule for CorrectedRule {
                 apply_rule(node)?.transform_data(signed_zeros::normalize_distinct)
             }
             "push_down_filter" => filter_pushdown::push_down_safely(node, apply_rule),
-            // The simplifier may have made a constant of what a subquery selects.
+            // The simplifier may have folded a subquery's select list to a constant.
             "scalar_subquery_to_join" | "decorrelate_lateral_join" => {
                 single_row::lift_aggregate_rows(node)?.transform_data(apply_rule)
             }

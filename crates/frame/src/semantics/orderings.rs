@@ -1,5 +1,5 @@
-//! Keeps DataFusion from taking rows for sorted when they are not. It would drop a sort or one of its keys, or end a
-//! group or a window's partition too early.
+//! Guards against unsound ordering inferences. If DataFusion wrongly believes that rows are sorted, it drops a sort or
+//! one of its keys, or ends a group or a window partition too early.
 //!
 //! | DataFusion infers | which is wrong |
 //! |---|---|
@@ -33,8 +33,8 @@ use super::output_columns;
 use crate::codec::converter::window_exprs;
 use crate::recursion;
 
-/// Hides the inputs from which an operator would infer a wrong order. This rule comes just before the one that places
-/// sorts, when joins have their sides and filters their places.
+/// Hides the inputs from which an operator would infer a wrong order. This rule runs just before sort enforcement, after
+/// join selection and filter pushdown.
 #[derive(Debug)]
 pub(crate) struct SoundOrderings;
 
@@ -107,8 +107,8 @@ fn sorts_unique_keys(plan: &Arc<dyn ExecutionPlan>, input: &Arc<dyn ExecutionPla
         && !input.equivalence_properties().constraints().is_empty()
 }
 
-/// True for the first rows of an order. DataFusion would move a sort with more keys into their partitions, and still
-/// merge these by the old keys.
+/// True for a top-k. DataFusion would push a sort with more keys into its partitions, and still merge them by the old
+/// keys.
 fn is_top_k(plan: &Arc<dyn ExecutionPlan>) -> bool {
     (plan.is::<SortExec>() && plan.fetch().is_some())
         || (plan.is::<GlobalLimitExec>() && plan.output_ordering().is_some())
@@ -134,7 +134,7 @@ fn without_estimated_constants(filter: &FilterExec) -> Result<Option<Arc<dyn Exe
     Ok(Some(Arc::new(FilterExecBuilder::from(filter).with_predicate(unestimated).build()?)))
 }
 
-/// Hides the results of the node's window aggregates that DataFusion takes for sorted.
+/// Hides the results of window aggregates that DataFusion wrongly considers monotonic.
 pub(super) fn hide_running_aggregates(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
     let mut columns = output_columns(&node);

@@ -1,4 +1,4 @@
-//! Makes `EXCEPT ALL` and `INTERSECT ALL` count duplicates.
+//! Multiset semantics for `EXCEPT ALL` and `INTERSECT ALL`.
 //!
 //! DataFusion plans them as anti and semi joins, which keep all copies of a row or none. Here both sides number the
 //! copies of each row, and the number is one more key: the third copy on the left matches only a third on the right.
@@ -48,7 +48,7 @@ fn is_multiset_operation(join: &Join) -> bool {
 fn number_copies(side: Arc<LogicalPlan>, keys: Vec<Expr>, name: &str) -> Result<Arc<LogicalPlan>> {
     let (mut columns, mut partition) = (output_columns(&side), Vec::new());
     for (index, key) in keys.into_iter().enumerate() {
-        // The join takes -0.0 for 0.0, and partitions do so only after an addition.
+        // The join treats -0.0 as 0.0. Window partitions do so only after adding zero.
         let data_type = key.get_type(side.schema())?;
         let key = if data_type.is_floating() { key + lit(ScalarValue::new_zero(&data_type)?) } else { key };
         if matches!(key, Expr::Column(_)) {

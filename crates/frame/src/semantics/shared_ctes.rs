@@ -1,4 +1,4 @@
-//! Computes a CTE with a volatile function once for all its uses. DataFusion copies a CTE's plan to each use.
+//! Materializes a volatile CTE once for all its references. DataFusion inlines a CTE at each reference.
 //!
 //! 1. [`mark_uses`] marks the uses in the statement, and [`SharedUses`] their copies in the plan, with an alias. They
 //!    stay there while parameters can still be filled in.
@@ -37,7 +37,7 @@ const MARK: &str = "__shared_cte_";
 
 /// Adds a table hint to each use of a CTE that is read more than once.
 pub(super) fn mark_uses(statement: &mut Statement, options: &ConfigOptions) -> Result<()> {
-    // Views bring the marks of other statements along. A CTE has a larger id than those that it reads.
+    // Ids are process-wide, because views carry marks from other statements. A CTE's id exceeds those of its inputs.
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
     let normalizer = IdentNormalizer::new(options.sql_parser.enable_ident_normalization);
     let mut uses = CteUses { normalizer, scopes: Vec::new(), reads: Vec::new(), ids: Vec::new() };
@@ -49,7 +49,7 @@ pub(super) fn mark_uses(statement: &mut Statement, options: &ConfigOptions) -> R
 /// Resolves the names of CTEs. The first walk counts their uses, and the second marks them.
 struct CteUses {
     normalizer: IdentNormalizer,
-    /// The current query and those around it.
+    /// The current query and its enclosing queries.
     scopes: Vec<CteScope>,
     /// How often each CTE is read, in the order in which their definitions end.
     reads: Vec<usize>,
@@ -58,10 +58,10 @@ struct CteUses {
 }
 
 struct CteScope {
-    /// The names of the query's CTEs that have not ended, the last first. They come before its other subqueries. `None`
-    /// for one that is `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
+    /// The names of the query's CTEs that are not fully visited yet, in reverse order. They are visited before its other
+    /// subqueries. `None` for a CTE that is `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
     pending: Vec<Option<String>>,
-    /// The others, with their indices in `reads`.
+    /// The visited CTEs, with their indices in `reads`.
     defined: HashMap<String, usize>,
     is_recursive: bool,
 }
@@ -146,7 +146,7 @@ fn take_mark(relation: &mut TableFactor) -> Option<(String, Option<ast::TableAli
     Some((mark.to_string(), alias.take()))
 }
 
-/// True if the plan reads a column of a query around it, or the last iteration of a recursive CTE around it.
+/// True if the plan reads a column of an enclosing query, or the work table of an enclosing recursive CTE.
 fn reads_outer_rows(plan: &LogicalPlan) -> Result<bool> {
     let end = plan.apply(|node| {
         let is_outer = match node {

@@ -28,13 +28,13 @@ pub(super) fn normalize_keys(mut node: LogicalPlan) -> Result<Transformed<Logica
     Transformed::new_transformed(node, is_changed).transform_data(|node| normalize_operands(node, is_wanted))
 }
 
-/// Normalizes the lists that may have a zero. This follows the simplifier, which makes lists of comparisons.
+/// Normalizes `IN` lists that may contain a zero. Runs after the simplifier, which merges comparisons into lists.
 pub(super) fn normalize_lists(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let may_be_zero = |element: &Expr| element.as_literal().is_none_or(is_float_zero);
     normalize_operands(node, |expr| matches!(expr, Expr::InList(test) if test.list.iter().any(may_be_zero)))
 }
 
-/// Normalizes the arguments of `DISTINCT` aggregates. This follows the rule that makes groupings of some of them.
+/// Normalizes the arguments of `DISTINCT` aggregates. Runs after the rule that turns some of them into groupings.
 pub(super) fn normalize_distinct(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     normalize_operands(node, |expr| matches!(expr, Expr::AggregateFunction(call) if call.params.distinct))
 }

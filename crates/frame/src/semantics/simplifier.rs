@@ -1,4 +1,4 @@
-//! Rewrites the expressions that DataFusion's simplifier would give another value, just before it sees them.
+//! Guards against unsound expression simplifications, by rewriting expressions just before the simplifier sees them.
 //!
 //! `casts` and `signed_zeros` have the rules for comparisons. The other identities that do not hold are here:
 //!
@@ -8,7 +8,7 @@
 //! | `x ^ x` to 0 | for NULL |
 //! | `s ~ '.*'` to `s IS NOT NULL` | for NULL |
 //! | `s ~ 'a\\b'` to `LIKE` | since the backslash becomes an escape |
-//! | `power(b, log(b, x))` to `x`, and takes `log(b, x)` for rising | for `x < 0`, and for `b < 1` |
+//! | `power(b, log(b, x))` to `x`, and considers `log(b, x)` increasing | for `x < 0`, and for `b < 1` |
 
 use std::sync::Arc;
 

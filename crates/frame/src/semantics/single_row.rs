@@ -1,8 +1,8 @@
-//! Subqueries with at most one row.
+//! Corrects subqueries that return at most one row, including the "count bug" of decorrelation.
 //!
-//! As a join, an aggregate without `GROUP BY` loses the row that it has for an empty input. DataFusion restores that row
-//! only in scalar and lateral subqueries that select expressions of the aggregates and nothing else. Of scalar
-//! subqueries it assumes that they always have a row.
+//! When an aggregate without `GROUP BY` is decorrelated into a join, it loses the row that it returns for an empty
+//! input. DataFusion restores that row only in scalar and lateral subqueries that select nothing but expressions of the
+//! aggregates. It also assumes that a scalar subquery always returns a row.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl AggregateRow {
         self.values.iter().map(|value| when(self.exists.clone(), value.clone()).end()).collect()
     }
 
-    /// Moves an expression over `input`, whose row this is, to the outer query.
+    /// Rewrites an expression over `input`, which produces this row, as an expression of the outer query.
     fn inline(&self, expr: &Expr, input: &LogicalPlan) -> Result<Expr> {
         let inlined = expr.clone().transform_up(|part| {
             Ok(Transformed::yes(match part {
@@ -87,8 +87,8 @@ pub(super) fn lateral_subquery(join: &Join) -> Option<&Subquery> {
     if let LogicalPlan::Subquery(subquery) = side { Some(subquery) } else { None }
 }
 
-/// Moves all that is above the aggregate out of the node's scalar and lateral subqueries, if DataFusion would get their
-/// row wrong.
+/// Lifts the operators above the aggregate out of the node's scalar and lateral subqueries, if DataFusion would compute
+/// their row incorrectly.
 pub(super) fn lift_aggregate_rows(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if let LogicalPlan::Join(join) = &node
         && matches!(join.join_type, JoinType::Inner | JoinType::Left)
@@ -154,7 +154,7 @@ fn row_sources(plan: &LogicalPlan) -> impl Iterator<Item = &LogicalPlan> {
     std::iter::successors(Some(plan), |plan| row_source(plan))
 }
 
-/// The input of a filter, or of an operator that makes one row of one row.
+/// The input of a filter, or of an operator that maps one row to one row.
 pub(super) fn row_source(plan: &LogicalPlan) -> Option<&LogicalPlan> {
     match plan {
         LogicalPlan::Projection(projection) => Some(&projection.input),

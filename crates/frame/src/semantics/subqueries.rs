@@ -1,6 +1,6 @@
-//! Gives `IN`, `ANY` and `ALL` with a subquery their third value, NULL.
+//! Three-valued logic for `IN`, `ANY` and `ALL` with a subquery.
 //!
-//! DataFusion's mark join tells only whether a row has a match. That is enough where NULL and false both drop the row.
+//! DataFusion's mark join reports only whether a row has a match. That suffices where NULL and false both drop the row.
 //! Elsewhere this rule plans the joins itself:
 //!
 //! ```text
@@ -169,7 +169,7 @@ impl SubqueryJoins<'_> {
         Ok(col(name))
     }
 
-    /// Adds a column that tells whether the subquery has a row whose item meets the condition.
+    /// Adds a mark column that is true if the subquery has a row whose item satisfies the condition.
     fn mark(&mut self, rows: &Decorrelated, condition: impl FnOnce(Expr) -> Option<Expr>) -> Result<Expr> {
         let alias = self.aliases.next("__correlated_sq");
         let mut right = LogicalPlanBuilder::from(Arc::clone(&rows.plan)).alias(alias.as_str())?;
@@ -232,12 +232,12 @@ fn alias_cast(plan: &LogicalPlan) -> Option<Result<LogicalPlan>> {
     Some(input.project([cast.clone().alias(ITEM)]).and_then(LogicalPlanBuilder::build))
 }
 
-/// A subquery without its conditions on the outer row.
+/// A subquery with its correlated predicates pulled out.
 struct Decorrelated {
     plan: Arc<LogicalPlan>,
     /// The column that the subquery selects.
     item: Expr,
-    /// The conditions on the outer row.
+    /// The correlated predicates.
     correlation: Vec<Expr>,
     /// The columns in `item` and `correlation` that belong to the subquery.
     inner_columns: Vec<Column>,

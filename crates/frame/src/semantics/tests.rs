@@ -1,4 +1,4 @@
-//! The rules under the methods of a `DataFrame`. `python/tests/test_sql_semantics.py` tests them under SQL.
+//! Tests the rules through the `DataFrame` API. `python/tests/test_sql_semantics.py` tests them through SQL.
 
 use datafusion::functions_aggregate::expr_fn::sum;
 use datafusion::prelude::{DataFrame, col, lit, not_in_subquery, when};

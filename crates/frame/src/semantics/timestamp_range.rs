@@ -1,4 +1,4 @@
-//! Lets timestamps be compared beyond the year 2262, as in `valid_to = '9999-12-31'`.
+//! Comparisons of timestamps beyond the year 2262, as in `valid_to = '9999-12-31'`.
 //!
 //! To compare a timestamp with a date or a string, DataFusion casts both to nanoseconds, which overflow there. If no
 //! operand has nanoseconds, microseconds give the same answer.
@@ -42,7 +42,7 @@ fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
     Transformed::yes(expr)
 }
 
-/// A cast to nanoseconds as one to microseconds; `None` for other expressions, and if digits could be lost.
+/// Rewrites a cast to nanoseconds as a cast to microseconds; `None` for other expressions, or if digits could be lost.
 fn narrow(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::Cast(outer) = expr else { return None };
     let DataType::Timestamp(TimeUnit::Nanosecond, zone) = outer.field.data_type() else { return None };

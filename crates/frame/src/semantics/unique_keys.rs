@@ -1,8 +1,8 @@
-//! Keeps DataFusion from taking columns for a unique key when they are not. It would drop the keys of a sort or a
-//! grouping that follow them, a `DISTINCT`, or the duplicates of a join.
+//! Removes unsound functional dependencies. Relying on a false unique key, DataFusion would drop later sort or grouping
+//! keys, a `DISTINCT`, or the duplicates of a join.
 //!
-//! It takes a part of a grouping's keys for unique if that part was unique before a join. It also keeps a key through
-//! `unnest`, and overlooks that a `UNIQUE` column may have many NULLs.
+//! It considers a subset of the grouping keys unique if that subset was unique before a join. It also keeps a key
+//! through `unnest`, and overlooks that a `UNIQUE` column may have many NULLs.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ fn retain_keys(schema: &mut DFSchemaRef, is_sound: impl Fn(&FunctionalDependence
     Ok(true)
 }
 
-/// Writes out the default frame of each ordered window. DataFusion would leave out the peers of a row if the first key
+/// Makes the default frame of each ordered window explicit. DataFusion would exclude a row's peers if the first key
 /// seems unique, and it decides that before any rule runs.
 pub(super) struct DefaultFrames;
 

@@ -1,5 +1,5 @@
-//! Refuses statements whose CTEs expand beyond memory. DataFusion copies the plan of a CTE for each use, so that 40 CTEs
-//! which each read the one before twice become 2^40 queries.
+//! Limits CTE expansion. DataFusion inlines a CTE at each reference, so 40 CTEs that each read the previous one twice
+//! would become 2^40 queries and exhaust memory.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ pub(crate) fn check_statement(statement: &mut Statement) -> Result<()> {
 
 #[derive(Default)]
 struct CopyCounter {
-    /// The current query and those around it.
+    /// The current query and its enclosing queries.
     scopes: Vec<QueryScope>,
     copies: usize,
 }
@@ -28,7 +28,7 @@ struct CopyCounter {
 struct QueryScope {
     /// The `SELECT`s of the query so far, with those of the CTEs that it reads.
     selects: usize,
-    /// The names of its CTEs that are still to be visited, the last first. They come before its other subqueries.
+    /// The names of its unvisited CTEs, in reverse order. They are visited before its other subqueries.
     pending_ctes: Vec<String>,
     cte_selects: HashMap<String, usize>,
 }

@@ -1,7 +1,7 @@
-//! The one way from the text of a statement to its frame, for programs, `node sql` and Python.
+//! The SQL front end, from statement text to `DataFrame`. Rust programs, `node sql` and Python all use it.
 //!
 //! ```text
-//!  parse -> flatten long chains (chains) -> check limits (deep, cte_copies) -> bind parameters -> logical plan
+//!  parse -> flatten long chains (chains) -> check limits (recursion, cte_expansion) -> bind parameters -> logical plan
 //! ```
 
 pub(crate) mod chains;
@@ -22,12 +22,12 @@ use crate::session::Frames;
 use crate::write::formulas;
 use crate::{recursion, semantics, settings};
 
-/// The frame of a statement. Statements such as `CREATE VIEW` take effect at once.
+/// Plans a statement. DDL such as `CREATE VIEW` takes effect immediately.
 pub(crate) async fn plan_text(frames: &Frames, sql: &str) -> Result<DataFrame> {
     plan_text_in(frames, Box::new(frames.context().state()), sql, None).await
 }
 
-/// As [`plan_text`], with parameters and the tables of `state`.
+/// Like [`plan_text`], with parameters and the tables of `state`.
 pub(crate) async fn plan_text_in(
     frames: &Frames,
     state: Box<SessionState>,

@@ -1,7 +1,7 @@
 //! Binds values to the placeholders of a parsed statement: `?`, `$1` and `$name`.
 //!
-//! A value becomes a literal of the syntax tree, and never passes the parser. Unlike DataFusion's binding in the logical
-//! plan, this gives the planner the types, and works in table functions and views.
+//! A value becomes an AST literal and never goes through the parser. Unlike DataFusion's binding in the logical plan,
+//! this gives the planner the types, and works in table functions and views.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +86,7 @@ fn as_placeholder(expr: &Expr) -> Option<(&str, Location)> {
     Some((placeholder, span.start))
 }
 
-/// Finds each `?`. They count in the order of the text, which is not that of the tree.
+/// Finds each `?`. They are numbered in text order, which differs from traversal order.
 #[derive(Default)]
 struct QuestionMarks {
     locations: BTreeSet<Location>,
@@ -121,7 +121,7 @@ struct Binding<'a> {
 }
 
 impl Rewriter for Binding<'_> {
-    /// Names columns by their placeholders. With names from the values, two equal values would be an error.
+    /// Names columns after their placeholders. If named after the values, two equal values would collide.
     fn enter_select(&mut self, select: &mut Select) -> Result<()> {
         for item in &mut select.projection {
             if let SelectItem::UnnamedExpr(expr) = item

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
     Select, TableFactor, Value, VisitMut, VisitorMut,
 };
 
-/// A visitor that can fail. Behind `dyn`, the parser's large walk is compiled once for all of them.
+/// A fallible visitor. It is used as a trait object, so that sqlparser's large traversal is compiled only once.
 pub(crate) trait Rewriter {
     fn enter_query(&mut self, _: &mut Query) -> Result<()> {
         Ok(())

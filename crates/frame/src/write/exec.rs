@@ -1,5 +1,5 @@
-//! The client's side of writing files. It waits until the files of all partitions are complete, gives them their names,
-//! and returns the number of rows. If anything fails before that, or the query is dropped, it removes the files.
+//! The client side of a write. It waits for the files of all partitions, commits them by renaming, and returns the row
+//! count. If anything fails before that, or the query is dropped, it removes the files.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,8 +24,7 @@ use crate::plan::node_macros::one_input;
 use crate::plan::statement::Statement;
 use starling_files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
 
-/// The number of attempts, if files are lost with their nodes before they have their names. Each attempt computes
-/// everything again.
+/// The number of attempts, if uncommitted files are lost with their nodes. Each attempt recomputes everything.
 const TRIES: usize = 3;
 
 /// The root of a plan that writes files on the cluster. It returns one row with the number of written rows, as
@@ -124,10 +123,10 @@ struct WriteRun {
 /// The row that a task returns for a file.
 struct WrittenFile {
     rows: u64,
-    /// The path of the file, if it has no final name yet.
+    /// The temporary path of the file, if it is not committed yet.
     path: Option<String>,
     node: String,
-    /// Its partition directory with a slash at the end, or nothing.
+    /// Its partition directory with a trailing slash, or empty.
     directory: String,
 }
 
@@ -152,7 +151,7 @@ impl WriteRun {
         }
     }
 
-    /// The cleanup for this run of the write.
+    /// The cleanup guard for one attempt.
     fn ending(&self, write: u64) -> Result<WriteCleanup> {
         if !self.target.is_local() {
             let undo = (!self.target.is_file()).then(|| remove::task(write, self.target.clone()));
@@ -161,7 +160,7 @@ impl WriteRun {
         Ok(WriteCleanup::new(&self.cluster, write, Some(self.target.directory_path()?), None))
     }
 
-    /// Writes all files once. Returns the number of rows, and of files that were lost before they had their names.
+    /// Runs one attempt. Returns the number of rows, and of files that were lost before the commit.
     async fn write_once(&self, write: u64, context: &Arc<TaskContext>) -> Result<(u64, usize)> {
         let context = of_write(context, write);
         let partitions = 0..self.input.output_partitioning().partition_count();
@@ -183,7 +182,7 @@ impl WriteRun {
     }
 }
 
-/// A copy of the context that tells tasks the run of the write.
+/// A copy of the context that passes the id of the write attempt to tasks.
 fn of_write(context: &TaskContext, write: u64) -> Arc<TaskContext> {
     let config = context.session_config().clone().with_extension(Arc::new(WriteTask { write, partition: 0 }));
     Arc::new(TaskContext::new(

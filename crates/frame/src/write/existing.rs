@@ -1,5 +1,5 @@
-//! Protects files that exist where `COPY ... TO` a directory or `DataFrame::write_*` is to write: whoever reads the
-//! directory would read them with the new ones. They are looked for before anything is computed. Files that are to be
+//! Overwrite protection for `COPY ... TO` a directory and `DataFrame::write_*`. A reader of the directory would mix
+//! existing files with the new ones, so the client checks for them before anything is computed. Files that are to be
 //! replaced are removed once the new ones are complete.
 //!
 //! A single file is always replaced, and `INSERT INTO` adds to the existing files.
@@ -160,12 +160,12 @@ pub(crate) struct ReplacedFiles {
     store: TargetStore,
 }
 
-/// The access to the store that the files are in.
+/// How the store of the target is accessed.
 #[derive(Clone, Debug)]
 enum TargetStore {
-    /// The client's own access.
+    /// Directly by the client.
     Client(Arc<dyn ObjectStore>),
-    /// The access of workers to the store at this URL. The client may have none.
+    /// Through tasks on the workers, by the store's URL. The client may have no access.
     Workers(String),
 }
 
@@ -239,7 +239,7 @@ async fn files_to_replace(
     let (Some(format), false) = (TableFormat::of_extension(&extension), is_file) else { return Ok(None) };
     let Some(session_of) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
     let in_lake = |format| external(PlaceError::Lake { place: copy.output_url.clone(), format });
-    // The client may have no access to other stores. There the listing below shows a log.
+    // The client may have no access to remote stores. For those, the listing below detects a table's log.
     if url.scheme() == "file"
         && let Some(format) = lake_around(&session_of.files, &url).await
     {
@@ -252,7 +252,7 @@ async fn files_to_replace(
     let cluster = session_of.cluster.upgrade();
     let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
 
-    // The client writes Arrow's files, and to stores of its own. Tasks write the others.
+    // The client writes Arrow files, and to stores that only its session has. Tasks write everything else.
     let is_clients = format == TableFormat::Arrow || session_of.files.is_registered(url.get_url());
     let is_local = url.scheme() == "file";
     let store = match url.scheme() {
@@ -320,8 +320,8 @@ async fn on_nodes(cluster: &Cluster, directory: &str, is_in_the_way: impl Fn(&Pa
 /// Marks the names of files that the client writes, before their extension, since DataFusion chooses the names.
 const MARK: &str = "part";
 
-/// True if a write to a directory gives such names: `part-00003-5f0c...9a.parquet` by a task,
-/// `1wXb...Qe_3.part.parquet` by the client. Arrow files of the client have no mark.
+/// True if a directory write generates such names: `part-00003-5f0c...9a.parquet` from a task, or
+/// `1wXb...Qe_3.part.parquet` from the client. The client's Arrow files have no mark.
 fn is_written(name: &str) -> bool {
     let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -409,7 +409,7 @@ impl ExecutionPlan for ReplaceExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let written = self.input.execute(partition, context)?;
         let old = self.old.clone();
-        // The rows with the number of written rows come only after the removal.
+        // Return the row count only after the old files are removed.
         let batches = async move {
             let batches: Vec<_> = written.try_collect().await?;
             old.remove().await?;

@@ -1,4 +1,4 @@
-//! Keeps strings such as `=1+1` from becoming formulas when a spreadsheet opens a CSV file.
+//! CSV formula injection: escapes strings such as `=1+1`, which a spreadsheet would evaluate.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in each
 //! partition directory, written by the task that computes it. A write that fails leaves no files.
 //!
-//! On a node's disk the files are hidden until all are complete, and [`starling_files::drafts`] then gives all of them
-//! their names, or none. In an object store a file appears only when it is complete, so tasks write it under its name,
-//! and a failure deletes it. Nodes without a common disk each keep the files of a directory that they wrote.
+//! On a node's disk the files have hidden temporary names until all are complete. [`starling_files::drafts`] then
+//! renames all of them, or none. In an object store a file appears only when it is complete, so tasks write it under its
+//! final name, and a failure deletes it. Without a shared disk, each node keeps the files that it wrote.
 //!
-//! [`WriteFilesExec`] is the tasks' side, a node of a stage's plan. The client's side is in [`crate::write::exec`].
+//! [`WriteFilesExec`] is the worker side, a node of a stage's plan. The client side is in [`exec`].
 
 pub(crate) mod exec;
 pub(crate) mod existing;
@@ -61,13 +61,13 @@ pub(crate) fn external(error: WriteError) -> DataFusionError {
 /// The write that a task takes part in. The task's session holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriteTask {
-    /// The number of the write's run.
+    /// The id of the write attempt.
     pub(crate) write: u64,
     /// The partition that the task writes. In the client's session it has no meaning.
     pub(crate) partition: u32,
 }
 
-/// The place that files are written to.
+/// The destination of a write. The type's name is part of the id of [`fn@remove`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     /// The store's URL.
@@ -199,8 +199,8 @@ pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSink
     })
 }
 
-/// Replaces empty formats of dates and times by the defaults. DataFusion encodes a missing format as an empty one, with
-/// which every date would be written as an empty text.
+/// Replaces empty date and time formats with the defaults. DataFusion encodes a missing format as an empty one, with
+/// which every date would be written as an empty string.
 fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
     let said = &options.writer_options;
     let mut builder = WriterBuilder::new()
@@ -374,7 +374,8 @@ impl TaskFiles {
         Ok(concat_batches(&written_schema(), &written)?)
     }
 
-    /// Returns the file's row. Drafts stay in the top directory, so that a failed write makes no others.
+    /// Writes one file, and returns its result row. Drafts stay in the top directory, so that a failed write creates no
+    /// subdirectories.
     async fn write_file(
         &self,
         directory: &str,

@@ -1,7 +1,7 @@
-//! Splits written rows into partition directories.
+//! Hive-partitioned writes.
 //!
-//! A task sorts its rows by the partition columns, on disk if need be, and writes one file after the other. So its memory
-//! does not grow with the number of directories. What only the client can write is split by DataFusion.
+//! A task sorts its rows by the partition columns, spilling if necessary, and writes one file at a time. So its memory
+//! does not grow with the number of directories. Writes that run in the client are partitioned by DataFusion.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -34,7 +34,7 @@ use crate::read::hive::{NULL_NAME, directory_name, format_value};
 use crate::read::named_casts::map_array;
 use crate::read::tables::FileTable;
 
-/// Sorts rows by their directories. A last column with their numbers keeps their order within each.
+/// Sorts rows by their partition columns. An appended row number column makes the sort stable.
 fn sort_by_directory(
     rows: SendableRecordBatchStream,
     keys: &[(String, usize)],
@@ -45,7 +45,7 @@ fn sort_by_directory(
     let mut order = Vec::new();
     for index in keys.iter().map(|(_, index)| *index).chain([schema.fields().len() - 1]) {
         let field = schema.field(index);
-        // Values that share a directory must follow each other, but NaN is at both ends of the floats.
+        // Values that share a directory must be adjacent, but NaNs sort at both ends of the floats.
         let sorted_as = match field.data_type() {
             data_type if data_type.is_floating() => DataType::Utf8,
             DataType::Date64 => DataType::Date32,
@@ -106,7 +106,7 @@ struct Runs {
     keys: Vec<(String, usize)>,
     /// The indices of the columns of the files.
     stored: Vec<usize>,
-    /// What is left of the last batch, in pieces with their directories.
+    /// The rest of the last batch, split by directory.
     pending: VecDeque<(String, RecordBatch)>,
     is_exhausted: bool,
 }
@@ -175,7 +175,7 @@ pub(crate) fn name_nulls(
     logical: &LogicalPlan,
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    // The sink of Arrow files does not show its configuration, so the statement is asked, too.
+    // The Arrow sink does not expose its configuration, so the logical plan is consulted too.
     let mut is_kept = session.config_options().execution.keep_partition_by_columns;
     let of_statement = match logical {
         LogicalPlan::Analyze(analyze) => return name_nulls(plan, &analyze.input, session),

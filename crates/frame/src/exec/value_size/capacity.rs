@@ -1,4 +1,4 @@
-//! Bounds the memory that aggregates allocate in advance, by a number in the statement.
+//! Bounds the memory that aggregates preallocate based on a number in the statement.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
 
-/// An aggregate for the top k groups allocates room for 10 k. With a larger `LIMIT` the plain aggregate runs.
+/// A top-k aggregate preallocates 10 * k entries. With a larger `LIMIT`, the regular aggregate runs instead.
 const TOP_GROUPS_MAX: usize = 100_000;
 
 const CENTROIDS_MAX: u64 = 10_000_000;

@@ -54,7 +54,7 @@ impl Growth {
         Ok(match (self, &call.args[..]) {
             (Growth::Repeat, [value, count]) => {
                 let (sizes, counts) = (RowNumbers::sizes(value)?, RowNumbers::values(count)?);
-                // Empty strings and NULLs take room in a list, too.
+                // Empty strings and NULLs take space in a list too.
                 let least = if call.return_type().is_nested() { 8.0 } else { 0.0 };
                 sum_rows(rows, |row| sizes.at(row).max(least) * counts.at(row))
             }

@@ -1,5 +1,5 @@
-//! Keeps the optimizer from folding calls into large literals, which it would copy, hash and print many times, and which
-//! every task would be sent.
+//! Limits constant folding. The optimizer would copy, hash and print a large literal many times, and it would be sent
+//! with every task.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use super::estimate::Growth;
 use super::folding::is_too_large_to_fold;
 use super::{Reservation, check_value};
 
-/// Replaces the functions that can make large results of small arguments.
+/// Wraps the functions whose results can be much larger than their arguments.
 pub(crate) fn limit_functions(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for (growth, names) in Growth::FUNCTIONS {
         for name in names {
@@ -34,7 +34,8 @@ struct LimitedFunction {
     growth: Growth,
 }
 
-/// `guard` compares functions by this text. A plan with the bare function, as `DataFrame` makes it, can so be sent too.
+/// `codec::round_trip` compares functions by this output, so plans with the unwrapped function, which the `DataFrame`
+/// API creates, pass too.
 impl fmt::Debug for LimitedFunction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.function.inner().fmt(f)

@@ -1,6 +1,6 @@
-//! Refuses values that do not fit into memory before they are computed.
+//! Size checks that reject oversized expression results before they are allocated.
 //!
-//! DataFusion counts the memory of operators, but not that of expressions, and a failed allocation ends the process.
+//! DataFusion accounts for the memory of operators but not of expressions, and a failed allocation aborts the process.
 //! So functions whose results can be much larger than their arguments (`function`) first estimate their size
 //! (`estimate`). Plans also check the operands of `||`, and constants that are repeated for each row (`operand`).
 //!
@@ -30,13 +30,13 @@ use super::memory::operators_bytes;
 /// Values of up to this size are always allowed.
 const UNCHECKED_BYTES_MAX: usize = 2 << 20;
 
-/// Values of up to this size are allowed under any memory limit, as long as the process has room.
+/// Values of up to this size are allowed under any memory limit, if the process has enough free memory.
 const MODERATE_BYTES_MAX: usize = 16 << 20;
 
-/// A process needs room for this many copies of a value: in the function's buffer, as its result, and in the operator.
+/// A value exists in this many copies at once: in the function's buffer, as its result, and in the operator.
 const COPIES: usize = 4;
 
-/// The divisor of a client's memory that gives its largest value. The rest belongs to its program.
+/// A client allows values of up to its memory divided by this. The rest belongs to the user's program.
 const CLIENT_SHARE: usize = 8;
 
 /// The memory that the system allows this process.

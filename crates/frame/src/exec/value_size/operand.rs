@@ -21,8 +21,8 @@ use crate::recursion;
 /// Literals of up to this size may be repeated for each row of a batch.
 const LITERAL_BYTES_MAX: usize = 8 << 10;
 
-/// Adds checks to an expression whose children have them. `is_root` says that an operator takes its value, and so
-/// repeats a constant for each row.
+/// Adds size checks to an expression whose children already have them. `is_root` is true if an operator consumes the
+/// value directly, and so expands a constant to every row.
 pub(crate) fn with_checked_operands(expr: Arc<dyn PhysicalExpr>, is_root: bool) -> Result<Arc<dyn PhysicalExpr>> {
     if is_concatenation(&expr) {
         return checked_concatenation(expr);

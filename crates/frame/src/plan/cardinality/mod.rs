@@ -1,7 +1,7 @@
-//! Guesses how many rows a plan has, from the numbers of rows and the least and largest values that files state.
+//! Cardinality estimation from the row counts and min/max statistics of files.
 //!
-//! DataFusion's own guesses know nothing of keys. These assume that a join follows a foreign key: all values of the
-//! side with more of them have their match in the table of the other side. A wrong guess costs time, never an answer.
+//! DataFusion's own estimates ignore keys. These assume that a join follows a foreign key: every value on the side with
+//! more values has a match in the other side's table. A wrong estimate affects speed, never the result.
 
 mod selectivity;
 
@@ -30,7 +30,7 @@ pub(crate) use selectivity::UNKNOWN_SHARE;
 /// Below this number of rows in a table, a better plan saves less than it costs.
 pub(crate) const ROWS_MIN: f64 = 10_000.0;
 
-/// A guess of a plan's rows.
+/// The estimated output of a plan.
 #[derive(Clone, Debug)]
 pub(crate) struct Estimate {
     /// At least 1.
@@ -38,16 +38,16 @@ pub(crate) struct Estimate {
     pub(crate) columns: Vec<ColumnEstimate>,
 }
 
-/// A guess of the values in a column. All counts are at least 1.
+/// The estimated values of a column. All counts are at least 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ColumnEstimate {
     /// The number of rows in the table that the column comes from.
     pub(crate) table_rows: f64,
-    /// The most different values that it can have there.
+    /// An upper bound on its distinct values in that table.
     domain: f64,
-    /// The number of those that are left.
+    /// The distinct values that remain at this point of the plan.
     distinct: f64,
-    /// The least and the largest value, if they are known numbers or times.
+    /// The minimum and maximum, if they are known and numeric or temporal.
     pub(crate) bounds: Option<(f64, f64)>,
 }
 
@@ -65,9 +65,9 @@ impl ColumnEstimate {
         ColumnEstimate { table_rows: rows, domain, distinct: domain, bounds }
     }
 
-    /// The share of another column's rows that have one of this column's values.
+    /// The fraction of `other`'s rows whose value occurs in this column.
     pub(crate) fn share_of(&self, other: &ColumnEstimate) -> f64 {
-        /// The range of a key may have gaps. One that is this many times wider has other values, too.
+        /// A key's range may have gaps. A range that is this many times wider is assumed to contain other values too.
         const GAPS_MAX: f64 = 8.0;
         let all = self.domain.min(other.domain);
         let all = if other.bounds.is_some() { all.max(other.domain / GAPS_MAX) } else { all };
@@ -75,7 +75,7 @@ impl ColumnEstimate {
     }
 }
 
-/// A value on the line of its type, on which neighbouring values of all types but floats are 1 apart.
+/// Converts a value to `f64`, such that consecutive values of any type except floats differ by 1.
 fn number(value: &ScalarValue) -> Option<f64> {
     match value {
         ScalarValue::Decimal128(units, ..) => units.map(|units| units as f64),
@@ -88,12 +88,12 @@ fn number(value: &ScalarValue) -> Option<f64> {
     }
 }
 
-/// The index of the column that an expression is.
+/// The column index, if the expression is a column reference.
 pub(crate) fn index_of(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
     expr.downcast_ref::<Column>().map(Column::index)
 }
 
-/// The side from which a join takes one of its columns, and the index there. A mark is of no side.
+/// Maps an output column of a join to its input side and index. A mark column has no side.
 pub(crate) fn origin_of(join: &HashJoinExec, column: usize) -> (JoinSide, usize) {
     let column = join.projection.as_ref().map_or(column, |kept| kept[column]);
     let (lefts, rights) = (join.left().schema().fields().len(), join.right().schema().fields().len());
@@ -106,10 +106,10 @@ pub(crate) fn origin_of(join: &HashJoinExec, column: usize) -> (JoinSide, usize)
     }
 }
 
-/// The share of all pairs of rows that agree in these pairs of columns.
+/// The selectivity of an equijoin on these keys, relative to the cross product.
 pub(crate) fn share_of_pairs(keys: &[(ColumnEstimate, ColumnEstimate)]) -> f64 {
     let combinations: f64 = keys.iter().map(|(left, right)| left.domain.min(right.domain)).product();
-    // Several columns together have no more values than their table has rows.
+    // A composite key has no more distinct values than its table has rows.
     let rows = |side: fn(&(ColumnEstimate, ColumnEstimate)) -> f64| keys.iter().map(side).fold(1.0, f64::max);
     1.0 / combinations.min(rows(|key| key.0.table_rows)).min(rows(|key| key.1.table_rows))
 }
@@ -150,7 +150,7 @@ impl Estimate {
             || plan.is::<SinglePartitionExec>()
             || plan.is::<OpaqueExec>()
             || plan.is::<SortExec>()
-            // The estimate of its join has the same effect.
+            // The estimate of its join already accounts for this filter.
             || plan.is::<KeyFilterExec>();
         if keeps_rows { Estimate::of(input) } else { None }
     }
@@ -198,7 +198,7 @@ impl Estimate {
         Estimate { rows, columns: columns.collect() }.with_rows(rows)
     }
 
-    /// The values of an expression over these columns.
+    /// The estimate for an expression over this plan's columns.
     pub(crate) fn column(&self, expr: &Arc<dyn PhysicalExpr>) -> ColumnEstimate {
         let uncast = expr.downcast_ref::<CastExpr>().map_or(expr, CastExpr::expr);
         index_of(uncast).and_then(|at| self.columns.get(at).copied()).unwrap_or(ColumnEstimate::unknown(self.rows))

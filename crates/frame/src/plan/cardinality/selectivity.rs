@@ -1,5 +1,4 @@
-//! Guesses the share of rows for which a predicate holds. Values are taken to be spread evenly, and terms to be
-//! independent.
+//! Selectivity estimation for predicates. It assumes uniformly distributed values and independent terms.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +10,15 @@ use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use super::{ColumnEstimate, index_of, number};
 use crate::recursion;
 
-/// The share for a term about which nothing is known.
+/// The selectivity of a term about which nothing is known.
 pub(crate) const UNKNOWN_SHARE: f64 = 0.3;
 
-/// The share for one value or pattern among unknown ones.
+/// The selectivity of an equality or pattern match without statistics.
 const MATCH_SHARE: f64 = 0.1;
 
-/// The share of rows with these columns for which the predicate holds.
+/// The fraction of rows for which the predicate holds.
 pub(super) fn of(predicate: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
-    // The two ends of a range are not independent. These are the shares of each column that are cut off.
+    // The two bounds of a range are not independent. Track the fractions excluded at each end of a column.
     let mut cuts = BTreeMap::<usize, (f64, f64)>::new();
     let mut share = 1.0;
     for term in split_conjunction(predicate) {
@@ -35,7 +34,7 @@ pub(super) fn of(predicate: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) 
     share * ranges.product::<f64>()
 }
 
-/// The column that a term compares with a number, and the shares of its low and its high values that do not pass.
+/// For a range comparison with a literal: the column, and the fractions excluded at its low and high ends.
 fn cut_of(term: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> Option<(usize, f64, f64)> {
     let comparison = term.downcast_ref::<BinaryExpr>()?;
     let column = index_of(comparison.left())?;
@@ -54,7 +53,7 @@ fn of_term(term: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
         return match both.op() {
             Operator::Or => 1.0 - (1.0 - of(both.left(), columns)) * (1.0 - of(both.right(), columns)),
             Operator::Eq | Operator::NotEq => unless(*both.op() == Operator::NotEq, of_value(both.left(), columns)),
-            // A computed value, such as a sum, is mostly compared with a threshold to find the few beyond it.
+            // A comparison of a computed value, such as a sum, with a threshold usually selects outliers.
             _ if both.right().is::<Literal>() => MATCH_SHARE,
             _ => UNKNOWN_SHARE,
         };
@@ -71,7 +70,7 @@ fn of_term(term: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
     unless(term.is::<IsNotNullExpr>(), MATCH_SHARE)
 }
 
-/// The share of rows in which an expression has one given value.
+/// The selectivity of comparing `expr` for equality with one value.
 fn of_value(expr: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
     match index_of(expr).and_then(|at| columns.get(at)) {
         Some(column) if column.bounds.is_some() => 1.0 / column.domain,

@@ -1,4 +1,4 @@
-//! The operators that make a set of keys, and that drop the rows whose key it does not have.
+//! The operators that build a key set and filter rows by it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use futures::{StreamExt, TryStreamExt, future, stream};
 use super::set::{KEYS_MAX, KeySet};
 use crate::plan::node_macros::one_input;
 
-/// Makes one row with the [`KeySet`] of a column, from all partitions of its input.
+/// Outputs one row with the [`KeySet`] of a column, over all input partitions.
 #[derive(Debug)]
 pub(crate) struct KeySetExec {
     input: Arc<dyn ExecutionPlan>,
@@ -55,7 +55,7 @@ impl KeySetExec {
     }
 }
 
-/// The set of a column's values; the full one if they are too many, or if there is no memory for them.
+/// Collects a column's values into a set. Falls back to the match-all set if they are too many or memory is short.
 async fn set_of(input: &Arc<dyn ExecutionPlan>, column: usize, context: &Arc<TaskContext>) -> Result<KeySet> {
     let memory = MemoryConsumer::new("KeySetExec").register(context.memory_pool());
     let mut keys = Vec::new();
@@ -103,7 +103,7 @@ impl ExecutionPlan for KeySetExec {
     }
 }
 
-/// Drops the rows of its input whose value in a column is not in the set that its other input has.
+/// Drops the rows of `input` whose key is not in the set that `keys` produces.
 #[derive(Debug)]
 pub(crate) struct KeyFilterExec {
     keys: Arc<dyn ExecutionPlan>,

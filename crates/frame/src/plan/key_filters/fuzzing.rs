@@ -1,4 +1,4 @@
-//! Sets of keys from other workers, with any content.
+//! Fuzz target for decoding key sets from other workers.
 
 use std::sync::Arc;
 

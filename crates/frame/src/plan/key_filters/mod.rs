@@ -1,5 +1,5 @@
-//! Tells scans which keys a join can match, also across stages, so that other rows are dropped before they are decoded,
-//! grouped and exchanged.
+//! Runtime join filters across stages. Probe-side scans receive the build side's keys, and drop other rows before
+//! they are decoded, aggregated and shuffled.
 //!
 //! ```text
 //!  stage 0  scan part, filter  ----------------------------------------.
@@ -7,7 +7,7 @@
 //!  stage 2              `-> KeyFilterExec <- scan lineitem; group  ----'
 //! ```
 //!
-//! A set may have more keys than the join, and a filter may keep more rows than its set: the join still decides.
+//! A set may have false positives, and a filter may keep extra rows: the join still evaluates its condition.
 
 mod exec;
 #[cfg(any(test, feature = "fuzzing"))]

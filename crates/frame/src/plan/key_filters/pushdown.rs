@@ -1,4 +1,4 @@
-//! Decides which joins tell scans their keys, and finds these scans.
+//! Chooses the joins that get key filters, and pushes the filters down to scans.
 
 use std::sync::Arc;
 
@@ -20,16 +20,16 @@ use crate::plan::cardinality::{Estimate, ROWS_MIN, index_of, origin_of};
 use crate::plan::repeatable::is_repeatable;
 use crate::recursion;
 
-/// A set is made if it is expected to have at most this share of the keys that the other side has.
+/// A key set is built if it is expected to contain at most this fraction of the probe side's keys.
 const SHARE_MAX: f64 = 0.6;
 
-/// A column of a join's left side whose values are worth telling the right side, and the column there.
+/// The build-side and probe-side column indices of a key that is worth filtering on.
 pub(crate) struct WantedKey {
     pub(crate) left: usize,
     pub(crate) right: usize,
 }
 
-/// The keys of a join that scans of its right side should know.
+/// The keys of a join by which its probe-side scans should be filtered.
 pub(crate) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, RightSemi};
     let ignores_unmatched = matches!(join.join_type(), Inner | Left | LeftSemi | LeftAnti | RightSemi);
@@ -38,7 +38,7 @@ pub(crate) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
         return Ok(Vec::new());
     }
     let Some((left, right)) = Estimate::of(join.left()).zip(Estimate::of(join.right())) else { return Ok(Vec::new()) };
-    // If a lost stage gave other rows the second time, its set would lack their keys.
+    // If a recomputed stage returned different rows, the set would miss their keys.
     let may_differ = !is_repeatable(join.left())? || join.left().exists(|node| Ok(node.fetch().is_some()))?;
     if may_differ || left.rows > KEYS_MAX as f64 {
         return Ok(Vec::new());
@@ -53,7 +53,7 @@ pub(crate) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
     Ok(keys.filter(is_wanted).collect())
 }
 
-/// The plan whose scans drop rows that could only become rows in which a column is not among the `keys`.
+/// Puts a key filter above each large scan from which `column` originates.
 pub(crate) fn with_key_filter(
     plan: &Arc<dyn ExecutionPlan>,
     column: usize,
@@ -81,8 +81,8 @@ fn is_large_scan(plan: &Arc<dyn ExecutionPlan>) -> bool {
     is_whole && scan.children().is_empty() && Estimate::of(scan).is_some_and(|scan| scan.rows >= ROWS_MIN)
 }
 
-/// The inputs from which an operator takes the values of a column, each with its own column. Their rows with one value
-/// have no effect on the operator's rows with other values.
+/// The (child, column) pairs to which a filter on an output column can be pushed: input rows with one value do not
+/// affect output rows with other values.
 fn sources(plan: &Arc<dyn ExecutionPlan>, column: usize) -> Vec<(usize, usize)> {
     if plan.fetch().is_some() {
         return Vec::new();
@@ -115,7 +115,7 @@ fn sources_of_join(join: &HashJoinExec, column: usize) -> Vec<(usize, usize)> {
         _ => return Vec::new(),
     };
     let mut sources = vec![(own, column)];
-    // Each row has a match, whose key is the same.
+    // Every output row has a match with an equal key, so the other side can be filtered too.
     if matches!(join.join_type(), Inner | LeftSemi | RightSemi) {
         let mut keys = join.on().iter().filter_map(|(left, right)| Some([index_of(left)?, index_of(right)?]));
         sources.extend(keys.find(|key| key[own] == column).map(|key| (1 - own, key[1 - own])));

@@ -1,4 +1,4 @@
-//! A set of integer keys: a bit for each number of their range, or a Bloom filter if that range is too wide.
+//! A set of integer keys: a bitmap over their range, or a Bloom filter if the range is too wide.
 
 use std::sync::Arc;
 
@@ -16,32 +16,33 @@ use datafusion::physical_expr::expressions::{BinaryExpr, lit};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::TryStreamExt;
 
-/// The most keys that a set is made of.
+/// The maximum number of keys in a set.
 pub(super) const KEYS_MAX: usize = 1 << 23;
 
-/// The bits of a Bloom filter for each key. With them it takes less than one in a hundred other numbers for keys.
+/// Bloom filter bits per key, for a false positive rate below 1%.
 const BLOOM_BITS: usize = 16;
 
-/// A set has a bit for each number if that takes at most this many bits for each key, or [`SMALL_BITS`] in all.
+/// A bitmap is used if it takes at most this many bits per key, or [`SMALL_BITS`] in total.
 const EXACT_BITS: u64 = 512;
 const SMALL_BITS: u64 = 1 << 20;
 
 /// The bits of the largest set: 16 MiB.
 const BITS_MAX: u64 = (KEYS_MAX * BLOOM_BITS) as u64;
 
-/// Has all keys that it was made of, and perhaps some others.
+/// A set of keys that may have false positives, but no false negatives.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeySet {
     least: i64,
-    /// Less than `least` if there are no keys.
+    /// Less than `min_key` if the set is empty.
     largest: i64,
-    /// True if bit `n` stands for `least + n`. The last bit is then 0, and stands for all numbers outside the range.
+    /// True for a bitmap, in which bit `n` represents `min_key + n`. Its last bit is 0, and represents all values outside
+    /// the range.
     is_exact: bool,
-    /// Never empty. A Bloom filter has a power of two of them.
+    /// Never empty. For a Bloom filter the length is a power of two.
     words: Vec<u64>,
 }
 
-/// True if the values of this type are keys.
+/// True if a set can hold values of this type.
 pub(super) fn is_key(data_type: &DataType) -> bool {
     data_type.is_integer() && *data_type != DataType::UInt64 || *data_type == DataType::Date32
 }
@@ -63,7 +64,7 @@ impl KeySet {
         set
     }
 
-    /// The set that has every number.
+    /// The set that matches every value.
     pub(super) fn full() -> KeySet {
         KeySet { least: i64::MIN, largest: i64::MAX, is_exact: false, words: vec![u64::MAX] }
     }
@@ -72,7 +73,7 @@ impl KeySet {
         self.largest < self.least
     }
 
-    /// For each value whether the set has it. It does not have NULL.
+    /// Tests each value for membership. NULL is never a member.
     pub(crate) fn has_each(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
         let values = cast(values, &DataType::Int64)?;
         let keys: &[i64] = values.as_primitive::<Int64Type>().values();
@@ -84,14 +85,14 @@ impl KeySet {
         Ok(values.nulls().map_or_else(|| found.clone(), |nulls| &found & nulls.inner()))
     }
 
-    /// The terms that say that a column of this type is in the range of the keys.
+    /// Predicates that restrict a column of this type to the range of the keys.
     pub(crate) fn range_of(
         &self,
         column: &Arc<dyn PhysicalExpr>,
         data_type: &DataType,
     ) -> impl Iterator<Item = Arc<dyn PhysicalExpr>> {
         [(Operator::GtEq, self.least), (Operator::LtEq, self.largest)].into_iter().filter_map(|(operator, key)| {
-            // An end that the type cannot hold excludes nothing.
+            // A bound that does not fit the type excludes nothing.
             let key = ScalarValue::from(key).cast_to(data_type).ok()?;
             Some(Arc::new(BinaryExpr::new(Arc::clone(column), operator, lit(key))) as _)
         })
@@ -102,7 +103,7 @@ impl KeySet {
         ((bit / 64) as usize, 1 << (bit % 64))
     }
 
-    /// Four bits of one word, so that a key costs one access to memory.
+    /// Four bits in one word, so that a lookup costs one memory access.
     fn bloom_bits(&self, key: i64) -> (usize, u64) {
         let product = u128::from(key as u64 ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
         let hash = product as u64 ^ (product >> 64) as u64;

@@ -1,6 +1,6 @@
-//! Copies batches whose buffers also hold other rows. A sort counts the whole buffers of each batch, and keeps them. So
-//! slices of one large batch, or strings that lie in the pages of a Parquet file, would count many times their size,
-//! and a sort would run out of memory that nobody uses.
+//! Compacts batches that share their buffers with other rows. A sort retains, and accounts for, the whole buffers of
+//! each batch. So slices of a large batch, or string views into Parquet pages, would count many times their size, and
+//! the sort would exhaust its memory reservation.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) fn is_owned(batch: &RecordBatch) -> bool {
     get_record_batch_memory_size(batch) <= needed + needed / 4 + SPARE_BYTES
 }
 
-/// Returns the batch with buffers of its own, if it does not [have them](is_owned).
+/// Copies the batch into buffers of its own, unless it is [already compact](is_owned).
 pub(crate) fn owned(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     if is_owned(&batch) {
         return Ok(batch);

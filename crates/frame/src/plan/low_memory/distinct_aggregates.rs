@@ -1,6 +1,5 @@
-//! Saves memory in queries such as `count(DISTINCT a), count(DISTINCT b)`. These aggregates keep all distinct values in
-//! memory, and cannot spill. A grouping of the values can spill, and its groups are spread over the workers, so it
-//! comes first:
+//! Rewrites distinct aggregates, such as `count(DISTINCT a), count(DISTINCT b)`, to grouping sets. Their accumulators
+//! hold all distinct values in memory and cannot spill. A grouping can spill, and is partitioned across workers:
 //!
 //! ```text
 //!  group by g: count(DISTINCT a), sum(DISTINCT b), max(c)
@@ -18,7 +17,7 @@ use datafusion::functions_aggregate::min_max::max_udaf;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams};
 use datafusion::logical_expr::{Aggregate, Expr, GroupingSet, LogicalPlan, LogicalPlanBuilder, lit, when};
 
-/// Functions that ignore NULL, and for which the largest of a single value is that value.
+/// The supported functions. They ignore NULL, and `max` can pass their single result per group through.
 const KNOWN: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 
 /// The largest number of columns in a grouping id.
@@ -94,7 +93,7 @@ impl DistinctSplit {
             |count: usize, kind: &str| -> Vec<Expr> { (0..count).map(|number| column(kind, number)).collect() };
         let (groups, values) = (aggregate.group_expr.len(), self.values.len());
 
-        // All expressions get names of their own, so that none is taken for another.
+        // Alias every expression, so that names cannot collide.
         let mut used = named(&aggregate.group_expr, "group");
         used.extend(named(&self.values, "value"));
         let mut whole = Vec::new();

@@ -1,6 +1,5 @@
-//! Replaces hash joins by merge joins. A hash join holds one side in memory, and fails if that does not fit. A merge
-//! join needs only the rows of one key, since the sorts of its sides can spill. It is slower, but does not run out of
-//! memory.
+//! Fallback from hash joins to sort-merge joins. A hash join fails if its build side does not fit in memory. A merge
+//! join is slower, but holds only the rows of one key, and its sorts can spill.
 
 use std::sync::Arc;
 
@@ -81,7 +80,7 @@ fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
     Ok(JoinFilter::new(expression.data()?, columns, Arc::new(schema)))
 }
 
-/// `here` is the join's index in the whole plan. The outermost of the new operators gets it.
+/// `origin` is the join's index in the stage's plan. The outermost new operator inherits it.
 fn merge_join(join: &HashJoinExec, left: Slice, right: Slice, here: u32) -> Result<Slice> {
     let (left_keys, right_keys): (Vec<_>, Vec<_>) = join.on().iter().cloned().unzip();
     let (left, right) = (sorted(left, left_keys)?, sorted(right, right_keys)?);

@@ -1,4 +1,4 @@
-//! Plans queries that read more data than the workers' memory can hold. The answers are the same.
+//! Larger-than-memory execution. Results are the same as with the default plan.
 //!
 //! - If a query reads much data compared with the memory of a worker's thread, the client plans it again with smaller
 //!   partitions, and with aggregates that can spill (`distinct_aggregates`). Other queries keep the fastest plan.
@@ -33,7 +33,7 @@ const PARTITIONS_MAX: usize = 512;
 /// The estimated size of rows in memory, as a multiple of the size of compressed files.
 const PACKED: u64 = 4;
 
-/// Settings for a query that is large for the workers' memory.
+/// Planner settings for a query whose input is large relative to the workers' memory.
 pub(crate) struct LowMemoryConfig {
     partitions: usize,
     partition_bytes: u64,

@@ -1,10 +1,10 @@
-//! Keeps DataFusion from giving a filter to the wrong one of two columns with the same name.
+//! Guards filter pushdown against duplicate column names.
 //!
-//! On its way down a plan, a filter finds its columns by their names, without their tables. After a join of two tables
-//! that both have `id`, the filter of one would drop rows of the other. So while filters move, a barrier stands above
-//! each operator in which a name may mean two columns.
+//! DataFusion's physical filter pushdown resolves columns by unqualified name. After a join of two tables that both
+//! have `id`, a filter on one could be applied to the other. So during pushdown a barrier is placed above each operator
+//! in which a name is ambiguous.
 //!
-//! One also stands above a volatile column, which a filter below it would compute a second time.
+//! A barrier also protects volatile columns, which a pushed-down filter would evaluate a second time.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::codec::file_scan::config_of;
 use crate::plan::cardinality::index_of;
 use crate::plan::node_macros::one_input;
 
-/// One of DataFusion's rules that move filters, with barriers.
+/// Runs one of DataFusion's filter pushdown rules with barriers in place.
 #[derive(Debug)]
 pub(super) struct WithBarriers(pub(super) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 
@@ -71,7 +71,8 @@ fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.downcast_ref::<HashJoinExec>().is_some_and(has_false_key)
 }
 
-/// A semi join gives the filter of a key to the other side's column of that name. True if that is not the other key.
+/// A semi join pushes a filter on a key to the other side's column of the same name. True if that column is not the
+/// matching key.
 fn has_false_key(join: &HashJoinExec) -> bool {
     let sides = [join.left().schema(), join.right().schema()];
     let (own, other) = match join.join_type() {
@@ -85,7 +86,7 @@ fn has_false_key(join: &HashJoinExec) -> bool {
     })
 }
 
-/// Passes on its input. Like every operator that does not say otherwise, it lets no filter through.
+/// Passes its input through, and blocks filter pushdown, as operators do by default.
 #[derive(Debug)]
 struct BarrierExec {
     input: Arc<dyn ExecutionPlan>,

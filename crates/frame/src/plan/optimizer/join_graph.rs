@@ -1,7 +1,7 @@
-//! Inner joins that follow each other, as their inputs and the conditions between these.
+//! The join graph of adjacent inner joins, and join enumeration by dynamic programming.
 //!
-//! The columns of all inputs are numbered together, and expressions name them by these numbers. A set of inputs is a
-//! number with a bit for each.
+//! The columns of all inputs are numbered consecutively, and expressions refer to these global column numbers. A set of
+//! inputs is a bitmask.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,41 +25,41 @@ use crate::plan::cardinality::{
 use crate::plan::movable::is_movable;
 use crate::recursion;
 
-/// The most inputs of a graph. Each further one makes the search take three times as long.
+/// The maximum number of inputs. Each additional input triples the search time.
 const INPUTS_MAX: usize = 10;
 
-/// The cost of a row in a hash table, as a multiple of that of a row that a join makes.
+/// The cost of a build-side row, relative to an output row.
 const BUILD_COST: f64 = 2.0;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
 type Inputs = usize;
 
-/// The joins of a plan, taken apart.
+/// A join tree, decomposed into inputs and predicates.
 pub(super) struct JoinGraph {
     whole: Plan,
     inputs: Vec<Plan>,
     /// Each column, with the input that has it.
     columns: Vec<(FieldRef, Inputs)>,
-    /// Pairs of expressions that are equal. Each is over one input.
+    /// Equijoin keys. Each expression refers to one input.
     keys: Vec<[Expr; 2]>,
-    /// The other conditions.
+    /// The non-equijoin predicates.
     filters: Vec<Expr>,
-    /// The columns of the whole plan.
+    /// The output columns of the original plan.
     outputs: Vec<Expr>,
-    /// For each set of several inputs that keys connect, one of the two parts that are best joined last.
+    /// For each connected set of several inputs, one side of its cheapest top-level join.
     splits: Vec<Option<Inputs>>,
 }
 
-/// A plan, with the numbers of its columns.
+/// A plan, with the global numbers of its columns.
 struct Joined {
     plan: Plan,
     columns: Vec<usize>,
 }
 
 impl JoinGraph {
-    /// `None` unless the plan is an inner join of three or more inputs of which enough is known, or a projection of
-    /// one. Then the joins carry only the columns that the projection needs.
+    /// `None` unless the plan is an inner join of three or more inputs with enough statistics, or a projection of one.
+    /// With a projection, the joins carry only the columns that it needs.
     pub(super) fn of(plan: &Plan) -> Result<Option<JoinGraph>> {
         let (joins, outputs): (_, Vec<Expr>) = match plan.downcast_ref::<ProjectionExec>() {
             Some(projection) => (projection.input(), projection.projection_expr().expr_iter().collect()),
@@ -96,7 +96,7 @@ impl JoinGraph {
         Ok(splits.last().copied().flatten().map(|_| JoinGraph { outputs, splits, ..graph }))
     }
 
-    /// Takes a plan apart, and returns its columns; `None` if there are too many inputs.
+    /// Adds a plan's inputs and predicates to the graph, and returns its columns; `None` if there are too many inputs.
     fn add(&mut self, plan: &Plan) -> Result<Option<Vec<Expr>>> {
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>().filter(|projection| is_thin(projection)) {
             let Some(below) = recursion::step(|| self.add(projection.input()))? else { return Ok(None) };
@@ -125,12 +125,12 @@ impl JoinGraph {
         Ok(Some((0..plan.schema().fields().len()).map(|at| column(origin_of(join, at))).collect()))
     }
 
-    /// The column with this number, at an index.
+    /// A reference to global column `number` at position `index`.
     fn column(&self, number: usize, index: usize) -> Expr {
         Arc::new(Column::new(self.columns[number].0.name(), index))
     }
 
-    /// An expression with numbers, over these columns.
+    /// Rewrites the global column numbers of an expression to positions in `columns`.
     fn over(&self, expr: &Expr, columns: &[usize]) -> Result<Expr> {
         with_columns(expr, |number| Ok(self.column(number, place_of(number, columns)?)))
     }
@@ -139,7 +139,7 @@ impl JoinGraph {
         collect_columns(expr).iter().fold(0, |inputs, column| inputs | self.columns[column.index()].1)
     }
 
-    /// The expected rows for each set of inputs; `None` if they are few, or if too little is known.
+    /// The estimated row count for each set of inputs; `None` if all tables are small or statistics are missing.
     fn rows_of_sets(&self) -> Option<Vec<f64>> {
         let inputs = self.inputs.iter().map(Estimate::of).collect::<Option<Vec<_>>>()?;
         let all = Estimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
@@ -149,7 +149,7 @@ impl JoinGraph {
         let mut pairs = BTreeMap::<Inputs, Vec<(ColumnEstimate, ColumnEstimate)>>::new();
         for key in &self.keys {
             let mut ends = key.each_ref().map(|end| (self.inputs_of(end), all.column(end)));
-            // A key of unknown values may have few of them, so that a join by it alone makes very many rows.
+            // A key without statistics may have few distinct values, so that a join on it alone explodes.
             if ends.iter().any(|(input, column)| !input.is_power_of_two() || column.bounds.is_none()) {
                 return None;
             }
@@ -164,7 +164,7 @@ impl JoinGraph {
         Some((0..1 << inputs.len()).map(|set| rows(set).max(1.0)).collect())
     }
 
-    /// Finds the cheapest joins for each set from those of its parts.
+    /// Finds the cheapest split of each set from the costs of its subsets.
     fn best_splits(&self, rows: &[f64]) -> Vec<Option<Inputs>> {
         let pairs: Vec<Inputs> =
             self.keys.iter().map(|[one, other]| self.inputs_of(one) | self.inputs_of(other)).collect();
@@ -184,7 +184,7 @@ impl JoinGraph {
         splits
     }
 
-    /// The joins in their best order. `input` may replace each input by an equal plan, and `join` each join.
+    /// Builds the joins in their best order. `input` and `join` may replace each input or join with an equivalent plan.
     pub(super) fn joined(
         &self,
         input: impl Fn(&Plan) -> Result<Plan>,
@@ -233,14 +233,14 @@ impl JoinGraph {
         Ok(Joined { plan: join(built.build()?)?, columns })
     }
 
-    /// The columns that the whole plan has, or that conditions name which need more inputs than these.
+    /// The columns needed above the join of `set`: outputs, and columns of predicates that involve other inputs.
     fn needed_above(&self, set: Inputs) -> BTreeSet<usize> {
         let conditions = self.keys.iter().map(|key| &key[..]).chain(self.filters.chunks(1));
         let open = conditions.filter(|exprs| exprs.iter().any(|expr| self.inputs_of(expr) & !set != 0));
         open.flatten().chain(&self.outputs).flat_map(collect_columns).map(|column| column.index()).collect()
     }
 
-    /// The conditions that a join of these parts can apply, and no join below it has applied.
+    /// The predicates that first become applicable at the join of `part` and `rest`.
     fn filter_between(&self, part: Inputs, rest: Inputs, left: &Joined, right: &Joined) -> Result<Option<JoinFilter>> {
         let is_applied = |inputs: Inputs, set: Inputs| inputs & !set == 0 && !set.is_power_of_two();
         let is_due = |inputs| is_applied(inputs, part | rest) && !is_applied(inputs, part) && !is_applied(inputs, rest);
@@ -259,7 +259,7 @@ impl JoinGraph {
     }
 }
 
-/// The plan as a join that may change places with others.
+/// The plan as an inner join, if it may be reordered.
 fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
     plan.downcast_ref::<HashJoinExec>().filter(|join| {
         let is_plain = *join.join_type() == JoinType::Inner && join.null_equality() == NullEquality::NullEqualsNothing;
@@ -268,7 +268,7 @@ fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
     })
 }
 
-/// True if a projection only chooses columns, or also casts those of a join, as it does for keys of different types.
+/// True if a projection only selects columns, or casts the columns of a join, as for keys of different types.
 fn is_thin(projection: &ProjectionExec) -> bool {
     let is_cast = |expr: &Expr| expr.downcast_ref::<CastExpr>().is_some_and(|cast| cast.expr().is::<Column>());
     let mut joins = projection.input();
@@ -278,7 +278,7 @@ fn is_thin(projection: &ProjectionExec) -> bool {
     projection.expr().iter().all(|kept| kept.expr.is::<Column>() || is_cast(&kept.expr) && inner_join(joins).is_some())
 }
 
-/// An expression over the columns of a plan, in which these expressions with numbers take their places.
+/// Rewrites an expression over a plan's columns to global column numbers, given those of the plan's `columns`.
 fn numbered(expr: &Expr, columns: &[Expr]) -> Result<Expr> {
     with_columns(expr, |at| Ok(Arc::clone(&columns[at])))
 }
@@ -288,7 +288,7 @@ fn place_of(number: usize, columns: &[usize]) -> Result<usize> {
     columns.iter().position(|column| *column == number).ok_or_else(missing)
 }
 
-/// The expression in which each column is replaced by the one for its index.
+/// Replaces each column reference with `column(index)`.
 fn with_columns(expr: &Expr, column: impl Fn(usize) -> Result<Expr>) -> Result<Expr> {
     let replaced = Arc::clone(expr).transform_up(|expr| {
         Ok(match index_of(&expr) {

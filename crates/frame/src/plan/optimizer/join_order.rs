@@ -1,10 +1,10 @@
-//! Chooses the order of joins, their sides, and whether the smaller side goes to every task.
+//! Join reordering, and the choice of build side and of broadcast or partitioned mode.
 //!
-//! DataFusion joins tables in the order in which a query names them. Here the inner joins that follow each other are
-//! taken apart (`join_graph`), and put together in the order that is expected to make the fewest rows. Other joins keep
-//! their place, and get their smaller side on the left, where the hash table is built.
+//! DataFusion joins tables in the order of the query text. This rule reorders adjacent inner joins (`join_graph`) to
+//! minimize the estimated intermediate rows. Other joins keep their position, and get their smaller input on the left,
+//! which is the build side.
 //!
-//! DataFusion's choice stays where a table's size is unknown, and where all tables are small.
+//! DataFusion's plan is kept if a table's size is unknown, or if all tables are small.
 
 use std::sync::Arc;
 
@@ -18,16 +18,16 @@ use super::join_graph::JoinGraph;
 use crate::plan::cardinality::{Estimate, ROWS_MIN};
 use crate::recursion;
 
-/// The number of rows whose hash table a task builds in less time than another stage would take.
+/// Up to this many rows, building the hash table in every task is cheaper than an extra stage.
 const FEW_ROWS: f64 = 20_000.0;
 
-/// The least share of its rows that a probe side is expected to have left after the scan knows the keys.
+/// The minimum fraction of probe-side rows that is assumed to pass the key filter.
 const PROBED_SHARE_MIN: f64 = 0.05;
 
-/// The size in bytes that is assumed for a value of varying length.
+/// The assumed size in bytes of a variable-length value.
 const TEXT_BYTES: usize = 32;
 
-/// The optimizer rule. It comes after DataFusion's choice of sides, and before partitions are arranged.
+/// The optimizer rule. It runs after DataFusion's join selection, and before distribution is enforced.
 #[derive(Debug)]
 pub(super) struct JoinOrder;
 
@@ -59,7 +59,7 @@ fn ordered(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc
     Ok(chosen.flatten().unwrap_or(plan))
 }
 
-/// The join with its smaller side on the left, and the mode for that side; `None` if it stays as it is.
+/// Makes the smaller input the build side, and chooses the partition mode; `None` if the join is unchanged.
 fn with_sides(join: &HashJoinExec, options: &ConfigOptions) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some((left, right)) = Estimate::of(join.left()).zip(Estimate::of(join.right())) else { return Ok(None) };
     let is_small = left.columns.iter().chain(&right.columns).all(|column| column.table_rows < ROWS_MIN);
@@ -73,8 +73,7 @@ fn with_sides(join: &HashJoinExec, options: &ConfigOptions) -> Result<Option<Arc
     join.builder().with_partition_mode(mode(join.left(), left.rows, right.rows, rows, options)).build_exec().map(Some)
 }
 
-/// Every task gets the whole build side if that is small, and if their hash tables cost less than an exchange of both
-/// sides.
+/// Broadcasts the build side if it is small, and if a hash table in every task costs less than shuffling both sides.
 fn mode(
     build: &Arc<dyn ExecutionPlan>,
     built: f64,

@@ -1,5 +1,5 @@
-//! Extends DataFusion's planner for the cluster: joins stay correct when their inputs are split, scans and joins drop
-//! rows early, and plans run on workers.
+//! The query planner and physical optimizer rules for distributed execution. They keep joins correct across tasks,
+//! filter rows early, and move plans to the workers.
 
 mod duplicate_columns;
 mod join_graph;
@@ -89,7 +89,7 @@ impl QueryPlanner for MeshPlanner {
     }
 }
 
-/// Plans a query for speed, or for less memory if it reads more than the workers' memory can take.
+/// Creates the physical plan, and replans in low-memory mode if the input is large for the workers' memory.
 async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
     let with_shared_ctes = compute_shared_ctes(logical, session).await?;
     let logical = with_shared_ctes.as_ref().unwrap_or(logical);
@@ -138,13 +138,13 @@ pub(crate) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     rules
 }
 
-/// Corrects joins that collect their left side and output its unmatched rows: they know these only after the whole
-/// right side. In one process the partitions of a join share that knowledge, but tasks do not. Hash joins of these
-/// kinds become partitioned, and other joins get their right side in one partition.
+/// Corrects `CollectLeft` joins that output unmatched left rows, which are known only after the whole right side has
+/// been probed. Partitions in one process share the match bitmap, but tasks do not. So such hash joins become
+/// partitioned, and other joins get their right side in one partition.
 #[derive(Debug)]
 struct SplitJoins;
 
-/// True if the output depends on the rows of the left side that no row of the right side matches.
+/// True if the output depends on which left rows have no match.
 fn tells_of_unmatched_left(join: JoinType) -> bool {
     matches!(join, JoinType::Left | JoinType::Full | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark)
 }
@@ -249,7 +249,7 @@ impl OntoMesh {
     }
 }
 
-/// True if the client runs this node, and the cluster the plan below it. Scalar subqueries run before the main plan,
+/// True if this node runs in the client, with its input on the cluster. Scalar subqueries run before the main plan,
 /// which is sent with their results.
 fn is_clients(plan: &Arc<dyn ExecutionPlan>) -> bool {
     if plan.is::<DataSinkExec>() || plan.is::<ScalarSubqueryExec>() {
@@ -262,9 +262,8 @@ fn is_clients(plan: &Arc<dyn ExecutionPlan>) -> bool {
     is_thin && plan.output_partitioning().partition_count() == 1 && plan.children().into_iter().all(is_clients)
 }
 
-/// True if the plan reads a table, files, or the rows of a table function. Workers are not needed for constants, for
-/// the rows that a recursive query reads of itself, and for streams that only the client has, such as the lists of
-/// tables and settings behind `SHOW`.
+/// True if the plan reads a table, files or a table function. Workers are not needed for constants, for the work table
+/// of a recursive query, or for client-side streams such as `information_schema`.
 fn needs_workers(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let children = plan.children();
     if children.is_empty() {
@@ -274,7 +273,7 @@ fn needs_workers(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<DataSourceExec>() || children.into_iter().any(needs_workers)
 }
 
-/// Shortens the reason why workers cannot run a plan to one line, since errors of DataFusion may hold the whole plan.
+/// Summarizes in one line why workers cannot run a plan. DataFusion's errors may contain the whole plan.
 fn reason(error: &DataFusionError) -> String {
     const CHARS_MAX: usize = 200;
     let text = match error {

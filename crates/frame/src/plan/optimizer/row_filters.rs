@@ -1,8 +1,8 @@
-//! Chooses the scans of Parquet files that compare each row with the keys of a join.
+//! Enables row-level filter pushdown in Parquet scans below selective joins.
 //!
-//! A hash join tells the scan of its probe side which keys its build side has. Usually a scan compares these only with
-//! the statistics of row groups. If it compares them with each row, it reads the other columns only of rows that match.
-//! This is faster if few rows match, and slower otherwise. So it is done only for joins whose build side was filtered.
+//! A hash join passes a dynamic filter with its build-side keys to the probe-side scan, which by default only prunes
+//! row groups with it. Evaluating it on each row avoids decoding the other columns of rows that do not match. That is
+//! faster only if few rows match, so it is enabled only for joins whose build side is filtered.
 //!
 //! The join and the filters above the scan stay in the plan, so the answers do not depend on this choice.
 
@@ -23,7 +23,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
-/// The optimizer rule. It comes after the one that gives the filters of joins to scans.
+/// The optimizer rule. It runs after dynamic filters have been pushed into scans.
 #[derive(Debug)]
 pub(super) struct RowFilters;
 
@@ -41,7 +41,7 @@ impl PhysicalOptimizerRule for RowFilters {
     }
 }
 
-/// `keys` are the ids of the filters that joins above the plan fill in the same stage, and that drop many rows.
+/// `keys` are the ids of the selective dynamic filters of joins above `plan` in the same stage.
 fn with_row_filters(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Arc<dyn ExecutionPlan>> {
     if let Some(scan) = scan_with_row_filter(plan, keys)? {
         return Ok(scan);
@@ -62,7 +62,7 @@ fn with_row_filters(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Arc<d
     replace_children_if_necessary(Arc::clone(plan), children)
 }
 
-/// True if the inputs of a node belong to other stages. The filters of a join do not reach these.
+/// True if a node's inputs belong to other stages, which dynamic filters do not reach.
 fn begins_stage(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<SortPreservingMergeExec>()
 }
@@ -71,15 +71,15 @@ fn is_filtered(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<FilterExec>() || plan.children().into_iter().any(is_filtered)
 }
 
-/// The scan that compares each row with its filter; `None` if the plan is not a scan with one of these filters.
+/// Enables row-level filtering in a scan; `None` unless the plan is a scan with one of these dynamic filters.
 fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
     let Some((config, source)) = scan else { return Ok(None) };
-    // Row numbers and the like do not exist yet when rows are compared, and a limit counts the rows before that.
+    // Virtual columns such as row numbers do not exist yet when rows are filtered, and a limit counts unfiltered rows.
     let is_plain = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
     let Some(filter) = source.filter().filter(|_| is_plain) else { return Ok(None) };
-    // The filter above the scan would draw other random numbers, and drop rows a second time.
+    // The filter above the scan would evaluate a volatile predicate again, and drop more rows.
     if !has_one_of(&filter, keys)? || is_volatile(&filter) {
         return Ok(None);
     }

@@ -1,10 +1,9 @@
-//! Moves semi joins with a grouped subquery below inner joins.
+//! Semi join pushdown: moves a semi join with a grouped subquery below inner joins.
 //!
-//! In `WHERE id IN (SELECT ... GROUP BY ... HAVING ...)` the subquery usually keeps few of its groups. DataFusion
-//! compares the rows with them after all joins of the outer query. If the one table that has `id` is compared first, few
-//! of its rows take part in the joins and in the exchanges between stages.
+//! In `WHERE id IN (SELECT ... GROUP BY ... HAVING ...)` the subquery is usually selective. DataFusion applies it after
+//! all joins of the outer query. Applying it first to the table that has `id` shrinks the joins and shuffles.
 //!
-//! An inner join repeats and drops rows, but changes none. So the rows that remain are the same.
+//! An inner join duplicates and drops rows, but does not modify them, so the result is the same.
 
 use std::sync::Arc;
 
@@ -36,7 +35,7 @@ impl OptimizerRule for SemiJoinsFirst {
     }
 }
 
-/// The plan in which the join has moved down; `None` if it stays.
+/// Pushes the semi join down; `None` if it cannot move.
 fn moved(semi: &Join) -> Result<Option<LogicalPlan>> {
     if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !keeps_few_groups(&semi.right) {
         return Ok(None);
@@ -46,14 +45,14 @@ fn moved(semi: &Join) -> Result<Option<LogicalPlan>> {
         return Ok(None);
     }
     let keys: Vec<&Column> = semi.on.iter().flat_map(|(left, _)| left.column_refs()).collect();
-    // A name without its table could mean a column of either side of a join.
+    // An unqualified name could refer to either side of a join.
     if keys.is_empty() || keys.iter().any(|key| key.relation.is_none()) {
         return Ok(None);
     }
     below_joins(&semi.left, semi, &keys)
 }
 
-/// True for groups that are filtered by their aggregates.
+/// True for an aggregate with a `HAVING` filter.
 fn keeps_few_groups(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Projection(projection) => keeps_few_groups(&projection.input),
@@ -100,7 +99,7 @@ fn below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Opti
     }
 }
 
-/// The rows of a plan that the semi join keeps.
+/// Applies the semi join to `plan`, as far down as possible.
 fn reduced(plan: &Arc<LogicalPlan>, semi: &Join, keys: &[&Column]) -> Result<LogicalPlan> {
     if let Some(below) = below_joins(plan, semi, keys)? {
         return Ok(below);

@@ -1,7 +1,7 @@
-//! The stages of a statement. Its main query and its scalar subqueries are plans of their own, whose stages are
-//! numbered together.
+//! The stages of a statement, and the reuse of identical stages.
 //!
-//! A stage that computes the same as an earlier one has that one's number, and is submitted once for all its readers:
+//! The main query and each scalar subquery are separate plans, whose stages share one numbering. A stage that is
+//! identical to an earlier one gets the same number, and is submitted once for all its consumers:
 //!
 //! ```text
 //!  WITH v AS (SELECT k, sum(x) AS s FROM t GROUP BY k)
@@ -11,8 +11,8 @@
 //!  main query  0                   ->  3 sum by k, compare
 //! ```
 //!
-//! Two stages compute the same if workers would be sent the same plan, in which exchanges have the numbers of stages,
-//! and if [`is_repeatable`] is true for it. The subqueries run first. They leave the outputs that other plans read here.
+//! Two stages are identical if their encoded plans are equal and [`is_repeatable`]. Exchanges are encoded as stage
+//! numbers. Subqueries run first, and leave their shared outputs in the [`Statement`] for later plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,14 +38,14 @@ use crate::exec::stored::StoredExec;
 /// The outputs of stages, by the stages' numbers.
 pub(crate) type StageOutputs = BTreeMap<u32, Vec<Future<Parts>>>;
 
-/// A piece of a plan that runs as one task for each partition.
+/// A fragment of a plan that runs as one task per partition.
 #[derive(Debug)]
 pub(crate) struct QueryStage {
     /// The number of the stage in the statement. It reads only stages with lower numbers.
     pub(crate) number: u32,
-    /// The stage's plan. A `RepartitionExec` at its root tells how each output is split into parts.
+    /// The stage's plan. A `RepartitionExec` at its root defines how each output is split into parts.
     pub(crate) plan: Arc<dyn ExecutionPlan>,
-    /// The plan as workers are sent it. Empty for a persisted table.
+    /// The serialized plan. Empty for a persisted table.
     pub(crate) encoded: EncodedPlan,
     /// The number of tasks.
     pub(crate) tasks: usize,
@@ -90,18 +90,18 @@ impl QueryStage {
 /// The stages of all plans of a statement, and what they share while they run.
 #[derive(Debug, Default)]
 pub(crate) struct Statement {
-    /// The place of a stage is its number.
+    /// Indexed by stage number.
     stages: Mutex<Vec<Arc<QueryStage>>>,
-    /// The outputs that other plans of the statement are still to read. A plan holds the lock while it submits its
-    /// stages, so that plans that run at the same time find each other's.
+    /// The outputs that other plans of the statement have yet to read. A plan holds the lock while it submits its
+    /// stages, so that concurrent plans see each other's outputs.
     pub(crate) kept: tokio::sync::Mutex<KeptOutputs>,
-    /// The metrics of the stages, filled when they are done if the statement is measured.
+    /// Filled as stages finish, if metrics are enabled.
     pub(crate) metrics: Arc<QueryMetrics>,
     is_measured: AtomicBool,
 }
 
 impl Statement {
-    /// Adds a stage and returns its number, which is that of an earlier one if both compute the same.
+    /// Adds a stage and returns its number, or the number of an identical earlier stage.
     ///
     /// # Errors
     /// A node of the plan cannot be sent to workers.
@@ -110,7 +110,7 @@ impl Statement {
         let stored = plan.downcast_ref::<StoredExec>().map(|stored| Arc::clone(&stored.outputs));
         let encoded = if stored.is_some() { EncodedPlan::none() } else { codec::encode(&plan)? };
         if stored.is_none() {
-            // Encodings tell that plans are the same only if they leave nothing out.
+            // Equal encodings imply equal plans only if the encoding is lossless.
             check(&plan, &encoded, context)?;
         }
         let same = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
@@ -136,7 +136,7 @@ impl Statement {
     pub(crate) fn plan(&self, last: u32) -> PlanStages {
         let stages = self.stages.lock();
         let mut needed = BTreeSet::from([last]);
-        // Those whose outputs the plan reads if other plans have run before it.
+        // The stages whose outputs this plan reads, given that earlier plans have run.
         let mut read = needed.clone();
         let mut plan = PlanStages::default();
         for stage in stages.iter().rev().filter(|stage| stage.number <= last) {
@@ -159,7 +159,7 @@ impl Statement {
         plan
     }
 
-    /// Has the tasks of all stages report metrics.
+    /// Makes the tasks of all stages report metrics.
     pub(crate) fn measure(&self) {
         self.is_measured.store(true, Ordering::Relaxed);
     }
@@ -174,7 +174,7 @@ impl Statement {
 pub(crate) struct PlanStages {
     /// In the order of their numbers. The outputs of the last one are the plan's partitions.
     all: Vec<Arc<QueryStage>>,
-    /// The numbers of those that no earlier plan runs.
+    /// The numbers of the stages that no earlier plan runs.
     own: BTreeSet<u32>,
 }
 
@@ -193,8 +193,8 @@ impl PlanStages {
         self.all.get(place)
     }
 
-    /// Takes what other plans have left of the outputs that this plan reads. Returns them with the stages that are
-    /// still to be submitted, each after those that it reads.
+    /// Claims the shared outputs that this plan reads. Returns them with the stages that remain to be submitted, in
+    /// dependency order.
     pub(crate) fn begin(&self, kept: &mut KeptOutputs) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
         let (mut outputs, mut missing) = (StageOutputs::new(), Vec::new());
         let mut read: BTreeSet<u32> = self.last().map(|last| last.number).into_iter().collect();
@@ -214,12 +214,12 @@ impl PlanStages {
     }
 }
 
-/// The outputs that several plans of a statement read, from their submission to their last reader. They are dropped
-/// with the statement, too.
+/// The outputs that several plans of a statement read. They are held until the last consumer claims them, or the
+/// statement is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct KeptOutputs {
-    /// For each stage its outputs, and the number of plans that are still to read them. An entry without readers stays,
-    /// so that a plan that runs again reads its tables again.
+    /// For each stage, its outputs and the number of remaining consumers. An entry stays at zero consumers, so that a
+    /// re-executed plan scans its tables again.
     stages: BTreeMap<u32, (Vec<Future<Parts>>, usize)>,
 }
 

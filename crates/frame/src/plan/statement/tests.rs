@@ -1,4 +1,4 @@
-//! Statements that need the same rows in several places.
+//! Tests that identical stages of a statement are computed once.
 
 use datafusion::arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use datafusion::arrow::datatypes::Int64Type;
@@ -42,7 +42,7 @@ fn number(answer: &[RecordBatch]) -> i64 {
     batch.column(0).as_primitive::<Int64Type>().value(0)
 }
 
-/// The number of tasks that have read the table. One reading takes two tasks.
+/// The number of tasks that have scanned the table. One scan takes two tasks.
 async fn scans(cluster: &Cluster) -> u64 {
     let functions = cluster.progress(Scope::All).await.unwrap();
     let scans = functions.iter().filter(|function| function.name.contains("scan a table"));

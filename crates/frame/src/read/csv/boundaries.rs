@@ -1,9 +1,7 @@
-//! Finds the places where a CSV file can be cut: the exact ends of records. They are computed once for each file, and
-//! kept by the client.
+//! Finds record boundaries at which a CSV file can be split. They are computed once per file, and cached by the client.
 //!
-//! Tasks of the cluster scan local files, some blocks each. The client scans the objects of a store with several
-//! simultaneous requests, so these are read twice: here, and by the query. If the quotes of a file are inconsistent,
-//! the file is read as one range, with a warning.
+//! Tasks scan local files, several blocks each. The client scans remote objects with concurrent requests, so these are
+//! read twice: here, and by the query. A file with inconsistent quotes is read as one range, with a warning.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +34,7 @@ const BLOCKS: u64 = 256;
 /// The number of simultaneous requests to a store.
 const REQUESTS: usize = 8;
 
-/// The places where a file can be cut.
+/// The offsets at which a file can be split.
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
     /// The ends of records, in order. Empty if the file must not be cut.
@@ -46,9 +44,9 @@ pub(super) struct Cuts {
 }
 
 impl Cuts {
-    /// The pieces of the file with the index `file` in its table. Its header ends at `data_start`.
+    /// The byte ranges of file number `file` of the table. Its header ends at `data_start`.
     pub(super) fn pieces(&self, file: usize, data_start: u64, len: u64) -> impl Iterator<Item = FilePart> + Clone + '_ {
-        // A piece that began above the header would read it as a row.
+        // A range that began before the end of the header would read the header as a row.
         let cuts = self.ends.iter().copied().filter(move |end| *end >= data_start);
         let starts = std::iter::once(0).chain(cuts.clone());
         let ends = cuts.chain(std::iter::once(len));
@@ -66,7 +64,7 @@ impl Cuts {
     }
 }
 
-/// The cuts that a client has computed.
+/// The split points that a client has computed.
 #[derive(Default)]
 pub(super) struct CutsCache(Mutex<HashMap<(FilePlace, Marks, u64), Arc<Cuts>>>);
 
@@ -87,7 +85,7 @@ impl CutsCache {
     }
 }
 
-/// The cuts of `file`, for pieces of at least `bytes_min` bytes.
+/// The split points of `file`, for ranges of at least `bytes_min` bytes.
 pub(super) async fn cuts(
     cluster: &Cluster,
     context: &TaskContext,

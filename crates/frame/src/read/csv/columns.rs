@@ -59,7 +59,7 @@ pub(crate) trait TextColumn: Send {
     /// Appends a NULL.
     fn push_null(&mut self);
 
-    /// Removes all values behind the first `rows`.
+    /// Keeps only the first `rows` values.
     fn truncate(&mut self, rows: usize);
 
     /// The size of the values so far in bytes, or 0 if all have the same size.
@@ -71,7 +71,7 @@ pub(crate) trait TextColumn: Send {
     fn finish(&mut self) -> Result<ArrayRef, TextColumnError>;
 }
 
-/// Makes a column of this type, with room for `rows` rows.
+/// Creates a column builder of this type, with capacity for `rows` rows.
 ///
 /// # Errors
 /// Values of the type cannot be read from text.
@@ -126,8 +126,7 @@ pub(crate) fn column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextCo
     })
 }
 
-/// Wraps a column of numbers that have a comma before their decimals, or separators between their thousands. Other
-/// columns are returned as they are.
+/// Wraps a numeric column that has decimal commas or thousands separators. Other columns are returned unchanged.
 pub(crate) fn with_local_numbers(
     column: Box<dyn TextColumn>,
     data_type: &DataType,

@@ -1,4 +1,4 @@
-//! Makes tables for `CREATE EXTERNAL TABLE ... STORED AS CSV`, which are read in parallel.
+//! The table factory for `CREATE EXTERNAL TABLE ... STORED AS CSV`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub(crate) fn options(state: &dyn Session, given: &HashMap<String, String>) -> R
 }
 
 impl CsvReadOptions {
-    /// Takes over DataFusion's options. `has_header` is the session's default.
+    /// Converts DataFusion's options. `has_header` is the session's default.
     ///
     /// # Errors
     /// An option is not supported here.

@@ -1,4 +1,4 @@
-//! Tells numbers that a `Float64` would round from those that were printed from one.
+//! Detects numbers that would lose digits as `Float64`, as opposed to numbers that were printed from a `Float64`.
 
 /// The number of digits that are enough to print any `Float64`.
 const PRINTED_DIGITS_MAX: usize = 17;
@@ -6,7 +6,7 @@ const PRINTED_DIGITS_MAX: usize = 17;
 /// With more decimals than this, a number is a result of arithmetic rather than an amount.
 const AMOUNT_DECIMALS_MAX: usize = 6;
 
-/// True if a `Float64` does not keep all digits of a number, which may have a point or a comma before its decimals.
+/// True if a `Float64` cannot keep all digits of a number, which may have a decimal point or comma.
 pub(super) fn loses_digits(number: &str) -> bool {
     if number.len() <= f64::DIGITS as usize {
         return false;

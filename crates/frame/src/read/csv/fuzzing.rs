@@ -1,4 +1,4 @@
-//! Fields of CSV with any content, on their way into typed columns.
+//! Fuzz target for inferring and parsing the types of CSV fields.
 
 use datafusion::arrow::datatypes::DataType;
 use starling_files::csv_parse::Dialect;

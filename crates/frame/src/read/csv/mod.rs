@@ -1,13 +1,13 @@
 //! CSV tables for DataFusion, read in parallel even if quoted fields contain newlines.
 //!
-//! [`CsvTable`] finds the files, and looks at their syntax (`starling_files::csv_parse`) and the types of their columns
-//! (`type_inference`, `value_types`). It warns of files that are probably meant otherwise (`warnings`), and plans [`CsvScanExec`]s.
+//! [`CsvTable`] finds the files, detects their dialect (`starling_files::csv_parse`), and infers their column types
+//! (`type_inference`, `value_types`). It warns about probable misreadings (`warnings`), and plans [`CsvScanExec`]s.
 //!
-//! A first pass (`boundaries`) finds exact ends of records in parallel, as for bags, and checks if the quotes of a file are
+//! A first pass (`boundaries`) finds record boundaries in parallel, as for bags, and checks that a file's quotes are
 //! consistent. The ranges between them are distributed evenly to partitions (`partitioning`). The second pass (`source`,
-//! `reader`) parses the ranges, and puts the wanted fields into Arrow columns (`columns`). Its answers equal those of
-//! DataFusion's own reader with `newlines_in_values`, or are errors with file and line. But an empty line in a file of
-//! one column is a NULL, since databases write it so.
+//! `reader`) parses the ranges into Arrow columns (`columns`). Its results equal those of DataFusion's own reader with
+//! `newlines_in_values`, or are errors with file and line. The exception is an empty line in a single-column file,
+//! which is a NULL, as databases write it.
 
 mod boundaries;
 pub(crate) mod columns;

@@ -12,7 +12,7 @@ impl CsvReadOptions {
     /// | name | value |
     /// |---|---|
     /// | `delimiter`, `quote`, `escape`, `comment` | a character; `tab` and `\t` are a tab |
-    /// | `decimal`, `thousands` | what numbers have before decimals (`.` or `,`) and between thousands |
+    /// | `decimal`, `thousands` | the decimal separator (`.` or `,`) and the thousands separator |
     /// | `encoding` | a name such as `windows-1250` |
     /// | `nulls` (or `null_values`) | strings that are NULL, with commas between them: `N/A,-` |
     /// | `types` | types of some columns: `zip text, price decimal(10,2)`, or `zip:text` |

@@ -14,7 +14,7 @@ use starling_files::csv_parse::{ENCODING_NAMES, Encoding, Given, Marks};
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]
 pub struct CsvReadOptions {
-    /// Sets if the first record of each file has the names of the columns. Otherwise they are `column_1` and so on.
+    /// Whether the first record of each file has the column names. Otherwise they are `column_1` and so on.
     pub has_header: bool,
     /// The separator of fields.
     pub delimiter: u8,
@@ -24,15 +24,14 @@ pub struct CsvReadOptions {
     /// The encoding of the files, such as `windows-1250`. By default it is inferred: UTF-8, UTF-16, or else
     /// Windows-1252 with a warning.
     pub encoding: Option<String>,
-    /// The character before the decimals of numbers: a point or a comma. The default is a point. If commas do not
-    /// separate fields, a comma is inferred from columns that leave no doubt.
+    /// The decimal separator: a point or a comma. The default is a point. If commas do not separate fields, a decimal
+    /// comma is inferred from unambiguous columns.
     pub decimal: Option<u8>,
-    /// The character between the thousands of numbers. By default there is none, and `1,200` is text.
+    /// The thousands separator. By default there is none, and `1,200` is a string.
     pub thousands: Option<u8>,
     /// The quote around fields that contain separators, quotes or newlines. Within such a field it is doubled.
     pub quote: u8,
-    /// The character that makes the next one text within a quoted field. Files with such an option are not read in
-    /// parallel.
+    /// The escape character within quoted fields. With this option, each file is read sequentially.
     pub escape: Option<u8>,
     /// The first character of comment lines. Files with such an option are not read in parallel.
     pub comment: Option<u8>,
@@ -51,7 +50,7 @@ pub struct CsvReadOptions {
     /// If set, the columns of `schema` are found by name, and not by position. Without a schema they are always found
     /// by name. Columns that a file lacks are NULL there.
     pub union_by_name: bool,
-    /// The compression of the files. By default the files' extensions tell it.
+    /// The compression of the files. By default it is detected from their extensions.
     pub compression: Option<FileCompressionType>,
     /// The extension of files in directories, without that of the compression.
     pub file_extension: String,
@@ -60,7 +59,7 @@ pub struct CsvReadOptions {
     pub partition_columns: Option<Vec<(String, DataType)>>,
     /// The approximate smallest size of a scan's partition in bytes.
     pub partition_bytes_min: u64,
-    /// If set, the cuts and types that an earlier scan of this client found in a file are used again.
+    /// If set, the split points and types that an earlier scan of this client found in a file are reused.
     pub reuse_cuts: bool,
 }
 
@@ -104,7 +103,7 @@ impl CsvReadOptions {
     }
 }
 
-/// The options that tell how to read rows from bytes.
+/// The options for parsing rows. The type's name is part of the id of the task `sample_file`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Format {
     pub(super) has_header: bool,
@@ -119,7 +118,7 @@ pub(super) struct Format {
     pub(super) null_values: Vec<String>,
     pub(super) truncated_rows: bool,
     pub(super) on_bad_row: OnBadRow,
-    /// If set, the rules of [`strict`](super::strict) apply. Stored calls have the encoding without this field.
+    /// If set, the rules of [`strict`](super::strict) apply. Skipped, because stored task calls are encoded without it.
     #[serde(skip)]
     pub(super) is_strict: bool,
 }
@@ -167,7 +166,7 @@ impl Format {
         }
     }
 
-    /// The spelling of numbers in a file with this separator.
+    /// The number format of a file with this delimiter.
     pub(super) fn numerals(&self, delimiter: u8) -> Numerals {
         let decimals = match (self.decimal, self.thousands) {
             (Some(b','), _) | (None, Some(b'.')) => Decimals::Comma,
@@ -193,7 +192,7 @@ pub(super) enum Compression {
 }
 
 impl Compression {
-    /// The compression that a file's extension tells.
+    /// The compression that a file's extension indicates.
     pub(super) fn of_name(path: &str) -> Compression {
         let ends = [
             (".gz", Compression::Gzip),

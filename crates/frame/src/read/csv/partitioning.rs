@@ -12,7 +12,7 @@ use super::reader::ColumnOrigin;
 use starling_bag::csv_files::FileStamp;
 use starling_files::csv_parse::{Dialect, Encoding};
 
-/// The place of a file.
+/// The location and version of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum FilePlace {
     /// On the disk of the node that reads it.
@@ -68,13 +68,13 @@ pub(super) struct TableFile {
     pub(super) compression: Compression,
     /// The syntax of the file.
     pub(super) dialect: Dialect,
-    /// The offset behind the header, if the file is in UTF-8 and not compressed.
+    /// The offset after the header, if the file is in UTF-8 and not compressed.
     pub(super) data_start: u64,
     /// The number of columns.
     pub(super) columns: usize,
-    /// The indices of the columns whose numbers have a comma before their decimals.
+    /// The indices of the columns with decimal commas.
     pub(super) commas: Vec<usize>,
-    /// For each column of the table that comes from files its index in this file. `None` if all indices are the same.
+    /// For each non-partition column of the table, its index in this file. `None` for the identity mapping.
     pub(super) mapping: Option<Vec<Option<usize>>>,
     /// The values of the columns that come from the path.
     pub(super) partition_values: Vec<Option<String>>,

@@ -1,7 +1,7 @@
 //! Parses the bytes of a range into Arrow batches.
 //!
-//! The caller fills [`BatchReader::room`] and asks for the next batch. Only the wanted fields go from that buffer into
-//! columns. This module does no input, timing or waiting.
+//! The caller fills [`BatchReader::room`] and polls for the next batch. Only projected fields are copied from that
+//! buffer into columns. This module does no I/O.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) enum ColumnOrigin {
     Constant(ScalarValue),
 }
 
-/// The result of asking for a batch.
+/// The result of polling for a batch.
 pub(super) enum BatchProgress {
     Batch(RecordBatch),
     /// The buffer needs more bytes, or the call `filled(0)` at the end.
@@ -48,7 +48,7 @@ fn is_named(null_values: &[Vec<u8>], text: &[u8]) -> bool {
     null_values.iter().any(|null| null == text || null == text.trim_ascii())
 }
 
-/// Tries to append a string that does not fit its column as it is, but does in the usual spelling.
+/// Retries a value that failed to parse, after normalizing its format. Returns false if it still fails.
 fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
     let Ok(text) = std::str::from_utf8(text) else { return false };
     let spelled = respelled(text);
@@ -63,7 +63,7 @@ fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u
 pub(super) struct BatchReader {
     records: RecordBuffer,
     null_values: Vec<Vec<u8>>,
-    /// `None` if odd records and values are repaired where possible.
+    /// `None` in lenient mode, which repairs irregular records and values where possible.
     strict: Option<Box<StrictFields>>,
     skip_bad_rows: bool,
     truncated_rows: bool,
@@ -79,7 +79,7 @@ pub(super) struct BatchReader {
     /// The offset in the file of each row in the current batch.
     row_offsets: Vec<u64>,
     batch_size: usize,
-    /// The number of rows that are still wanted.
+    /// The number of rows left until the limit.
     limit: usize,
     scratch: Vec<u8>,
     /// The offset in the file of the text in `records`.
@@ -102,7 +102,7 @@ pub(super) struct BatchReaderConfig<'a> {
     pub(super) limit: usize,
     /// The offset at which the range begins. At 0 a byte-order mark, titles and the header are skipped.
     pub(super) offset: u64,
-    /// The indices of the columns whose numbers have a comma before their decimals.
+    /// The indices of the columns with decimal commas.
     pub(super) commas: &'a [usize],
     /// If set, lines are counted, since the file cannot be read again for an error.
     pub(super) counts_lines: bool,
@@ -111,7 +111,7 @@ pub(super) struct BatchReaderConfig<'a> {
 impl BatchReader {
     pub(super) fn new(reading: BatchReaderConfig<'_>, buffer: Vec<u8>) -> Result<BatchReader, ArrowError> {
         let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = reading;
-        // A small limit needs little room.
+        // A small limit needs little capacity.
         let rows = batch_size.min(reading.limit).min(8192);
         let (mut columns, mut outputs, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
         for (number, origin) in origins.iter().enumerate() {
@@ -157,7 +157,7 @@ impl BatchReader {
         self.records.room()
     }
 
-    /// Says that `nbytes` bytes were put into the buffer; 0 means that there are no more.
+    /// Reports that `nbytes` bytes were written to the buffer; 0 means end of input.
     pub(super) fn filled(&mut self, nbytes: usize) {
         self.records.filled(nbytes);
     }

@@ -1,4 +1,4 @@
-//! Faults of rows, as the reader finds them before their lines are known.
+//! Row errors as the parser finds them, by byte offset. Line numbers are computed later, only for reporting.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::error::ArrowError;
@@ -23,13 +23,13 @@ pub(super) enum RowFaultKind {
         expected: usize,
         found: usize,
     },
-    /// The record has another number of fields, because a space stands before a quote, which is text then.
+    /// The field count is wrong because a quote follows a space, and so does not open a quoted field.
     LateQuote,
     Value {
         column: usize,
         text: String,
     },
-    /// An output column that may not have NULLs has one.
+    /// A NULL in a non-nullable output column.
     Null {
         column: usize,
     },
@@ -38,7 +38,7 @@ pub(super) enum RowFaultKind {
 }
 
 impl RowFault {
-    /// Makes an error of this fault, which is in line `line` of `path`. `column` returns the name and type of an output column.
+    /// Converts the fault at line `line` of `path` to an error. `column` returns the name and type of an output column.
     pub(super) fn into_error(
         self,
         path: String,

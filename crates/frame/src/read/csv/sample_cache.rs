@@ -1,4 +1,4 @@
-//! The samples of the files that a client has looked at, so that their types are inferred once.
+//! A per-client cache of file samples, so that a file's types are inferred only once.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -13,12 +13,12 @@ use super::options::{Compression, Format};
 use super::partitioning::FilePlace;
 use super::tasks::Sample;
 
-/// The number of columns of all samples together. Beyond it the cache starts over.
+/// The capacity, in columns over all samples. A full cache is cleared.
 const COLUMNS_MAX: usize = 1 << 18;
-/// The number of columns that an entry itself counts for.
+/// The fixed overhead of an entry, in columns.
 const ENTRY_COLUMNS: usize = 8;
 
-/// A smaller file is sampled as quickly as it is recognized.
+/// Smaller files are not cached: sampling them is as fast as fingerprinting them.
 pub(super) const CACHED_BYTES_MIN: u64 = 16 << 10;
 const FINGERPRINT_BYTES: u64 = 256 << 10;
 
@@ -33,11 +33,11 @@ pub(super) fn fingerprint_file(file: &FileStamp) -> Result<u64, CsvTableError> {
     Ok(hasher.finish())
 }
 
-/// All that a sample depends on. The place has the file's size and modification time.
+/// Everything that a sample depends on. `place` includes the file's size and modification time.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct SampleKey {
     pub(super) place: FilePlace,
-    /// The [`fingerprint_file`] of a local file. Copies and archives keep times, so these do not show every change.
+    /// The [`fingerprint_file`] of a local file. Copies and archives preserve timestamps, which so miss some changes.
     pub(super) fingerprint: Option<u64>,
     pub(super) format: Format,
     pub(super) compression: Compression,
@@ -59,7 +59,7 @@ impl SampleCache {
     }
 
     pub(super) fn put(&self, key: SampleKey, sample: &Sample) {
-        // A server's times have whole seconds, or are missing, so only a tag shows every change.
+        // A server's timestamps have one-second resolution or are missing, so only an ETag detects every change.
         if matches!(&key.place, FilePlace::Remote(object) if object.etag.is_none()) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Combines the columns of several files. Columns with the same name become one, of the widest type.
+//! Schema merging for CSV files. Columns with the same name become one, of the widest type.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn unless_same(mapping: Vec<Option<usize>>) -> Option<Vec<Option<usize>>> {
     (!is_same).then_some(mapping)
 }
 
-/// Takes the columns of a schema by their position in the first file, whatever their names are.
+/// Maps a schema's columns by their position in the first file, ignoring their names.
 fn in_order(
     found: &[FoundCsvFile],
     samples: &[Sample],
@@ -72,7 +72,7 @@ fn in_order(
     let mut mappings = Vec::with_capacity(samples.len());
     for (file, sample) in found.iter().zip(samples) {
         let count = sample.columns.len();
-        // Separators at the end of the header make no columns.
+        // Trailing delimiters in the header do not create columns.
         let has_more = sample.columns.iter().skip(expected).any(|(name, _)| !name.is_empty());
         if count < expected || has_more {
             return Err(CsvTableError::ColumnCount { path: file.place.name(), expected, found: count });

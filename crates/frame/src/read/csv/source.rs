@@ -1,7 +1,7 @@
 //! Reads the bytes of a scan: local files directly, and objects of a store with one request for each range.
 //!
-//! Local files are read where the stream is polled, which blocks the thread, as DataFusion's own local reads do. Before
-//! and after a range it is checked that the file has not changed since the query was planned.
+//! Local reads block the polling thread, as DataFusion's own do. Before and after each range, the reader checks that
+//! the file has not changed since the query was planned.
 
 use std::fs::File;
 use std::io::{self, Read, Take};
@@ -167,7 +167,7 @@ impl PartitionReader {
         Ok(())
     }
 
-    /// Converts a fault to an error. If the file has changed, that is the error, since it can cause any fault.
+    /// Converts a row fault to an error. A changed file is reported instead, since it can cause any fault.
     async fn error(&mut self, file: usize, fault: RowFault) -> DataFusionError {
         let Some(file) = self.scan.table.files.get(file) else {
             return DataFusionError::Internal("a CSV scan has no file with this index".to_owned());
@@ -190,7 +190,7 @@ impl PartitionReader {
 }
 
 impl OpenPart {
-    /// Reads more bytes into the buffer of the rows.
+    /// Reads more bytes into the batch reader's buffer.
     async fn fill(&mut self, table: &TableSpec) -> Result<usize> {
         let nbytes = match &mut self.input {
             PartInput::Plain(input, _) => read(input, self.rows.room()),

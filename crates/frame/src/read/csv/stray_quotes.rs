@@ -1,5 +1,5 @@
-//! Finds quotes in the sample of a file that probably move text into other fields or rows. Scans accept such quotes as
-//! other readers do, and spend no time on them.
+//! Detects stray quotes in a file's sample, which probably shift text into other fields or rows. This is only for
+//! warnings: scans accept such quotes as other readers do, and do not check for them.
 
 use std::io::{self, Read};
 
@@ -12,7 +12,7 @@ use super::value_types::{InferredType, kind_of};
 /// The number of bytes that are checked after the sample, which has no records if the user gives a schema.
 const AFTER_SAMPLE_BYTES: u64 = 1 << 20;
 
-/// Passes a text on, and finds the first quote that neither begins nor ends a field.
+/// A `Read` adapter that finds the first quote that neither opens nor closes a field.
 pub(super) struct QuoteChecker<R> {
     text: R,
     marks: Marks,
@@ -37,7 +37,7 @@ enum QuoteState {
 }
 
 impl<R> QuoteChecker<R> {
-    /// Checks a string that begins with a record in this line.
+    /// Checks a stream that starts with a record at line `line`.
     pub(super) fn new(text: R, dialect: &Dialect, line: u64) -> QuoteChecker<R> {
         let marks = dialect.marks;
         let (escape, comment) = (dialect.escape.unwrap_or(marks.quote), dialect.comment.unwrap_or(marks.quote));

@@ -1,5 +1,5 @@
-//! The rules for files that are read in place of `pandas.read_csv`. Where pandas might read another value, or the usual
-//! reader would repair something, there is an error.
+//! Strict mode, for scans that replace `pandas.read_csv`. Wherever pandas might read a different value, or the lenient
+//! reader would repair something, the scan fails.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use memchr::memchr;
@@ -40,7 +40,7 @@ pub(super) fn is_blank_line(record: &[u8]) -> bool {
 /// Checks the fields of one range of a file.
 pub(super) struct StrictFields {
     nulls: Vec<Vec<u8>>,
-    /// A filter for `nulls`, of which pandas has 19: for each last byte, a bit for each length.
+    /// A prefilter for `nulls`, of which pandas has 19: indexed by last byte, with a bit for each length.
     null_lengths: [u64; 256],
     /// One for each column that is read.
     checks: Vec<FieldCheck>,
@@ -112,7 +112,7 @@ impl FieldCheck {
     fn accepts(&mut self, text: &[u8]) -> bool {
         match self {
             FieldCheck::Nothing => true,
-            // pandas ends a string there.
+            // pandas truncates a string at a NUL byte.
             FieldCheck::String => memchr(0, text).is_none(),
             // A NaN that is not among the nulls is a string for pandas.
             FieldCheck::Float => {

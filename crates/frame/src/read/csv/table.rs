@@ -46,10 +46,10 @@ use starling_bag::csv_files::{CsvError, FileStamp};
 use starling_files::MeshFile;
 use starling_files::paths::absolute;
 
-/// The number of files that are looked at at the same time.
+/// The number of files that are inspected concurrently.
 const FILES_AT_ONCE: usize = 64;
 
-/// For up to this many rows a query reads the files from their start, in one partition and without cuts.
+/// With a limit of up to this many rows, a query reads the files from their start, unsplit and in one partition.
 const ROWS_FEW: usize = 10_000;
 
 /// A table of CSV files.
@@ -62,7 +62,7 @@ pub struct CsvTable {
     paths: Vec<String>,
     /// The options for finding and reading the files, with the inferred columns.
     options: CsvReadOptions,
-    /// The number of records that are looked at in each file.
+    /// The number of records sampled from each file.
     records: usize,
     warnings: Mutex<Vec<String>>,
     /// True if rows may have been inserted since the files were last found.
@@ -79,8 +79,8 @@ impl fmt::Debug for CsvTable {
 }
 
 impl CsvTable {
-    /// Makes a table of the files at these paths, directories, patterns or URLs. Workers find local files, and look at
-    /// their first records. The places to cut files are found when they are first scanned.
+    /// Creates a table over the files at these paths, directories, patterns or URLs. Workers find local files and sample
+    /// them. Split points are computed on the first scan.
     ///
     /// # Errors
     /// [`FrameError::Csv`] if there are no files, or their columns cannot be combined.
@@ -169,7 +169,7 @@ impl CsvTable {
         CsvTable { declaration: Declaration::of(command), inserted: Some((format, schema)), ..self }
     }
 
-    /// Finds the present files, and looks at `records` records of each. Returns warnings too.
+    /// Lists the current files, and samples `records` records of each. Also returns warnings.
     async fn find(
         cluster: &Cluster,
         paths: &[String],
@@ -591,7 +591,7 @@ async fn sample(
     Ok(sample)
 }
 
-/// Looks at the beginning of an object, and reads more of it until there are enough records.
+/// Samples the start of an object, reading more until there are enough records.
 async fn sample_object(
     context: &TaskContext,
     object: &RemoteObject,

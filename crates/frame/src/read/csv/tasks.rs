@@ -1,4 +1,4 @@
-//! Tasks that look at local files before a table is scanned.
+//! Samples CSV files to detect their dialect and infer their schema. Local files are sampled by tasks on the workers.
 
 use std::io::{self, Read};
 
@@ -30,32 +30,32 @@ pub(super) fn has_extension(name: &str, extension: &str) -> bool {
     end.is_some_and(|end| end.eq_ignore_ascii_case(extension))
 }
 
-/// The result of looking at the first records of a file.
+/// The result of sampling a file. The type's name is part of the id of [`fn@sample_file`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sample {
     /// The syntax of the file.
     pub(super) dialect: Dialect,
-    /// The offset of the first record behind the header, or of the line end before it, if the file is in UTF-8.
+    /// The offset of the first record after the header, or of the preceding line end, if the file is in UTF-8.
     pub(super) data_start: u64,
     /// The names and types of the columns. If there is no header, the names are numbered.
     pub(super) columns: Vec<(String, InferredType)>,
-    /// The indices of the columns whose numbers have a comma before their decimals.
+    /// The indices of the columns with decimal commas.
     pub(super) commas: Vec<usize>,
-    /// True if all records were looked at.
+    /// True if all records were sampled.
     pub(super) is_whole: bool,
-    /// Warnings about values that are probably meant otherwise, each with its column's name, or an empty name.
+    /// Warnings, each with the name of its column, or an empty name if it concerns the whole file.
     pub(super) notes: Vec<(String, String)>,
 }
 
 /// Files of up to this size are read whole.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
-/// The number of places that are looked at in a larger file, and the number of bytes at each.
+/// The number of evenly spaced probes in a larger file, and the size of each.
 const PLACES: u64 = 64;
 const PLACE_BYTES: u64 = 64 << 10;
 
-/// Looks at the first `records` records of a file, then at the rest of a small file, or at places all over a large one.
-/// Late values can widen a column of numbers or times, but do not make it text, since a single wrong value would.
+/// Samples the first `records` records of a file, then the rest of a small file, or probes throughout a large one. Late
+/// values can widen a numeric or time column, but never make it a string column, since one bad value would do that.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::csv::tasks")]
 pub(super) fn sample_file(
     file: &FileStamp,
@@ -77,8 +77,8 @@ pub(super) fn sample_file(
     Ok(sample)
 }
 
-/// Looks at the first `records` records of the text that `open` returns, and at up to `late` records behind them. It
-/// may call `open` twice.
+/// Samples the first `records` records of the stream that `open` returns, and up to `late` more. It may call `open`
+/// twice.
 pub(super) fn sample<'a>(
     open: impl Fn() -> Result<Box<dyn Read + Send + 'a>, CsvTableError>,
     path: &str,
@@ -100,7 +100,7 @@ pub(super) fn sample<'a>(
 
 enum SampleOutcome {
     Sample(Sample),
-    /// A record is not UTF-8, although the file began as UTF-8. The flag tells if it could be Windows-1252.
+    /// A record is not UTF-8, although the file began as UTF-8. `is_western` is true if it could be Windows-1252.
     NotUtf8 {
         line: u64,
         is_western: bool,
@@ -125,7 +125,7 @@ fn sample_records(
     let mut head = Vec::new();
     text.by_ref().take(mark + dialect.head).read_to_end(&mut head).map_err(refused)?;
     let lines_above = memchr::memchr_iter(b'\n', &head).count() as u64;
-    // If lines end in two bytes, the reader counts the second one to the next line.
+    // With CRLF, the reader counts the line feed as part of the next line.
     let lines_before = lines_above + u64::from(ends_by_two);
 
     let mut reader = dialect.records(QuoteChecker::new(text, &dialect, lines_above + 1));
@@ -170,7 +170,7 @@ fn sample_records(
         }
         let line = record.position().map_or(0, csv::Position::line) + lines_before;
         if let Err(field) = see(&mut seen, &record, format, numerals, line) {
-            // If other letters are valid UTF-8, the file is in UTF-8 and this letter is broken.
+            // If other non-ASCII characters are valid UTF-8, the file is UTF-8 and this character is corrupt.
             let is_western = dialect.encoding == Encoding::Utf8 && !has_whole_letters && could_be_western(field);
             if count < records || is_western && given.encoding.is_none() {
                 return Ok(SampleOutcome::NotUtf8 { line, is_western });
@@ -200,7 +200,7 @@ fn sample_records(
     let known = if records == 0 { beginning.commas } else { Vec::new() };
     let commas = values.commas(numerals.decimals, &known);
 
-    // Separators at the end of the header make no columns.
+    // Trailing delimiters in the header do not create columns.
     let is_column = |(name, kind): (&String, &InferredType)| {
         !trimmed(name).is_empty() || *kind != InferredType::Null || records == 0
     };
@@ -225,16 +225,16 @@ fn sample_records(
     Ok(SampleOutcome::Sample(Sample { dialect, data_start, columns, commas, is_whole, notes }))
 }
 
-/// The values of all columns that were looked at.
+/// The sampled values of all columns.
 struct SampledColumns {
     /// The values in the first records.
     first: Vec<ColumnSample>,
-    /// The values in later records; empty if none were looked at.
+    /// The values in later records; empty if none were sampled.
     late: Vec<ColumnSample>,
 }
 
 impl SampledColumns {
-    /// If some columns have a comma before decimals, the point in others may separate thousands.
+    /// If some columns have decimal commas, points in other columns may be thousands separators.
     fn doubt_points(&mut self) {
         if self.first.iter().chain(&self.late).any(ColumnSample::shows_commas) {
             self.first.iter_mut().chain(&mut self.late).for_each(ColumnSample::doubt_points);
@@ -249,8 +249,7 @@ impl SampledColumns {
         self.first.iter().enumerate().map(kind).collect()
     }
 
-    /// The indices of the columns whose numbers have a comma before their decimals. `known` are those that the first
-    /// look at the file found.
+    /// The indices of the columns with decimal commas. `known` are those that dialect detection found.
     fn commas(&self, decimals: Decimals, known: &[u32]) -> Vec<usize> {
         let has_commas = |number: &usize| match decimals {
             Decimals::Comma => true,
@@ -285,7 +284,7 @@ fn see<'a>(
     Ok(())
 }
 
-/// Looks at places all over a large file for numbers and times that widen its columns.
+/// Probes a large file at evenly spaced offsets, for numbers and times that widen its columns.
 fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Result<(), CsvTableError> {
     let numerals = format.numerals(sample.dialect.marks.delimiter);
     let mut record = ByteRecord::new();
@@ -294,7 +293,7 @@ fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Resu
         let mut bytes = Vec::new();
         let read = file.open(start, (start + PLACE_BYTES).min(file.len))?.read_to_end(&mut bytes);
         read.map_err(|source| CsvError::Io { path: file.path.clone(), source })?;
-        // The quotes tell if the place is within a quoted field.
+        // The quotes show whether the probe starts within a quoted field.
         let mut scan = BlockScan::default();
         scan.update(sample.dialect.marks, 0, &bytes);
         let first = scan.end(scan.stray_if_outside && !scan.stray_if_inside);

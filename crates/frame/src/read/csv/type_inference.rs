@@ -1,22 +1,22 @@
-//! Collects the values of a column to infer its type, and finds the text that keeps it from being numeric or a date.
+//! Type inference for one CSV column. It also records the value that prevents a numeric or date type, for warnings.
 //!
-//! Numbers, dates and times in other spellings are recognized if they are unambiguous. Ambiguous ones, such as
-//! `01/02/2024` or `(12)`, stay text, and the user is warned.
+//! Numbers, dates and times in nonstandard formats are recognized if they are unambiguous. Ambiguous ones, such as
+//! `01/02/2024` or `(12)`, stay strings, with a warning.
 
 use std::borrow::Cow;
 
 use super::value_types::{InferredType, kind_of, thousands_are_apart};
 use starling_files::csv_parse::{Commas, commas, respelled, without_thousands};
 
-/// The spelling of numbers in a file.
+/// The number format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Numerals {
     pub(super) decimals: Decimals,
-    /// The character between thousands, if the user gave one.
+    /// The thousands separator, if the user gave one.
     pub(super) thousands: Option<u8>,
 }
 
-/// The character before decimals.
+/// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decimals {
     /// A point.
@@ -30,29 +30,28 @@ pub(super) enum Decimals {
 /// A string and its line.
 type LocatedText = (String, u64);
 
-/// The values of a column that were looked at.
+/// A summary of a column's sampled values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ColumnSample {
     kind: Option<InferredType>,
-    /// The common type of all values that are not plain text, including those in unusual spellings. `count` is their
-    /// number.
+    /// The common type of all values that are not ordinary strings, including near misses. `count` is their number.
     typed: Option<InferredType>,
     count: usize,
     /// The first number with a point.
     point: Option<LocatedText>,
-    /// True if the point of some number is certainly before decimals.
+    /// True if the point in some number is certainly a decimal point.
     has_decimal_points: bool,
     has_commas: bool,
-    /// True if some number has a comma that may be before decimals or between thousands.
+    /// True if some number has a comma that could be a decimal or a thousands separator.
     has_either: bool,
-    /// The first value in an unusual spelling. `odds` is their number.
+    /// The first near miss. `near_miss_count` is their number.
     odd: Option<LocatedText>,
     odds: usize,
     /// The different strings that seem to mean NULL.
     markers: Vec<String>,
-    /// The first plain text.
+    /// The first ordinary string.
     text: Option<LocatedText>,
-    /// True if there are other plain strings.
+    /// True if there are several distinct ordinary strings.
     has_texts: bool,
     /// True if a field has only spaces.
     has_blanks: bool,
@@ -62,14 +61,14 @@ pub(super) struct ColumnSample {
     has_late_quotes: bool,
 }
 
-/// The smallest number of other values for which a single text is reported as a probable mistake.
+/// A single string is reported as a probable mistake only if the column has at least this many typed values.
 const VALUES_MIN: usize = 3;
 
-/// With this many unusual values the column's type is clear.
+/// After this many near misses the column's type is settled.
 const ODDS_MAX: usize = 1000;
 
 impl ColumnSample {
-    /// Adds the text of a field in this line. It must not be empty.
+    /// Adds a non-empty field from line `line`.
     pub(super) fn see(&mut self, written: &str, numerals: Numerals, line: u64) {
         let decimals = numerals.decimals;
         let plain = kind_of(written);
@@ -130,7 +129,7 @@ impl ColumnSample {
             self.has_spaces = true;
             self.has_late_quotes |= behind.trim_start().starts_with('"');
         }
-        // Two plain strings, or very many unusual values, settle the type.
+        // Two ordinary strings, or very many near misses, settle the type.
         let is_known = self.text.as_ref().is_some_and(|(first, _)| first == written);
         if self.has_texts || is_known || self.odds >= ODDS_MAX {
             return;
@@ -172,25 +171,25 @@ impl ColumnSample {
         }
     }
 
-    /// True if the column is numeric, with a comma before decimals.
+    /// True if the column is numeric, with decimal commas.
     pub(super) fn has_decimal_commas(&self) -> bool {
         self.has_commas && self.kind().is_number()
     }
 
-    /// True if the column proves that the file has commas before decimals.
+    /// True if the column proves that the file uses decimal commas.
     pub(super) fn shows_commas(&self) -> bool {
         self.has_commas && !self.has_texts
     }
 
-    /// Makes numbers such as `1.200` text, if all points in the column are like that. Call this if other columns have
-    /// commas before decimals, since the point may then separate thousands.
+    /// Makes the column a string column if all its points could be thousands separators, as in `1.200`. Call this if
+    /// other columns have decimal commas.
     pub(super) fn doubt_points(&mut self) {
         if self.point.is_some() && !self.has_decimal_points {
             self.kind = Some(InferredType::Utf8);
         }
     }
 
-    /// The text that keeps the column from being numeric or a date, with its line and the type of the other values.
+    /// The value that prevents a numeric or date type, with its line and the type of the other values.
     pub(super) fn odd(&self) -> Option<(&str, u64, InferredType)> {
         let is_notable =
             |kind: &InferredType| !matches!(kind, InferredType::Null | InferredType::Boolean | InferredType::Utf8);
@@ -217,7 +216,7 @@ impl ColumnSample {
         self.has_spaces && self.kind() == InferredType::Utf8
     }
 
-    /// True if a space stands before a quote, which is text then.
+    /// True if a quote follows a space, and so is read as part of the value.
     pub(super) fn has_late_quotes(&self) -> bool {
         self.has_late_quotes
     }
@@ -233,12 +232,12 @@ fn is_code(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'))
 }
 
-/// A text that people read as something else.
+/// A string that a person would read as a number, a date or NULL, but that does not parse as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Oddity {
     /// A string that means NULL.
     Marker,
-    /// A number with separators between its thousands, or with another character before its decimals.
+    /// A number with thousands separators, or with another decimal separator.
     Separators,
     /// A number with a currency symbol or a percent sign.
     Unit(char),
@@ -277,7 +276,7 @@ impl Oddity {
         Some(match unit {
             Some(unit) => Oddity::Unit(unit),
             None if number.len() < text.len() => Oddity::Negative,
-            // A number with another character before its decimals.
+            // A number with another decimal separator.
             None => Oddity::Separators,
         })
     }

@@ -1,8 +1,8 @@
-//! Infers the types of strings, and of columns with several types.
+//! The type of a single CSV value, and the rules for merging types within a column.
 //!
-//! The types are those that Arrow infers, with four exceptions. Digits with a leading zero are text, since the zero
-//! would be lost. Times with an offset make a column with a time zone. Numbers may have a comma before their decimals,
-//! where commas do not separate fields. Amounts and identifiers that a `Float64` would round are text.
+//! The types are those that Arrow infers, with four exceptions. Digits with a leading zero are strings, since the zero
+//! would be lost. Times with an offset get a time zone. Numbers may have a decimal comma, unless commas separate
+//! fields. Amounts and identifiers that a `Float64` would round are strings.
 
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
@@ -122,7 +122,7 @@ impl InferredType {
     }
 }
 
-/// True for a number with separators between its thousands, or with a comma before its decimals.
+/// True for a number with thousands separators or a decimal comma.
 pub(super) fn thousands_are_apart(text: &str) -> bool {
     const SEPARATORS: [char; 4] = [',', '.', '\'', ' '];
     const NUMBER_BYTES_MAX: usize = 40;
@@ -140,7 +140,7 @@ pub(super) fn thousands_are_apart(text: &str) -> bool {
         || groups.iter().all(is_digits) && are_thousands && (last.len() == 3 || has_decimals)
 }
 
-/// The type of a single text.
+/// The type of a single value.
 pub(super) fn kind_of(text: &str) -> InferredType {
     let bytes = text.as_bytes();
     match bytes.first() {

@@ -1,4 +1,4 @@
-//! Warnings about files that are probably meant otherwise, each with advice.
+//! Warnings about CSV files that are probably being misread, each with advice.
 
 use datafusion::common::utils::quote_identifier;
 
@@ -7,10 +7,10 @@ use super::type_inference::{ColumnSample, Oddity};
 use super::value_types::InferredType;
 use starling_files::csv_parse::{respelled, western_note};
 
-/// The first records of a file, as they are read.
+/// The findings from sampling a file.
 pub(super) struct SampledFile<'a> {
     pub(super) path: &'a str,
-    /// The names of the columns. `seen` has their values.
+    /// The names of the columns. `samples` has their values.
     pub(super) names: &'a [String],
     pub(super) seen: &'a [ColumnSample],
     /// True if the encoding was guessed.
@@ -19,7 +19,7 @@ pub(super) struct SampledFile<'a> {
     pub(super) has_given_delimiter: bool,
     /// True if each name but the first begins with a space.
     pub(super) are_names_spaced: bool,
-    /// The line behind which all records are empty.
+    /// The line from which on all records are empty.
     pub(super) nothing_from: Option<u64>,
     /// The line of the first quote that neither begins nor ends a field.
     pub(super) stray_quote: Option<u64>,

@@ -1,4 +1,4 @@
-//! The directories of Hive partitions, with any names.
+//! Fuzz target for parsing Hive partition paths.
 
 use starling_fuzzing::decoder;
 

@@ -1,4 +1,4 @@
-//! Hive partitioning: directories such as `year=2024` give columns. Readers and writers of all formats use these rules.
+//! Hive partitioning: directories such as `year=2024` become columns. All readers and writers share these rules.
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -52,7 +52,7 @@ impl PartitionPath {
     }
 }
 
-/// True for what some writers put for NULL. In a column of strings these are strings.
+/// True for the values that some writers use for NULL. In a string column they are ordinary strings.
 fn is_null_unless_string(text: &str) -> bool {
     matches!(text, "" | "NULL")
 }
@@ -75,9 +75,9 @@ fn without_dictionary(data_type: &DataType) -> &DataType {
     if let DataType::Dictionary(_, values) = data_type { values } else { data_type }
 }
 
-/// Resolves the partition columns that are inside the files, too. Such a column gets its type from the files, and its
-/// values from the directories. If these do not have that type, it is not a partition column. Returns the indices of
-/// the columns that are read from the files.
+/// Resolves partition columns that are also stored in the files. Such a column gets its type from the files, and its
+/// values from the directories. If the values do not parse as that type, it is not a partition column. Returns the
+/// indices of the columns that are read from the files.
 pub(crate) fn resolve_stored(stored: &Schema, columns: &mut PartitionColumns, paths: &[PartitionPath]) -> Vec<usize> {
     columns.retain_mut(|(name, data_type)| {
         let field = stored.field_with_name(name).ok().filter(|field| !field.data_type().is_null());

@@ -1,4 +1,4 @@
-//! Columns with types that only a given schema has, such as times and maps. Arrow's own JSON reader builds them.
+//! Fallback to Arrow's JSON reader, for types that occur only in user-supplied schemas, such as timestamps and maps.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use datafusion::arrow::json::ReaderBuilder;
 use super::mismatch::{JsonColumnError, JsonMisfit, LateMisfits};
 use super::value::JsonValue;
 
-/// Collects the strings of values, which Arrow then reads at once.
+/// Buffers the JSON text of values, which Arrow then decodes in one pass.
 pub(super) struct ArrowColumn {
     data_type: DataType,
     /// The strings, each followed by a newline.
@@ -60,8 +60,7 @@ impl ArrowColumn {
         array
     }
 
-    /// Reads the values again, one by one, with NULL for those that do not fit. `error` is the error of reading them at
-    /// once.
+    /// Decodes the values one by one, with NULL for each mismatch. `error` is the error of the bulk decode.
     fn without_misfits(&self, error: ArrowError, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
         let mut fitting = ArrowColumn::new(&self.data_type);
         let (mut start, mut misfits) = (0, 0);

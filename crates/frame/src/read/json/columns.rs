@@ -1,5 +1,5 @@
-//! Builds Arrow columns from JSON values. A value that does not fit its column's type is an error, and is never changed
-//! to fit.
+//! Builds Arrow columns from JSON values. A value that does not match its column's type is an error, and is never
+//! coerced.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -21,7 +21,7 @@ use crate::read::csv::columns::{NoValue, TextColumn, TextColumnError, column as 
 /// The source of the columns' types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum TypeOrigin {
-    /// The values of the files. A value that does not fit was not among those that were looked at.
+    /// Inferred from the files. A value that does not match was outside the sample.
     Inferred,
     /// A schema that the user gave. Strings may hold numbers, and keys without a column are ignored.
     Given,
@@ -105,7 +105,7 @@ impl JsonColumn {
         }
     }
 
-    /// Removes all values behind the first `rows`.
+    /// Keeps only the first `rows` values.
     fn truncate(&mut self, rows: usize) {
         if self.rows() <= rows {
             return;
@@ -129,7 +129,7 @@ impl JsonColumn {
         }
     }
 
-    /// Removes all values behind the first `rows`, and the parts of a value that did not fit.
+    /// Like `truncate`, but also removes the nested values of a partly appended row.
     fn take_back(&mut self, rows: usize) {
         self.truncate(rows);
         match self {
@@ -150,7 +150,7 @@ impl JsonColumn {
     }
 }
 
-/// A column of simple values, whose strings are parsed as in CSV.
+/// A column of scalars, which are parsed as in CSV.
 pub(super) struct ScalarColumn {
     data_type: DataType,
     typed: TypeOrigin,
@@ -176,7 +176,7 @@ impl ScalarColumn {
             (_, DataType::Boolean | DataType::Null) => Err(NoValue),
             (JsonKind::Number, data_type) => {
                 let written = whole(value.written(), data_type);
-                // A decimal would round a number with more decimals, and a float a long integer.
+                // Reject numbers that would be rounded: fractions in a decimal column, long integers in a float column.
                 let is_cut = match data_type {
                     _ if self.typed == TypeOrigin::Given => false,
                     DataType::Float64 => is_digits(&written) && !is_exact(&written),
@@ -219,8 +219,7 @@ fn is_digits(written: &str) -> bool {
     written.strip_prefix('-').unwrap_or(written).bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Writes a number such as `1.0` or `1e3` with an integer's digits, if the column is one of integers and nothing is
-/// lost.
+/// Rewrites a number such as `1.0` or `1e3` as an integer, if the column is an integer column and this is lossless.
 fn whole<'a>(written: &'a str, data_type: &DataType) -> Cow<'a, str> {
     /// Up to this value floats represent all integers.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -274,11 +273,11 @@ impl ListColumn {
     }
 }
 
-/// A column of objects, with a column for each wanted key.
+/// A struct column, with a child column for each projected key.
 pub(super) struct ObjectColumn {
     fields: Fields,
     columns: Vec<(FieldRef, JsonColumn)>,
-    /// All keys in their usual order, each with the index of its column if it is wanted.
+    /// All keys in schema order, each with the index of its column if it is projected.
     keys: Vec<(String, Option<usize>)>,
     places: HashMap<String, usize>,
     typed: TypeOrigin,
@@ -287,7 +286,7 @@ pub(super) struct ObjectColumn {
 }
 
 impl ObjectColumn {
-    /// Takes objects with these fields. `wanted` are the indices of the fields that get columns.
+    /// Creates a column for objects with these fields. `wanted` are the indices of the projected fields.
     pub(super) fn new(
         fields: &Fields,
         wanted: &[usize],
@@ -306,7 +305,7 @@ impl ObjectColumn {
         Ok(ObjectColumn { fields, columns, keys, places, typed, nulls: NullBufferBuilder::new(rows), rows: 0 })
     }
 
-    /// Appends a record. If it does not fit, nothing stays of it.
+    /// Appends a record. On a mismatch, the partly appended values are rolled back.
     pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
         let rows = self.rows;
         self.append(value).inspect_err(|_| self.columns.iter_mut().for_each(|(_, column)| column.take_back(rows)))
@@ -328,7 +327,7 @@ impl ObjectColumn {
                 return Err(JsonMisfit { column: key.into_owned(), reason: MisfitReason::NoColumn });
             };
             let Some((_, column)) = self.keys[place].1.map(|column| &mut self.columns[column]) else { continue };
-            // If a key comes twice, its last value counts.
+            // For a duplicate key, the last value wins.
             column.truncate(self.rows);
             column.push(value).map_err(|misfit| misfit.below(&key))?;
         }

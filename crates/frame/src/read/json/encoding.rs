@@ -8,8 +8,8 @@ use futures::{StreamExt, TryStreamExt};
 use crate::read::utf8::in_utf8;
 use starling_files::csv_parse::Encoding;
 
-/// The name of the UTF-16 encoding of a JSON text that begins with these bytes, or `None` for UTF-8. Without a
-/// byte-order mark the first character tells: it is ASCII, so one of its two bytes is zero.
+/// Detects UTF-16 from the first bytes of a JSON text; `None` for UTF-8. Without a byte-order mark it relies on the
+/// first character being ASCII, so that one of its two bytes is zero.
 pub(super) fn utf_16_name(text: &[u8]) -> Option<&'static str> {
     match text {
         [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Some("utf-16le"),
@@ -18,7 +18,7 @@ pub(super) fn utf_16_name(text: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Converts the pieces of a whole JSON text to UTF-8.
+/// Converts a stream of a whole JSON text to UTF-8.
 pub(super) fn json_in_utf8(mut pieces: BoxStream<'static, Result<Bytes>>) -> BoxStream<'static, Result<Bytes>> {
     let text = async move {
         let mut first = Bytes::new();

@@ -62,7 +62,7 @@ pub enum JsonTableError {
         /// The advice.
         remedy: &'static str,
     },
-    /// A worker could not look at a file to infer the columns.
+    /// A worker could not sample a file for schema inference.
     #[error("{message}")]
     Look {
         /// The worker's error.
@@ -102,7 +102,7 @@ impl JsonTableError {
 }
 
 impl JsonTableError {
-    /// Converts the error of a task that could not look at a file.
+    /// Converts the error of a schema inference task.
     pub(super) fn of_inference(error: DataFusionError) -> JsonTableError {
         let message = if let DataFusionError::External(own) = &error { own.to_string() } else { error.to_string() };
         JsonTableError::Look { message }

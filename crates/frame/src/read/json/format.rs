@@ -30,7 +30,7 @@ use crate::read::csv::OnBadRow;
 
 /// The option for records that are broken or do not fit: `fail` or `skip`.
 const ON_BAD_ROW: &str = "format.on_bad_row";
-/// DataFusion's option for the layout of records: lines or an array. Without it the files are looked at.
+/// DataFusion's option for the record layout: lines or an array. If it is unset, the layout is detected.
 const IS_ON_LINES: &str = "format.newline_delimited";
 
 /// The format of JSON tables.

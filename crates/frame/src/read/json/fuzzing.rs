@@ -1,4 +1,4 @@
-//! JSON files with any content, from their records to their columns.
+//! Fuzz target for JSON files, from record splitting to column building.
 
 use starling_fuzzing::decoder;
 

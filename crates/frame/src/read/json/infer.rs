@@ -1,6 +1,5 @@
-//! Infers the columns of JSON files. Small files are read whole, and large ones in samples from all over the file, so
-//! that late records count like early ones. Workers read the files on their disks, in parts. The client reads files in
-//! other stores.
+//! Schema inference for JSON files. Small files are read in full. Large ones are sampled throughout, so that late
+//! records count as much as early ones. Workers sample local files in parallel; the client samples object stores.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,11 +26,11 @@ use crate::exec::mesh_exec::MeshSession;
 use crate::exec::stage;
 use crate::read::csv::OnBadRow;
 
-/// The number of bytes that are looked at, of all files together: on workers' disks, and in other stores.
+/// The sampling budget in bytes for all files together: on workers' disks, and in object stores.
 const LOCAL_BYTES: u64 = 256 << 20;
 const REMOTE_BYTES: u64 = 32 << 20;
 
-/// The bytes that count for one record, if the user asks for more records than usual.
+/// The budget per record, if the user requests more records than the default.
 const RECORD_BYTES: u64 = 1024;
 
 /// The smallest part of a file for one task. Smaller files are not divided by DataFusion either, so their records may
@@ -39,13 +38,13 @@ const RECORD_BYTES: u64 = 1024;
 const PART_BYTES_MIN: u64 = 10 << 20;
 /// The approximate number of parts of large files.
 const PARTS: u64 = 1024;
-/// The smallest number of bytes that are looked at in each part.
+/// The minimum number of bytes sampled from each part.
 const SAMPLE_BYTES_MIN: u64 = 64 << 10;
 
 /// The number of simultaneous requests to a store.
 const REQUESTS: usize = 8;
 
-/// A part of a file to look at, up to `bytes_max` bytes of text.
+/// A byte range to sample, up to `bytes_max` bytes of text. The type's name is part of the id of [`fn@look_at`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Part {
     location: String,
@@ -58,15 +57,15 @@ struct Part {
     on_bad_row: OnBadRow,
 }
 
-/// The records that were found in a part.
+/// The result of sampling a part. The type's name is part of the id of [`fn@look_at`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Seen {
     records: JsonShape,
-    /// True if all records of the part were looked at.
+    /// True if all records of the part were sampled.
     is_all: bool,
 }
 
-/// Divides the files into parts to look at. `rows` is the number of records that the user asks for.
+/// Divides the files into parts to sample. `rows` is the number of records that the user requests.
 fn parts(
     files: &[ObjectMeta],
     compression: FileCompressionType,
@@ -118,7 +117,7 @@ async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> R
     Ok(seen)
 }
 
-/// Looks at a part of a file on this node's disk.
+/// Samples a part of a file on this node's disk.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::json::look")]
 fn look_at(part: &Part) -> Result<Seen, JsonTableError> {
     let url = ObjectStoreUrl::local_filesystem();

@@ -22,8 +22,7 @@ const DEPTH_MAX: usize = 32;
 /// The largest number of keys of an object. If there are more, the keys are probably data, and the object becomes text.
 pub(super) const KEYS_MAX: usize = 10_000;
 
-/// The common type of the values in one place. The items of lists, and the values of each key of objects, have shapes
-/// of their own.
+/// The common type of the values at one JSON path. List items, and the values of each object key, have their own shapes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) enum JsonShape {
     /// No values but NULLs.
@@ -116,8 +115,8 @@ impl JsonShape {
         if let JsonShape::Object(keys) = self { keys.fields(is_all) } else { Fields::empty() }
     }
 
-    /// The type of the column. Without any value it is NULL if all records were looked at (`is_all`), and otherwise
-    /// text, which can hold any later value.
+    /// The Arrow type. A column without values is `Null` if all records were sampled (`is_all`), and otherwise a
+    /// string, which can hold any later value.
     pub(super) fn data_type(&self, is_all: bool) -> DataType {
         match self {
             JsonShape::Nothing if is_all => DataType::Null,
@@ -147,7 +146,7 @@ fn of_number(written: &str) -> JsonShape {
     }
 }
 
-/// The keys of objects, in the order in which they first came, with the shapes of their values.
+/// The keys of objects in order of first appearance, with the shapes of their values.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ObjectShape {
     shapes: Vec<(String, JsonShape)>,
@@ -183,7 +182,7 @@ impl ObjectShape {
         }
     }
 
-    /// The shape of a key's values. `probably` is the key's index in most objects.
+    /// The shape of a key's values. `index_hint` is the key's index in most objects.
     fn shape_of(&mut self, key: &str, probably: usize) -> &mut JsonShape {
         let place = match self.shapes.get(probably) {
             Some((known, _)) if known == key => probably,

@@ -1,4 +1,4 @@
-//! Finds the layout of records in files by their beginnings. Only files with one record per line can be read in parts.
+//! Detects the record layout of JSON files from their first bytes. Only newline-delimited files can be split.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use super::records::RecordLayout;
 use crate::read::decompress::unpack_stream;
 use starling_bag::csv_files::BYTE_ORDER_MARK;
 
-/// The number of files that are looked at. If another file has a different layout, its read fails.
+/// The number of files that are sampled. If another file has a different layout, reading it fails.
 const FILES_MAX: usize = 16;
 const FILES_AT_ONCE: usize = 8;
 
-/// The number of bytes that are read of a file. Most lines are shorter, and so are the compressed blocks of all
-/// formats.
+/// The number of bytes sampled from an uncompressed and a compressed file. Most lines are shorter, and so are the
+/// blocks of all compression formats.
 const PLAIN_BYTES: u64 = 64 << 10;
 const PACKED_BYTES: u64 = 8 << 20;
 
@@ -47,7 +47,7 @@ async fn detect_layout(
     let bytes = stream::iter(bytes.into_iter().map(Ok::<_, DataFusionError>)).boxed();
     let mut pieces = unpack_stream(compression, file.location.to_string(), bytes)?;
     let mut text = Vec::new();
-    // An error here may come from the cut-off end. A broken file is an error when it is read.
+    // The sample is truncated, so ignore errors. The scan will report a corrupt file.
     while let Ok(Some(piece)) = pieces.try_next().await {
         text.extend_from_slice(&piece);
     }

@@ -1,4 +1,4 @@
-//! Values that do not fit their columns.
+//! Mismatches between JSON values and the schema.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use super::value::JsonValue;
 /// A value that does not fit its column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JsonMisfit {
-    /// The column, and the keys below it that lead to the value.
+    /// The dotted path of the value: its column and any nested keys.
     pub(super) column: String,
     pub(super) reason: MisfitReason,
 }
@@ -69,17 +69,17 @@ impl From<ArrowError> for JsonColumnError {
     }
 }
 
-/// Misfits that are only found when a batch is finished.
+/// Mismatches that are detected only when a batch is finished.
 #[derive(Debug, Default)]
 pub(super) struct LateMisfits {
-    /// If set, misfits are collected. Otherwise the first one is an error.
+    /// If set, mismatches are collected. Otherwise the first one is an error.
     pub(super) are_listed: bool,
-    /// The rows with their misfits, unordered. A row can be in it more than once.
+    /// The rows and their mismatches, unordered. A row may occur more than once.
     pub(super) rows: Vec<(usize, JsonMisfit)>,
 }
 
 impl LateMisfits {
-    /// Adds a row with a misfit, or fails with it.
+    /// Records a mismatch, or returns it as an error.
     pub(super) fn misfit(&mut self, row: usize, misfit: JsonMisfit) -> Result<(), JsonColumnError> {
         if !self.are_listed {
             return Err(JsonColumnError::Misfit(row, misfit));

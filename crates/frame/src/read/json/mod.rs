@@ -1,12 +1,12 @@
-//! JSON files as tables, with all values as they are in the files, however late they come.
+//! The JSON reader and writer. The reader is lossless: it never coerces or drops a value to fit the schema.
 //!
-//! [`infer`] infers the columns, each with the type of its widest value (`inferred_type`). [`source`] reads the rows. A value or
-//! key that does not fit, because a large file was only sampled or because of a given schema, is an error with file,
-//! line and value. Nothing is changed to fit.
+//! [`infer`] infers the schema, in which each column has the widest type of its values (`inferred_type`). [`source`]
+//! reads the rows. A value or key may not match the schema, if a large file was only sampled or the user supplied the
+//! schema. That is an error with file, line and value.
 //!
 //! `serde_json` validates the text and finds the end of each record (`records`). The record is then split without
-//! decoding (`value`), and its values go straight into Arrow columns (`columns`). Records that are broken or do not fit
-//! can be skipped. The client then logs their number, and the error in the first.
+//! decoding (`value`), and its values go straight into Arrow columns (`columns`). Malformed or mismatched records can
+//! be skipped. The client then logs their number and the first error.
 
 mod arrow_fallback;
 mod columns;

@@ -1,5 +1,5 @@
-//! NaN and the infinities, for which JSON has no numbers. They are the strings `"NaN"`, `"Infinity"` and `"-Infinity"`,
-//! so that every parser accepts the file, and they stay apart from NULL.
+//! NaN and the infinities, for which JSON has no numbers. They are written as the strings `"NaN"`, `"Infinity"` and
+//! `"-Infinity"`, so that every parser accepts the file, and they stay distinct from NULL.
 
 use std::sync::{Arc, LazyLock};
 

@@ -21,8 +21,7 @@ use super::records::{JsonRecord, RecordLayout, RecordSplitter, ResumeAt};
 use crate::read::csv::OnBadRow;
 use crate::read::decompress::unpack_stream;
 
-/// The first number of bytes that are read behind a range to find the end of its last line. Each further read doubles
-/// it.
+/// The size of the first read past the end of a range, to complete its last line. Each further read doubles it.
 const TAIL_BYTES: u64 = 64 << 10;
 
 /// The advice for a broken record.
@@ -33,14 +32,14 @@ const SKIP: &str =
 #[derive(Clone, Debug)]
 pub(super) struct File {
     pub(super) store: Arc<dyn ObjectStore>,
-    /// The beginning of the file's path or URL, before its location in the store.
+    /// The prefix that turns a location in the store into a path or URL.
     pub(super) root: String,
     pub(super) location: Path,
     pub(super) size: u64,
     pub(super) compression: FileCompressionType,
 }
 
-/// The beginning of paths or URLs of files in the store with this URL.
+/// The prefix of the paths or URLs of files in the store with this URL.
 pub(super) fn root_of(store: &str) -> String {
     if store.starts_with("file:") { "/".to_owned() } else { store.to_owned() }
 }
@@ -60,8 +59,8 @@ impl File {
         stream::once(got).try_flatten().boxed()
     }
 
-    /// Reads the text of a range, and then the text behind it for as long as the caller polls. The text of a whole file
-    /// is converted to UTF-8 if it is in UTF-16.
+    /// Streams a range, and then the bytes after it for as long as the caller polls. A whole file in UTF-16 is
+    /// converted to UTF-8.
     fn text(&self, range: Range<u64>) -> Result<BoxStream<'static, Result<Bytes>>> {
         if range.is_empty() {
             return Ok(stream::empty().boxed());
@@ -96,11 +95,11 @@ impl File {
     }
 }
 
-/// The records that were skipped, since they are broken or do not fit.
+/// The records that were skipped because they are malformed or do not match the schema.
 #[derive(Debug, Default)]
 pub(super) struct SkippedRecords {
     pub(super) records: usize,
-    /// The place of the first one, and the error in it.
+    /// The position and error of the first one.
     pub(super) first: Option<String>,
 }
 
@@ -158,7 +157,7 @@ impl RecordReader {
         });
     }
 
-    /// Calls `take` with each record until it breaks. Returns false if there are no more records.
+    /// Calls `consume` with each record until it breaks. Returns false if there are no more records.
     pub(super) async fn read(
         &mut self,
         typed: TypeOrigin,
@@ -209,7 +208,7 @@ impl RecordReader {
         }
     }
 
-    /// Makes an error of a misfit in the record that follows `lines` lines of the text.
+    /// Converts a mismatch to an error. `lines` is the number of lines read before its record.
     pub(super) fn misfit(
         &self,
         lines: u64,

@@ -19,11 +19,11 @@ pub(super) enum RecordLayout {
     Lines,
     /// The items of an array.
     Array,
-    /// Unknown: the beginning of the file tells.
+    /// Unknown, to be detected from the start of the file.
     Either,
 }
 
-/// A record, and its place in the file.
+/// A record, and its position in the file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JsonRecord<'a> {
     pub(super) value: JsonValue<'a>,
@@ -44,12 +44,12 @@ pub(super) struct BrokenRecord {
     pub(super) resume: ResumeAt,
 }
 
-/// The text with which reading can resume behind a broken record.
+/// Where reading can resume after a malformed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResumeAt {
-    /// The broken text itself, of unknown length, comes next.
+    /// The cursor is at the start of the malformed text, whose length is unknown.
     BrokenText,
-    /// The broken text was read, and the next text follows.
+    /// The cursor is already past the malformed text.
     NextText,
     /// Reading cannot resume, since the next record cannot be found.
     Never,
@@ -67,26 +67,26 @@ pub(super) struct RecordSplitter {
     offset: u64,
     /// The offset in the file of the current line.
     line_start: u64,
-    /// A record that did not end in the buffer is tried again when this many bytes of it are there.
+    /// An incomplete record is parsed again once this many of its bytes are buffered.
     enough: usize,
     /// The number of newlines that were read.
     lines: u64,
     /// If set, the rest of the current line is skipped.
     skips_line: bool,
-    /// Set behind a broken object: the next record begins a line in this column or before it.
+    /// Set after a malformed object: the next record is a line that is indented by at most this much.
     deepest: Option<u64>,
     /// The broken item of an array that is being skipped, and its error.
     broken_item: Option<(ItemScan, BrokenRecord)>,
     /// True between the brackets of the array.
     is_in_array: bool,
-    /// True behind the array, where only whitespace may follow.
+    /// True after the end of the array, where only whitespace may follow.
     is_closed: bool,
     /// True if there are no more bytes.
     at_end: bool,
 }
 
 impl RecordSplitter {
-    /// Splits the lines that begin at byte `start` or later. The text must begin one byte earlier, which tells if a
+    /// Splits the lines that begin at byte `start` or later. The input must begin one byte earlier, to show whether a
     /// line begins at `start`.
     pub(super) fn new(layout: RecordLayout, start: u64) -> RecordSplitter {
         let offset = start.saturating_sub(1);
@@ -116,12 +116,12 @@ impl RecordSplitter {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Says that there are no more bytes.
+    /// Signals the end of the input.
     pub(super) fn end(&mut self) {
         self.at_end = true;
     }
 
-    /// Ends the reading, and ignores the rest.
+    /// Stops reading, and discards the buffered input.
     pub(super) fn close(&mut self) {
         self.at = self.buffer.len();
         self.at_end = true;
@@ -251,13 +251,13 @@ impl RecordSplitter {
         }
     }
 
-    /// The error of a broken array, behind which no record can be found.
+    /// The error for a malformed array, after which reading cannot resume.
     fn no_array(&self, message: String) -> BrokenRecord {
         BrokenRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
     }
 
-    /// Moves behind a broken record: to the next line that may begin a record, or to the array's next item. False if no
-    /// record can follow.
+    /// Skips a malformed record: to the next line that may begin a record, or to the array's next item. Returns false
+    /// if reading cannot resume.
     pub(super) fn pass_broken(&mut self, broken: &BrokenRecord) -> bool {
         self.enough = 0;
         match (self.layout, broken.resume) {
@@ -314,7 +314,7 @@ impl RecordSplitter {
         newline.is_some()
     }
 
-    /// Moves behind these bytes, and counts their lines.
+    /// Advances past these bytes, and counts their lines.
     fn pass(&mut self, range: Range<usize>) {
         self.at = range.end;
         let bytes = &self.buffer[range.clone()];

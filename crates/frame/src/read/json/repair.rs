@@ -5,7 +5,7 @@ use serde::de::IgnoredAny;
 /// The end of a record that needs repair.
 pub(super) enum RepairedEnd {
     At(usize),
-    /// The record continues behind the bytes.
+    /// The record continues past the end of the input.
     Incomplete,
     /// The record cannot be repaired.
     Never,

@@ -1,4 +1,4 @@
-//! Writes JSON files with the writer of `non_finite`.
+//! The sink for JSON files. It writes NaN and the infinities as strings (`non_finite`).
 
 use std::fmt;
 use std::sync::Arc;

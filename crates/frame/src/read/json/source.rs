@@ -1,4 +1,4 @@
-//! Reads JSON files as a source of DataFusion: parts of files that begin and end on lines, and only the wanted columns.
+//! The DataFusion `FileSource` for JSON. It reads line-aligned byte ranges, and builds only the projected columns.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -55,8 +55,8 @@ impl JsonRows {
         JsonRows { schema, options, batch_size: 8192, projection, metrics: ExecutionPlanMetricsSet::new() }
     }
 
-    /// The options of a source of JSON; `None` for other formats. DataFusion's own source does not show its options, so
-    /// the layout is found from the files.
+    /// The options of a JSON source; `None` for other formats. DataFusion's own source does not expose its options, so
+    /// the layout is detected from the files.
     pub(crate) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
         match source.downcast_ref::<JsonRows>() {
             Some(rows) => Some(rows.options),
@@ -83,7 +83,7 @@ impl JsonRows {
         rows
     }
 
-    /// DataFusion's own source for the same rows, which has an encoding.
+    /// The equivalent DataFusion source, which can be serialized.
     pub(crate) fn plain(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
         let plain: Arc<dyn FileSource> = Arc::new(JsonSource::new(source.table_schema().clone()));
         let projected = source.projection().map(|projection| plain.try_pushdown_projection(projection)).transpose()?;
@@ -160,14 +160,14 @@ impl FileSource for JsonRows {
 struct Opener {
     store: Arc<dyn ObjectStore>,
     compression: FileCompressionType,
-    /// The schema of the wanted columns.
+    /// The schema of the projected columns.
     projected: SchemaRef,
     wanted: Vec<usize>,
     /// The schema of all columns.
     schema: SchemaRef,
     options: JsonScanOptions,
     batch_size: usize,
-    /// The beginning of the files' paths or URLs, before their locations in the store.
+    /// The prefix that turns a location in the store into a path or URL.
     root: String,
     skip_counter: SkipCounter,
 }

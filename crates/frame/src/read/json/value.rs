@@ -1,5 +1,5 @@
-//! Splits JSON values without decoding them. `serde_json` has already validated the text. Numbers keep their spelling,
-//! so that none becomes a float on its way into a column of strings or long integers.
+//! Lazy JSON values: slices of text that `serde_json` has already validated. Numbers keep their source text, so that
+//! none is rounded through a float on its way into a string or decimal column.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,7 @@ impl<'a> JsonValue<'a> {
         JsonValue(text.trim_ascii())
     }
 
-    /// The text of the value in the file.
+    /// The source text of the value.
     pub(super) fn written(self) -> &'a str {
         self.0
     }
@@ -41,7 +41,7 @@ impl<'a> JsonValue<'a> {
         }
     }
 
-    /// The decoded text of a string; `None` if an escape in it is half a surrogate pair.
+    /// The unescaped content of a string; `None` if it contains a lone surrogate.
     pub(super) fn text(self) -> Option<Cow<'a, str>> {
         let inner = self.0.get(1..self.0.len().saturating_sub(1))?;
         match memchr::memchr(b'\\', inner.as_bytes()) {
@@ -56,7 +56,7 @@ impl<'a> JsonValue<'a> {
         std::iter::from_fn(move || rest.value())
     }
 
-    /// The keys and values of an object, in order. A key with half a surrogate pair is returned as it is written.
+    /// The keys and values of an object, in order. A key with a lone surrogate is returned still escaped.
     pub(super) fn fields(self) -> impl Iterator<Item = (Cow<'a, str>, JsonValue<'a>)> {
         let mut rest = InnerValues::within(self.0);
         std::iter::from_fn(move || {

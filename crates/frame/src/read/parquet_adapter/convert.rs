@@ -1,6 +1,6 @@
-//! Converts the columns of a file for which DataFusion's cast is missing or wrong: the bytes of intervals, structs
-//! that have none of their old fields, and maps, inside which it matches the fields of structs by position. It also
-//! gives their default values to the columns and fields that a file lacks.
+//! Schema evolution where DataFusion's cast is missing or wrong: raw intervals, structs that share no field with the
+//! table's, and structs inside maps, whose fields it matches by position. Also fills in the default values of columns
+//! and fields that a file lacks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl PhysicalExprAdapterFactory for Conversions {
 
 #[derive(Debug)]
 struct FileConversions {
-    /// Takes it that the converted columns have the table's types.
+    /// DataFusion's adapter, for a file schema in which the converted columns already have the table's types.
     casts: Arc<dyn PhysicalExprAdapter>,
     /// The table's fields, by their index in the file.
     converted: HashMap<usize, (FieldRef, Nesting)>,

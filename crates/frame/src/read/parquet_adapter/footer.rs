@@ -1,5 +1,5 @@
-//! Changes the schema in a file's footer before a scan sees it. The columns stay in their places, so row groups and pages
-//! are read as they are.
+//! Rewrites the schema in a Parquet footer before a scan sees it. Column positions do not change, so row groups and
+//! pages are read as they are.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use starling_lake::{ColumnMapping, rebuild_field, rename_columns};
 use super::convert::{INTERVAL_BYTES, has_interval};
 use super::{LakeFile, deleted_rows};
 
-/// Makes readers that rewrite the footers which other readers get.
+/// Wraps a reader factory, so that its readers return rewritten footers.
 #[derive(Debug)]
 pub(super) struct FooterRewriter {
     readers: Arc<dyn ParquetFileReaderFactory>,
@@ -118,7 +118,7 @@ impl AsyncFileReader for RewritingReader {
     }
 }
 
-/// Declares intervals as plain bytes, of which Arrow's reader drops none.
+/// Declares intervals as raw bytes, because Arrow's reader would drop their months.
 fn with_raw_intervals(field: &TypePtr) -> Result<TypePtr> {
     let info = field.get_basic_info();
     if field.is_group() {

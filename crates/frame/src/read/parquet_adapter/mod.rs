@@ -1,4 +1,4 @@
-//! Lets Parquet scans read files that differ from their table: renamed columns and deleted rows of Delta Lake and
+//! Adapts Parquet scans to files that differ from their table: the column mapping and deleted rows of Delta Lake and
 //! Iceberg, and intervals with months.
 //!
 //! ```text
@@ -30,14 +30,14 @@ use self::footer::FooterRewriter;
 pub(crate) use self::write_intervals::with_writable_intervals;
 use crate::codec::file_scan::config_of;
 
-/// What a table's log says about a file. It is an extension of the `PartitionedFile`.
+/// A file's metadata from the table's log, attached to its `PartitionedFile` as an extension.
 pub(crate) struct LakeFile {
     /// The same for all files of a scan.
     pub(crate) mapping: Arc<[ColumnMapping]>,
     pub(crate) deleted: Option<DeletedRows>,
 }
 
-/// The [`LakeFile`]s of a scan, as workers are sent them.
+/// The serialized form of a scan's [`LakeFile`]s.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LakeScan {
     mapping: Arc<[ColumnMapping]>,

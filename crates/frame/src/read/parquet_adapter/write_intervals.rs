@@ -1,4 +1,4 @@
-//! Writes the intervals that Arrow's writer of Parquet can hold: those of days and milliseconds.
+//! Converts intervals for Arrow's Parquet writer, which supports only days and milliseconds.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::StreamExt;
 
-/// Narrows the columns of intervals with months. A value that would lose a part is an error.
+/// Narrows `MonthDayNano` columns to `DayTime`. A value that would lose information is an error.
 pub(crate) fn with_writable_intervals(
     schema: SchemaRef,
     rows: SendableRecordBatchStream,

@@ -16,7 +16,7 @@ use super::plain::{PlainValues, Stored, converted};
 use super::rle::RleDecoder;
 use super::unsupported_error;
 
-/// The cells of a column in a window.
+/// The decoded values of a column in one window of rows.
 pub(super) struct Cells {
     /// Values as the file stores them, without NULLs.
     values: ArrayRef,
@@ -43,13 +43,13 @@ impl Cells {
         self.indices.as_ref().filter(|_| self.is_dictionary_encoded).map(|keys| (keys, self.values.len()))
     }
 
-    /// The values that the [`keys`](Cells::keys) stand for.
+    /// The dictionary that the [`keys`](Cells::keys) index.
     pub(super) fn dictionary(&self) -> ArrayRef {
         converted(Arc::clone(&self.values), &self.data_type)
     }
 }
 
-/// Reads windows of rows, each behind the one before.
+/// Reads windows of rows in ascending order.
 pub(super) struct ColumnReader {
     pages: Box<dyn PageReader>,
     stored: Stored,
@@ -57,7 +57,7 @@ pub(super) struct ColumnReader {
     /// True if the pages have definition levels.
     is_optional: bool,
     dictionary: Option<ArrayRef>,
-    /// The page of the row `at`, if it was begun.
+    /// The partly read page that contains row `at`, if any.
     page: Option<DataPage>,
     at: usize,
 }
@@ -105,12 +105,12 @@ impl ColumnReader {
         self.cells(keys, plain, nulls.finish())
     }
 
-    /// The cells of rows whose first values are keys, and whose others are plain.
+    /// Assembles a window from dictionary keys, followed by plain values if the writer fell back to plain encoding.
     fn cells(&self, keys: Vec<u32>, mut plain: Vec<ArrayRef>, nulls: Option<NullBuffer>) -> Result<Cells> {
         let data_type = self.data_type.clone();
         let dictionary = self.dictionary.clone().unwrap_or_else(|| new_empty_array(&data_type));
         let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
-        // This has no branch, and so compares several keys at once.
+        // Branch-free, so that it is vectorized.
         if keys.iter().fold(false, |is_beyond, key| is_beyond | (*key >= size)) {
             return Err(unsupported_error("an index that the dictionary does not have"));
         }
@@ -155,7 +155,7 @@ impl ColumnReader {
         Ok(())
     }
 
-    /// Keeps a page of which `count` rows were read, if it has more.
+    /// Advances by `count` rows, and keeps the page if it has more.
     fn go_on(&mut self, page: DataPage, count: usize) {
         self.at += count;
         self.page = Some(page).filter(|page| page.rows > 0);
@@ -169,7 +169,7 @@ impl ColumnReader {
         }
     }
 
-    /// Takes the page that was begun, or the next one. `None` if that is the dictionary.
+    /// Returns the partly read page, or the next one. `None` if that was the dictionary page.
     fn next_page(&mut self) -> Result<Option<DataPage>> {
         if let Some(page) = self.page.take() {
             return Ok(Some(page));
@@ -216,7 +216,7 @@ impl DataPage {
         })
     }
 
-    /// Passes the definition levels of `count` rows, and returns the number of those that have a value.
+    /// Consumes the definition levels of `count` rows, and returns the number of non-null rows.
     fn pass(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
         self.rows -= count;
         if let Some(runs) = self.definition_levels.as_mut().filter(|_| count > 0)
@@ -236,13 +236,13 @@ impl DataPage {
     }
 }
 
-/// Takes the first bytes.
+/// Splits off the first `count` bytes.
 fn split(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
     let count = count as usize;
     if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unsupported_error("a truncated page")) }
 }
 
-/// Gives the rows that are not NULL these numbers, one after the other.
+/// Scatters `numbers` to the non-null rows, in order.
 fn insert_nulls(numbers: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
     let Some(nulls) = nulls else { return numbers.into() };
     let mut spread = vec![0; nulls.len()];

@@ -1,4 +1,4 @@
-//! An open Parquet file, and the window of its rows that a scan is at.
+//! An open Parquet file, and the scan's current window of rows in it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -49,18 +49,18 @@ pub(super) struct FilteredFile {
 }
 
 struct FileColumn {
-    /// The index among the file's columns, where each part of a nested one counts.
+    /// The index among the file's leaf columns.
     leaf: usize,
     stored: Stored,
     /// Made when a window of the current row group first needs the column.
     reader: Option<ColumnReader>,
-    /// The cells of the window, if they were needed.
+    /// The decoded values of the current window, once they were needed.
     cells: Option<Cells>,
 }
 
 impl FilteredFile {
     /// # Errors
-    /// The file lacks a column of `used`, or has it with another type, or in a way that only DataFusion reads.
+    /// The file lacks a column of `used`, or has it with another type, or in an unsupported representation.
     pub(super) fn new(
         file: File,
         listed: &PartitionedFile,
@@ -140,7 +140,7 @@ impl FilteredFile {
         None
     }
 
-    /// The cells of the window in the used column with this index.
+    /// The values of the current window in used column `index`. They are decoded on first use.
     pub(super) fn cells(&mut self, index: usize) -> Result<&Cells> {
         let rows = self.group_rows();
         let FileColumn { leaf, stored, reader, cells } = &mut self.columns[index];
@@ -160,14 +160,14 @@ impl FilteredFile {
         }
     }
 
-    /// Some columns of these rows of the window, or of all of them.
+    /// Materializes `columns` for the selected rows of the window, or for all of them.
     pub(super) fn batch(&mut self, columns: &SomeColumns, rows: Option<&UInt32Array>) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.map_or(self.window.len(), UInt32Array::len)));
         let values = columns.indices.iter().map(|index| self.cells(*index)?.of(rows)).collect::<Result<_>>()?;
         Ok(RecordBatch::try_new_with_options(Arc::clone(&columns.schema), values, &options)?)
     }
 
-    /// The rows from the window's first one on, for DataFusion's reader.
+    /// An access plan for the remaining rows, starting with the current window, for DataFusion's reader.
     pub(super) fn into_rest(mut self) -> ParquetAccessPlan {
         if self.window.start > 0 {
             let (done, left) = (self.window.start, self.group_rows() - self.window.start);
@@ -177,14 +177,14 @@ impl FilteredFile {
     }
 }
 
-/// Some of the columns that a scan uses.
+/// A subset of the columns that a scan uses.
 pub(super) struct SomeColumns {
-    /// Their indices among those.
+    /// Their indices among the used columns.
     pub(super) indices: Vec<usize>,
     pub(super) schema: SchemaRef,
 }
 
-/// A file from which the reader of pages takes what it needs.
+/// A `ChunkReader` over a local file.
 struct FileBytes {
     file: Arc<File>,
     len: u64,

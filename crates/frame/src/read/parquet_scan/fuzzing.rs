@@ -1,5 +1,5 @@
-//! Pages of Parquet with any content. Their headers and their compression are decoded by the crate `parquet`, and are
-//! not part of the input.
+//! Fuzz target for Parquet page decoding. The `parquet` crate handles page headers and compression, so they are not
+//! part of the input.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,17 +1,17 @@
-//! Reads Parquet files of a worker's disk together with the filters above their scan.
+//! The filtered scan: a Parquet reader for local files with predicate pushdown and late materialization.
 //!
-//! DataFusion decodes all rows of all columns, and then drops most of them. The filtered scan asks one condition after the
-//! other, each about the rows that are left, and decodes the other columns for those that remain. A condition on a
-//! column with a dictionary is asked once for each value of the dictionary.
+//! DataFusion decodes all rows of all columns before it filters. The filtered scan evaluates one predicate at a time on
+//! the remaining rows, and decodes the other columns only for the rows that pass. A predicate on a dictionary-encoded
+//! column is evaluated once per dictionary value.
 //!
 //! ```text
-//!  KeyFilterExec*  ->  FilterExec?  ->  DataSourceExec        the operators that one FilteredScanExec stands for
+//!  KeyFilterExec*  ->  FilterExec?  ->  DataSourceExec        the operators that one FilteredScanExec replaces
 //!
-//!  scan -> file -> condition -> column -> runs, plain         who calls whom
+//!  scan -> file -> predicate -> column -> rle, plain          the modules, from caller to callee
 //! ```
 //!
-//! The filtered scan knows flat columns in the usual encodings, and reports no errors of its own. At anything else, a damaged
-//! page and an expression that fails included, DataFusion's operators read the rest of that file.
+//! It supports flat columns in the common encodings, and reports no errors of its own. On anything else, including a
+//! corrupt page or a failing expression, it falls back to DataFusion's operators for the rest of that file.
 
 mod column;
 mod file;
@@ -47,10 +47,10 @@ use crate::plan::movable::is_movable;
 use crate::plan::node_macros::unchanging;
 use scan::ScanRun;
 
-/// The metric of a scan that counts the files of which DataFusion has read the rest.
+/// The metric that counts the files for which the scan fell back to DataFusion.
 const HANDED_OVER: &str = "files_handed_over";
 
-/// The plan of a task in which filtered scans do the work of the scans that they can stand for.
+/// Replaces each eligible scan of a task's plan, and the filters above it, with a filtered scan.
 pub(crate) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let replaced = plan.transform_down(|node| {
         Ok(match FilteredScan::of(&node)? {
@@ -64,7 +64,7 @@ pub(crate) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dy
     replaced.data()
 }
 
-/// The reason why DataFusion reads the rest of a file.
+/// An error that triggers the fallback to DataFusion.
 fn unsupported_error(what: impl fmt::Display) -> DataFusionError {
     DataFusionError::NotImplemented(format!("the filtered scan does not read {what}"))
 }
@@ -78,9 +78,9 @@ struct FilteredScan {
     outputs: Vec<Arc<dyn PhysicalExpr>>,
     /// The terms that hold for every row of the output.
     terms: Vec<Arc<dyn PhysicalExpr>>,
-    /// The filters that joins, sorts and aggregates of the task fill while it runs.
+    /// The dynamic filters that the task's joins, sorts and aggregates update while it runs.
     dynamic: Vec<Arc<dyn PhysicalExpr>>,
-    /// Columns, each with the plan of the keys that it has to be among.
+    /// The key filters: a column, and the plan that produces its key set.
     keyed: Vec<(Arc<dyn PhysicalExpr>, Arc<dyn ExecutionPlan>)>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -98,7 +98,7 @@ impl FilteredScan {
         let Some((config, source)) = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>()) else {
             return Ok(None);
         };
-        // Of other stores DataFusion fetches many pages with one request, and under a limit only the first ones.
+        // DataFusion is better for remote stores, where it coalesces requests, and under a limit, where it stops early.
         let is_local = config.object_store_url == ObjectStoreUrl::local_filesystem();
         let is_whole = config.limit.is_none() && below.fetch().is_none();
         let Some(projection) = source.projection().filter(|_| is_local && is_whole) else { return Ok(None) };
@@ -136,8 +136,8 @@ impl FilteredScan {
     }
 }
 
-/// Runs a filtered scan. It has the name and the children of the topmost operator that it stands for, so that the metrics of a
-/// task keep their places.
+/// Runs a filtered scan. It has the name and children of the topmost operator that it replaces, so that a task's
+/// metrics keep their operator indices.
 #[derive(Debug)]
 struct FilteredScanExec {
     spec: Arc<FilteredScan>,

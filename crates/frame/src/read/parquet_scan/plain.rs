@@ -1,4 +1,4 @@
-//! Parquet's plain encoding, in which dictionaries and pages without one have their values.
+//! Decoder for Parquet's PLAIN encoding, used in dictionary pages and in data pages without a dictionary.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use super::unsupported_error;
 /// The size of the length before a string.
 const LENGTH_BYTES: usize = 4;
 
-/// The way in which a file stores the values of a column.
+/// The physical representation of a column's values.
 #[derive(Clone, Debug)]
 pub(super) enum Stored {
-    /// As Arrow stores values of this type, with this many bytes.
+    /// The same layout as this Arrow type, with this many bytes per value.
     Numbers(DataType, usize),
-    /// As decimals of this type with this many bytes, the highest one first.
+    /// Big-endian decimals of this type, with this many bytes per value.
     BigEndian(DataType, usize),
     Bits,
     Texts,
@@ -33,7 +33,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    /// The way of a column whose values have this type; `None` for one that only DataFusion reads.
+    /// The representation of a column that is read as `wanted`; `None` if it is unsupported.
     pub(super) fn of(column: &ColumnDescriptor, wanted: &DataType) -> Option<Stored> {
         use DataType as T;
         Some(match (column.physical_type(), wanted) {
@@ -76,7 +76,7 @@ pub(super) fn converted(values: ArrayRef, wanted: &DataType) -> ArrayRef {
     }
 }
 
-/// Reads values one after the other.
+/// A sequential reader of PLAIN values.
 pub(super) struct PlainValues {
     bytes: Buffer,
     /// The offset of the next value: in bits for [`Stored::Bits`], and otherwise in bytes.
@@ -143,7 +143,7 @@ impl PlainValues {
     #[allow(unsafe_code)]
     fn texts(&self, views: Vec<u128>, from: usize) -> Result<ArrayRef> {
         let buffers = vec![self.bytes.clone()];
-        // The lengths of short strings are characters of ASCII. Then one look at all bytes validates each string.
+        // Length prefixes below 128 consist of ASCII bytes, so one pass over the buffer validates every string.
         let are_short = views.iter().all(|view| (*view as u32) < 0x80);
         if are_short && simdutf8::basic::from_utf8(&self.bytes[from..self.at]).is_ok() {
             // SAFETY: each view was made of a range of this buffer. The ranges lie between characters of ASCII, or end
@@ -154,7 +154,7 @@ impl PlainValues {
     }
 }
 
-/// The text whose length is at the offset, which moves behind it.
+/// Reads the length-prefixed string at offset `at`, and advances `at` past it.
 fn next_text<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let (length, rest) = bytes.get(*at..)?.split_first_chunk::<LENGTH_BYTES>()?;
     let text = rest.get(..u32::from_le_bytes(*length) as usize)?;

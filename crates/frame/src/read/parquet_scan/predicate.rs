@@ -1,4 +1,4 @@
-//! The conditions that a scan's rows must meet. Each one looks only at the rows that those before it have kept.
+//! Row-level predicates of a scan. Each is evaluated only on the rows that the previous ones have kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use super::file::{FilteredFile, SomeColumns};
 use crate::plan::key_filters::KeySet;
 
-/// A hint that keeps more than this share of a window's rows rests for [`RESTING_WINDOWS`] windows.
+/// An optional predicate that keeps more than this fraction of a window is skipped for [`RESTING_WINDOWS`] windows.
 const USELESS_SHARE: f64 = 0.8;
 const RESTING_WINDOWS: u32 = 15;
 
-/// A question that each row is asked.
+/// A predicate, with its measured cost.
 pub(super) struct Condition {
     columns: SomeColumns,
     question: Question,
-    /// True if an operator above the scan drops the same rows, so that the scan may keep them.
+    /// True if an operator above the scan applies the same filter, so that the scan may skip it.
     is_hint: bool,
-    /// The number of windows in which a hint is not asked.
+    /// The number of upcoming windows for which an optional predicate is skipped.
     resting: u32,
-    /// The answers for the values of the row group's dictionary, a bit for each, once they were asked for.
+    /// A bitmap of the results for the row group's dictionary values, once they were computed.
     answers: Option<Buffer>,
-    /// The time that the condition has taken, and the number of rows that it has dropped.
+    /// The total evaluation time, and the number of rows dropped.
     spent: Duration,
     dropped: usize,
 }
 
 enum Question {
-    /// An expression over the condition's columns.
+    /// A boolean expression over the predicate's columns.
     Holds(Arc<dyn PhysicalExpr>),
-    /// The value of its one column is in the set.
+    /// Membership of its single column in a key set.
     IsIn(Arc<KeySet>),
 }
 
@@ -52,7 +52,7 @@ pub(super) fn columns_of<'a>(
 }
 
 impl Condition {
-    /// The conditions that all terms hold. Terms about the same columns become one.
+    /// Converts the terms of a conjunction to predicates. Terms on the same columns are combined.
     pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used: &Schema) -> Result<Vec<Condition>> {
         let mut grouped = BTreeMap::<_, Vec<_>>::new();
         for term in terms {
@@ -67,7 +67,7 @@ impl Condition {
         Ok(Condition::new(columns, question, is_hint))
     }
 
-    /// The hint that the value of a column is one of the keys.
+    /// An optional predicate that a column's value is in `keys`.
     pub(super) fn is_in(column: &Arc<dyn PhysicalExpr>, keys: Arc<KeySet>, used: &Schema) -> Result<Condition> {
         Ok(Condition::new(columns_of([column], used)?, Question::IsIn(keys), true))
     }
@@ -76,17 +76,17 @@ impl Condition {
         Condition { columns, question, is_hint, resting: 0, answers: None, spent: Duration::ZERO, dropped: 0 }
     }
 
-    /// The nanoseconds that it has taken to drop a row. Cheap conditions are asked first.
+    /// Nanoseconds per dropped row. Cheaper predicates are evaluated first.
     pub(super) fn cost(&self) -> f64 {
         self.spent.as_nanos() as f64 / (self.dropped + 1) as f64
     }
 
-    /// Forgets the dictionary.
+    /// Clears the cached dictionary results.
     pub(super) fn begin_group(&mut self) {
         self.answers = None;
     }
 
-    /// Drops the rows that do not meet the condition. `rows` is `None` as long as all `window` rows are left.
+    /// Narrows the selection `rows` to the rows that pass. `None` selects all `window` rows.
     pub(super) fn apply(
         &mut self,
         file: &mut FilteredFile,
@@ -97,7 +97,7 @@ impl Condition {
             self.resting -= 1;
             return Ok(());
         }
-        // Most columns are read anyway, so that time does not count.
+        // Decode before the timer starts: most columns would be decoded anyway.
         for index in &self.columns.indices {
             file.cells(*index)?;
         }
@@ -123,7 +123,7 @@ impl Condition {
         Ok(())
     }
 
-    /// The rows that meet the condition, by its answers for the dictionary; `None` if it is cheaper to ask each row.
+    /// Selects rows by evaluating the predicate once on the dictionary; `None` if evaluating each row is cheaper.
     fn by_dictionary(
         &mut self,
         file: &mut FilteredFile,
@@ -152,7 +152,7 @@ impl Condition {
         self.ask(&RecordBatch::try_new(Arc::clone(&self.columns.schema), vec![values])?)
     }
 
-    /// The answer for each row. NULL counts as no.
+    /// The result for each row. NULL counts as false.
     fn ask(&self, batch: &RecordBatch) -> Result<BooleanBuffer> {
         match &self.question {
             Question::IsIn(keys) => keys.has_each(batch.column(0)),
@@ -165,10 +165,10 @@ impl Condition {
     }
 }
 
-/// Those of the rows that pass.
+/// The selected rows for which `passes` is true.
 fn kept(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
     let (mut kept, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
-    // Each row is written, since the CPU could not foresee a branch.
+    // Write unconditionally, because a branch here would be unpredictable.
     let look = |row| {
         kept[count] = row;
         count += usize::from(passes(row));

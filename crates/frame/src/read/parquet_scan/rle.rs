@@ -1,23 +1,22 @@
-//! Parquet's encoding of small numbers: runs of one repeated number, and runs of numbers that are packed into bits. It
-//! holds the keys into a dictionary, and the definition levels.
+//! Decoder for Parquet's RLE/bit-packing hybrid encoding, used for dictionary keys and definition levels.
 
 use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
 
 use super::unsupported_error;
 
-/// The number of packed numbers that end at a whole byte.
+/// Bit-packed values come in groups of this size, which end on a byte boundary.
 const GROUP: usize = 8;
 
-/// The bytes that are read of a group: those of its numbers, and enough for a whole word at the last one.
+/// The bytes read per group: its values, plus enough to load a whole word at the last one.
 const GROUP_BYTES_READ: usize = 28;
 
-/// Reads numbers one after the other.
+/// A sequential decoder.
 pub(super) struct RleDecoder {
     bytes: Bytes,
     /// The offset of the next run.
     end: usize,
-    /// The number of bits of a number, at most 32.
+    /// The bit width, at most 32.
     width: usize,
     run: Run,
     /// The numbers of the current run that were not read yet.
@@ -69,7 +68,7 @@ impl RleDecoder {
         Ok(())
     }
 
-    /// Skips the next `count` numbers if they are one run of `number`, and says whether they were.
+    /// Skips the next `count` values if they are one run of `number`. Returns true if it did.
     pub(super) fn skip_run_of(&mut self, number: u32, count: usize) -> Result<bool> {
         self.begin_run()?;
         let is_run = matches!(self.run, Run::Repeated(repeated) if repeated == number) && self.left >= count;
@@ -87,7 +86,7 @@ impl RleDecoder {
         Ok(taken)
     }
 
-    /// Goes on to the next run that has numbers, if the current one has none left.
+    /// Advances to the next non-empty run, if the current one is exhausted.
     fn begin_run(&mut self) -> Result<()> {
         while self.left == 0 {
             let header = self.header()?;
@@ -107,7 +106,7 @@ impl RleDecoder {
         Ok(())
     }
 
-    /// Reads a number of up to 35 bits, of which each byte has seven.
+    /// Reads a run header: a ULEB128 varint of up to five bytes.
     fn header(&mut self) -> Result<usize> {
         let rest = &self.bytes[self.end..];
         let last = rest.iter().take(5).position(|byte| *byte < 0x80).ok_or_else(cut_off)?;

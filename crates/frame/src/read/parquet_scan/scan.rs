@@ -1,4 +1,4 @@
-//! One run of a filtered scan over the files of a partition.
+//! Executes a filtered scan over the files of a partition.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,9 +41,9 @@ pub(super) struct ScanRun {
     /// The conditions of the dynamic filters, as they were at `generation`.
     dynamic: Vec<Condition>,
     generation: Option<u64>,
-    /// The ranges of the sets of keys, as terms.
+    /// Range predicates derived from the key sets.
     ranges: Vec<Arc<dyn PhysicalExpr>>,
-    /// Compares all terms with the statistics of row groups. It was made at this generation of the dynamic filters.
+    /// The row group pruning predicate, and the generation of the dynamic filters for which it was built.
     pruning: Option<(u64, Option<Arc<PruningPredicate>>)>,
     /// The expressions of the output, and the columns that they are over.
     outputs: Vec<Arc<dyn PhysicalExpr>>,
@@ -108,7 +108,7 @@ impl ScanRun {
     /// The next rows; `None` after the last file.
     pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while !self.batches.has_completed_batch() {
-            // Without rows for a long time, the task still has to notice that it is cancelled.
+            // Yield regularly, so that cancellation works even if no row passes for a long time.
             tokio::task::coop::consume_budget().await;
             self.reading = match self.reading.take() {
                 Some(reading) => self.read(reading).await?,
@@ -144,7 +144,7 @@ impl ScanRun {
         };
         let metrics = ParquetFileMetrics::new(self.partition, location.as_ref(), source.metrics());
         let file = FilteredFile::new(file, listed, metadata, Arc::clone(&self.used), metrics)?;
-        // DataFusion asks them for the values that a column is compared with, and may then read nothing at all.
+        // DataFusion probes Bloom filters with the compared values, and may then skip the file entirely.
         if self.pruning().is_some_and(|pruning| file.has_bloom_filter(&pruning.literal_columns())) {
             return Err(unsupported_error("Bloom filters"));
         }
@@ -221,7 +221,7 @@ impl ScanRun {
         if self.generation.replace(generation) == Some(generation) {
             return Ok(());
         }
-        // A set of keys tells the same as the filter of its join, and faster.
+        // A key set subsumes the dynamic filter of its join, and is faster.
         let keyed: Vec<_> = self.spec.keyed.iter().flat_map(|(column, _)| collect_columns(column)).collect();
         self.dynamic.clear();
         for filter in &self.spec.dynamic {
@@ -245,7 +245,7 @@ impl ScanRun {
         self.pruning.as_ref().and_then(|(_, pruning)| pruning.clone())
     }
 
-    /// Has DataFusion's scan and filter read a file, or the rest of it.
+    /// Falls back to DataFusion's scan and filter for a file, or for the rest of it.
     fn hand_over(&self, listed: PartitionedFile, reason: &DataFusionError) -> Result<Reading> {
         tracing::debug!(file = %listed.object_meta.location, %reason, "DataFusion reads the rest of a file");
         MetricBuilder::new(self.spec.source.metrics()).counter(HANDED_OVER, self.partition).add(1);

@@ -151,7 +151,7 @@ fn small_pages() -> WriterPropertiesBuilder {
 
 #[tokio::test]
 async fn datafusion_goes_on_at_the_first_page_in_another_encoding() {
-    // When the dictionary is full, this writer goes on with differences.
+    // When the dictionary is full, this writer falls back to delta encoding.
     let properties = small_pages().set_writer_version(WriterVersion::PARQUET_2_0).set_dictionary_page_size_limit(8_000);
     let table = Table::of(&[usual_rows()], properties.set_max_row_group_row_count(Some(2_000))).await;
     assert_eq!(figure(&table.compare("SELECT id FROM t WHERE small > 0").await, HANDED_OVER), 1);

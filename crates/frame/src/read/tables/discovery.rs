@@ -38,7 +38,7 @@ impl ResolvedSource {
             source.locations.iter().map(|location| urls_of(location)).collect::<Result<_, _>>()?;
         let mut files = TableFiles::new(state, urls.iter().flatten())?;
         let (mut kind, mut is_uniform) = (None::<FileKind>, true);
-        // A file that is named by itself is read wherever it lies.
+        // A file that is named explicitly is read even inside a lake table.
         let (mut searched, mut csv_locations) = (Vec::new(), Vec::new());
         for (location, urls) in source.locations.iter().zip(urls) {
             let is_glob = is_local_glob(location);

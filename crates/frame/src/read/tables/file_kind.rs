@@ -1,9 +1,9 @@
-//! The format and compression that a file's extension tells.
+//! Detects the format and compression of a file from its extension.
 
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use starling_frame_common::TableFormat;
 
-/// The format and compression that a file's name tells.
+/// The format and compression of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FileKind {
     pub(super) format: TableFormat,

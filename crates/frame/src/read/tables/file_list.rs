@@ -1,5 +1,5 @@
-//! Tables of exactly the given files: no globs, directories or partition columns. The files are looked up once, all
-//! together.
+//! Tables over an explicit list of files, without globs, directories or partition columns. The files are looked up
+//! once, in one batch.
 
 use std::sync::Arc;
 

@@ -36,11 +36,11 @@ use crate::read::parquet_adapter;
 pub(crate) struct FileTable {
     /// At least one, all in one store.
     pub(super) locations: Vec<(ListingTableUrl, FileNames)>,
-    /// The files of a table for one query, whose scans list nothing.
+    /// The fixed file list of a single-query table, whose scans do not list the locations.
     pub(super) exact_files: Option<Vec<PartitionedFile>>,
     pub(super) format: Arc<dyn FileFormat>,
     pub(super) schema: TableSchema,
-    /// True if a filter such as `month = 1` tells the name of the only directory to list: there is no `month=01`.
+    /// True if a filter such as `month = 1` determines the only directory to list, because no `month=01` exists.
     pub(super) has_canonical_paths: bool,
     pub(super) declaration: Declaration,
 }
@@ -70,7 +70,7 @@ impl FileTable {
         self.schema.table_partition_cols()
     }
 
-    /// The present files that pass the partition filters.
+    /// The current files that pass the partition filters.
     async fn files(
         &self,
         state: &dyn Session,
@@ -133,7 +133,7 @@ impl FileTable {
         create_lex_ordering(self.schema.table_schema(), &self.declaration.orderings, state.execution_props())
     }
 
-    /// Deals the files to the partitions of a scan.
+    /// Distributes the files to the partitions of a scan.
     fn group(&self, state: &dyn Session, files: Vec<PartitionedFile>, order: Option<&LexOrdering>) -> Vec<FileGroup> {
         let count = state.config().target_partitions().max(1);
         let groups = FileGroup::new(files).split_files(count);

@@ -1,7 +1,7 @@
-//! Which files belong to a location: one rule for disks and stores, for all formats, and for every way to make a table.
+//! File listing. One set of rules applies to disks and object stores, to all formats, and to every way to create a table.
 //!
-//! A directory has the files in and below it. A glob has the files that it matches, and those below the directories that
-//! it matches. Hidden names count at no depth, unless a glob spells out their first character.
+//! A directory contains the files in and below it. A glob selects the files that it matches, and those below the
+//! directories that it matches. Hidden names are skipped at every depth, unless the glob spells out their first character.
 
 use std::collections::BTreeSet;
 
@@ -31,9 +31,9 @@ pub(crate) struct Listed {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FileNames {
     All,
-    /// Those with an extension of the format and its compression.
+    /// Names with the extension of the format and its compression.
     Extension(TableFormat, FileCompressionType),
-    /// Those too that Hive, Trino and Hadoop write without an extension: `000000_0`, `part-00000`.
+    /// Also the names without an extension that Hive, Trino and Hadoop write: `000000_0`, `part-00000`.
     ExtensionOrPart(TableFormat, FileCompressionType),
 }
 
@@ -76,7 +76,7 @@ pub(crate) async fn list(
     for file in all {
         let (path, name) = (relative_path(url, &file), file.location.filename().unwrap_or_default());
         let format = FileKind::of(name).map(|kind| kind.format);
-        // Tools stand in for the directories of a store with empty objects.
+        // Some tools create empty objects as directory markers.
         let is_marker = path.is_empty() || file.size == 0 && format.is_none() && url.scheme() != "file";
         let glob = url.get_glob().as_ref();
         if is_marker
@@ -104,8 +104,8 @@ pub(crate) fn relative_path<'a>(url: &ListingTableUrl, file: &'a ObjectMeta) -> 
     file.location.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default().trim_start_matches('/')
 }
 
-/// True if a relative path has a part such as `.part.csv` or `_temporary`, which `glob` does not ask for. `_year=2024` is a
-/// partition.
+/// True if a relative path has a hidden component, such as `.part.csv` or `_temporary`, that `glob` does not match
+/// explicitly. `_year=2024` is a partition directory, and not hidden.
 pub(crate) fn is_hidden(path: &str, glob: &str) -> bool {
     let hides = |name: &&str| name.starts_with('.') || name.starts_with('_') && !name.contains('=');
     let is_asked_for = |name: &str| {

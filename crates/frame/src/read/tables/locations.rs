@@ -68,7 +68,7 @@ fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: &str| TableError::Location { location: location.to_owned(), problem: problem.to_owned() };
     let mut absolute = std::path::absolute(path).map_err(|error| problem(&error.to_string()))?;
     if absolute.components().any(|part| part == Component::ParentDir) {
-        // Stores do not take `..`, and only the file system can resolve it behind a symbolic link.
+        // Object stores reject `..`, and only the file system can resolve it after a symbolic link.
         let last = absolute.ancestors().find(|above| above.ends_with("..")).unwrap_or(&absolute);
         let resolved = last.canonicalize().map_err(|_| TableError::NoFiles { location: location.to_owned() })?;
         absolute = resolved.join(absolute.strip_prefix(last).unwrap_or(&absolute));
@@ -82,8 +82,8 @@ fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     Ok(ListingTableUrl::try_new(url, None)?)
 }
 
-/// The URL for a glob over directories that give columns, such as `data/year=*/*.csv`: the directory above them, and a
-/// glob for the files' names. `None` for other globs.
+/// The URL for a glob over partition directories, such as `data/year=*/*.csv`: their parent directory, and a glob for
+/// the file names. `None` for other globs.
 fn partitioned(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
     let parts: Vec<&str> = location.split('/').collect();
     let first = parts.iter().position(|part| part.contains(GLOB)).unwrap_or(parts.len());
@@ -120,7 +120,7 @@ fn with_glob(folder: &str, name: &str, location: &str) -> Result<ListingTableUrl
     Ok(ListingTableUrl::try_new(url, Some(glob))?)
 }
 
-/// True if this machine has the file behind a URL, or a file that it matches directly in its directory.
+/// True if this machine has the file at a URL, or a matching file directly in that directory.
 pub(super) fn is_here(url: &ListingTableUrl) -> bool {
     let Some(path) = url.get_url().to_file_path().ok().filter(|_| url.scheme() == "file") else { return false };
     let is_meant = |path: &std::path::Path| {

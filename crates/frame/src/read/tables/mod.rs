@@ -1,8 +1,8 @@
-//! Files as tables: their locations, format and columns.
+//! Tables over files: locations, format detection and schema inference.
 //!
 //! A location is a path, a directory with its subdirectories, a glob, or a URL of one of these. All files of a table
-//! have the same format. Directories named `key=value` give columns. Before a query only names are read, and as much of
-//! the files as is needed to infer the columns. A folder with the log of Delta Lake or Iceberg is read by that log.
+//! have the same format. Directories named `key=value` become partition columns. Creating a table lists the files, and
+//! reads only what schema inference needs. A folder with a Delta Lake or Iceberg log is read through that log.
 
 mod discovery;
 mod error;
@@ -130,8 +130,8 @@ impl TableSource {
 }
 
 impl Frames {
-    /// Registers files as a table, in place of an earlier table with this name. Capitals in the name count as small
-    /// letters, as in SQL without quotes.
+    /// Registers files as a table, replacing any table with this name. The name is lowercased, like an unquoted SQL
+    /// identifier.
     ///
     /// ```no_run
     /// # use starling_actors::Cluster;

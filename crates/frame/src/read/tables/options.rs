@@ -20,7 +20,7 @@ pub(super) fn key_of(name: &str) -> String {
     known_as(if name.contains('.') { name } else { format!("{PREFIX}{name}") })
 }
 
-/// Replaces the names that other tools use for an option of DataFusion.
+/// Maps the aliases that other tools use to DataFusion's option names.
 pub(super) fn known_as(key: String) -> String {
     if key == "format.header" { "format.has_header".to_owned() } else { key }
 }

@@ -1,5 +1,5 @@
-//! Chooses the types for INT96 and INTERVAL, of which DataFusion's defaults lose a part. Files that were written from
-//! Arrow say which type they had, and keep it.
+//! Arrow types for Parquet's INT96 and INTERVAL, for which DataFusion's defaults lose data. Files with an embedded
+//! Arrow schema keep the types in it.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(super) async fn with_int96_unit(
     Arc::new(ParquetFormat::new().with_options(parquet.options().clone()).with_coerce_int96(Some("us".to_owned())))
 }
 
-/// The columns of a file, with the months of its intervals.
+/// Widens a file's interval columns to a type that includes months.
 pub(super) async fn with_whole_intervals(
     state: &dyn Session,
     store: &dyn ObjectStore,

@@ -39,7 +39,7 @@ impl Rewriter for QuotedPaths {
 }
 
 impl QuotedPaths {
-    /// Begins with the table of `DESCRIBE` or `COPY`, which is in no query.
+    /// Starts with the table of `DESCRIBE` or `COPY`, which the query visitor does not reach.
     pub(crate) fn new(statement: &Statement) -> QuotedPaths {
         let mut paths = QuotedPaths::default();
         match statement {
@@ -62,7 +62,7 @@ impl QuotedPaths {
         }
     }
 
-    /// A copy of the state that has the files as tables; `None` if there are none. A table of the same name goes first.
+    /// A copy of the state with the paths registered as tables; `None` if there are none. Existing tables take precedence.
     pub(crate) async fn open(self, state: &SessionState) -> Result<Option<Box<SessionState>>> {
         let cluster = state.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
         let Some(cluster) = cluster else { return Ok(None) };

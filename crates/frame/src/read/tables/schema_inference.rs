@@ -1,4 +1,4 @@
-//! Infers the columns of listed files, and makes a [`FileTable`] of them.
+//! Infers the schema of listed files, and creates a [`FileTable`] over them.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::locations::{as_directory, shown};
 use super::{TableError, TableFormat, parquet_types, schema_merge};
 use crate::read::hive::{self, PartitionColumns, PartitionPath};
 
-/// The number of files that are looked at at the same time.
+/// The number of files that are inspected concurrently.
 pub(super) const FILES_AT_ONCE: usize = 32;
 
 /// The files that a table has when it is made.
@@ -33,7 +33,7 @@ pub(super) struct TableFiles {
 }
 
 impl TableFiles {
-    /// No files yet, in the store of these URLs.
+    /// Creates an empty list for the store of these URLs.
     pub(super) fn new<'a>(
         state: &dyn Session,
         mut urls: impl Iterator<Item = &'a ListingTableUrl>,
@@ -96,7 +96,7 @@ impl TableFiles {
             None => self.infer_schema(state, kind, &*format, &files).await?,
         };
         if kind == TableFormat::Arrow {
-            // Its reader goes by position, and cannot leave out a column.
+            // The Arrow reader matches columns by position, and cannot omit one.
             partitions.retain(|(name, _)| stored.fields().find(name).is_none());
         }
         let read = hive::resolve_stored(&stored, &mut partitions, &self.paths);
@@ -114,7 +114,7 @@ impl TableFiles {
         })
     }
 
-    /// True if there are files, and their paths begin with the partition directories as their values print.
+    /// True if there are files, and each path starts with its partition directories, with values in canonical form.
     fn are_canonical(&self, partitions: &PartitionColumns) -> bool {
         let is_canonical = |(path, relative): (&PartitionPath, &String)| {
             partitions.iter().zip(relative.split('/')).all(|((name, data_type), directory)| {

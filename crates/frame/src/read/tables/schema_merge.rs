@@ -1,5 +1,5 @@
-//! Combines files with different columns into one table. Columns are matched by name, have the widest of their types,
-//! and are NULL for files that lack them.
+//! Schema merging for the files of a table. Columns are matched by name, get the widest of their types, and are NULL
+//! for files that lack them.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) fn merged(before: &Schema, file: &Schema) -> Result<Schema, ArrowErro
     Ok(Schema::new_with_metadata(fields, before.metadata().clone()))
 }
 
-/// Gives dictionaries keys of 32 bits. pandas takes the narrowest that fit one file, and several files have more values.
+/// Widens dictionary keys to 32 bits. pandas picks the narrowest type for each file, which may not fit all files.
 pub(super) fn with_wide_keys(schema: Schema) -> Schema {
     let fields = schema.fields.iter().map(|field| match field.data_type() {
         DataType::Dictionary(keys, values) if keys.primitive_width() < Some(4) => Arc::new(

@@ -1,5 +1,5 @@
-//! The statistics of a table's files. The optimizer answers `count`, `min` and `max` from exact ones, so these must be
-//! true.
+//! File statistics of tables. The optimizer answers `count`, `min` and `max` from statistics that are marked exact, so
+//! these must be correct.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl<'a> StatisticsReader<'a> {
         StatisticsReader { state, store, format, schema, fingerprint: Arc::new(SchemaFingerprint::from_schema(schema)) }
     }
 
-    /// The files with their statistics. With a `limit` only the first ones, which have more rows than that.
+    /// The files with their statistics. With a `limit`, stops once the files have more rows than that.
     pub(super) async fn read_all(
         &self,
         files: Vec<PartitionedFile>,
@@ -109,8 +109,8 @@ impl<'a> StatisticsReader<'a> {
     }
 }
 
-/// Gives a file the statistics of its own columns, and those of its partition values. DataFusion takes it that none of
-/// these is NULL.
+/// Sets the statistics of a file's columns and partition values. DataFusion would assume that no partition value is
+/// NULL.
 pub(super) fn with_statistics(file: PartitionedFile, statistics: Arc<Statistics>) -> PartitionedFile {
     let (stored, rows) = (statistics.column_statistics.len(), statistics.num_rows);
     let mut file = file.with_statistics(statistics);
@@ -126,7 +126,7 @@ pub(super) fn with_statistics(file: PartitionedFile, statistics: Arc<Statistics>
     file
 }
 
-/// The longest order that all files say they have.
+/// The longest sort order that all files declare.
 pub(super) fn common_ordering(files: &[PartitionedFile]) -> Option<LexOrdering> {
     let mut common = files.first()?.ordering.as_ref()?.to_vec();
     for file in files {
@@ -136,8 +136,8 @@ pub(super) fn common_ordering(files: &[PartitionedFile]) -> Option<LexOrdering> 
     LexOrdering::new(common)
 }
 
-/// The keys of an order that still hold when these files are read one after another. DataFusion tells that from their
-/// bounds, which leave out NULL and NaN.
+/// The prefix of a sort order that can still hold when the files are concatenated. DataFusion checks that with their
+/// min/max statistics, which exclude NULL and NaN.
 pub(super) fn ordering_across_files(ordering: LexOrdering, files: &[PartitionedFile]) -> Option<LexOrdering> {
     let has_unbounded_values = |file: &PartitionedFile, column: usize| {
         let column = file.statistics.as_ref().and_then(|statistics| statistics.column_statistics.get(column));

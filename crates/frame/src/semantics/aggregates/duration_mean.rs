@@ -1,4 +1,4 @@
-//! The mean of durations. Their sum in nanoseconds leaves 64 bits at 292 years, so it has 128.
+//! The mean of durations. It uses a 128-bit sum, because 64 bits of nanoseconds overflow at 292 years.
 
 use datafusion::arrow::array::{ArrayRef, AsArray};
 use datafusion::arrow::compute::cast;

@@ -1,4 +1,4 @@
-//! Accumulators with one number for each group.
+//! `GroupsAccumulator`s for checked sums, and for the minimum and maximum of floats.
 
 use std::sync::Arc;
 

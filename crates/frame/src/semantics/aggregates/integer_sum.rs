@@ -1,4 +1,4 @@
-//! The sum of integers, durations or decimals of one group or window frame.
+//! A checked sum accumulator for integers, durations and decimals, over one group or window frame.
 
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,10 +1,10 @@
-//! `sum`, `avg`, `min` and `max` in place of DataFusion's, with the same names and types.
+//! Corrected replacements for DataFusion's `sum`, `avg`, `min` and `max`, with the same names and types.
 //!
-//! - A sum of integers or durations that leaves 64 bits is an error, and so is one of decimals beyond 38 digits. The mean
-//!   of durations has a wider sum. DataFusion's wrap around.
-//! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's groups a NaN makes them forget
-//!   the values before it, and a group of infinities gets the largest finite number.
-//! - A moving sum or mean recovers when a NaN or an infinity has left its frame.
+//! - A sum of integers or durations that overflows 64 bits is an error, and so is a decimal sum beyond 38 digits. The
+//!   mean of durations uses a wider sum. DataFusion's versions wrap around.
+//! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's grouped versions a NaN discards
+//!   the earlier values, and a group of infinities gets the largest finite number.
+//! - A sliding sum or mean recovers when a NaN or an infinity has left its frame.
 
 mod duration_mean;
 mod grouped;
@@ -45,13 +45,13 @@ pub(crate) fn register_aggregates(registry: &mut dyn FunctionRegistry) -> Result
     Ok(())
 }
 
-/// The function that workers know under the name of one of DataFusion's.
+/// The corrected version of a built-in aggregate, which workers have under the same name.
 pub(crate) fn corrected_aggregate(mut function: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
     replace_builtin(&mut function);
     function
 }
 
-/// Replaces DataFusion's functions in a node. Expressions that a program builds have them without asking the session.
+/// Replaces the built-in aggregates in a node. Expressions from the `DataFrame` API bypass the session's registry.
 pub(super) fn replace_builtins(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
         return Ok(Transformed::no(node));

@@ -1,4 +1,4 @@
-//! Sums and means of floats over a window frame that moves.
+//! Sums and means of floats over a sliding window frame.
 
 use std::slice;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use datafusion::common::{ScalarValue, internal_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::Accumulator;
 
-/// Counts NaNs and infinities apart from the other values, since no subtraction takes them out of a sum again.
+/// Counts NaNs and infinities separately, because they cannot be retracted from a sum.
 #[derive(Debug)]
 pub(super) struct SlidingFloats {
     finite: Box<dyn Accumulator>,

@@ -1,5 +1,5 @@
-//! Checks the arguments of table functions and of `EXECUTE`, which DataFusion folds without the analyzer, and those of
-//! `LIMIT` and `OFFSET`, whose errors it replaces.
+//! Overflow checks for constant arguments. DataFusion folds the arguments of table functions and `EXECUTE` without
+//! running the analyzer, and replaces the errors of `LIMIT` and `OFFSET` arguments with its own.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Keeps a filter from failing at the overflow of a row that its other terms drop.
+//! Short-circuits checked arithmetic in filters, so that a row that other terms reject cannot cause an overflow error.
 //!
-//! DataFusion computes the terms of `AND` for all rows. It also merges the filters of a query and of its subqueries, so
-//! a condition could not keep large values from the arithmetic above it.
+//! DataFusion evaluates all terms of `AND` on all rows. It also merges the filters of a query and its subqueries, so
+//! users could not otherwise filter out large values before the arithmetic.
 
 use std::sync::Arc;
 
@@ -17,8 +17,7 @@ use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 
 use super::CheckedOperator;
 
-/// Turns `plain AND checked` into `plain AND CASE WHEN plain THEN checked END`. This rule comes before those that give
-/// the terms to scans.
+/// Turns `plain AND checked` into `plain AND CASE WHEN plain THEN checked END`. Runs before filter pushdown.
 #[derive(Debug)]
 pub(crate) struct GuardedArithmetic;
 

@@ -1,4 +1,4 @@
-//! The functions `checked_add`, `checked_subtract` and `checked_multiply`. Statements cannot name them.
+//! The functions `checked_add`, `checked_subtract` and `checked_multiply`. SQL cannot call them by name.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl ScalarUDFImpl for CheckedOperator {
         &self.signature
     }
 
-    /// A column has the name that it has with the operator.
+    /// Names the output column as the original operator would.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let [left, right] = take_function_args(self.name(), args)?;
         Ok(format!("{} {} {}", left.schema_name(), self.op, right.schema_name()))

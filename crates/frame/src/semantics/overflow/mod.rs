@@ -1,7 +1,7 @@
-//! Makes `+`, `-` and `*` of integers fail on overflow. DataFusion's wrap around.
+//! Checked integer arithmetic: `+`, `-` and `*` fail on overflow, where DataFusion's operators wrap around.
 //!
-//! The analyzer replaces each operator by a function before any constant is folded. An operator stays, with the
-//! optimizations for it, if the types and literals below it show that it cannot overflow.
+//! The analyzer replaces each operator with a function before constant folding. If the operands' types and literals
+//! prove that it cannot overflow, the operator is kept, and so are DataFusion's optimizations for it.
 
 mod constants;
 mod filters;
@@ -60,14 +60,14 @@ pub(crate) fn with_checked_operators(expr: Expr, schema: &DFSchema) -> Result<Tr
 }
 
 fn may_overflow(left: &Expr, op: Operator, right: &Expr, schema: &DFSchema) -> Result<bool> {
-    // The right operand comes first, since it is the short one in a chain.
+    // Check the right operand first: in a left-deep chain it is the shallow one.
     let Some(limits) = Bounds::of_type(&right.get_type(schema)?) else { return Ok(false) };
     let (Some(left), Some(right)) = (Bounds::of(left, schema)?, Bounds::of(right, schema)?) else { return Ok(false) };
     let result = left.apply(op, right);
     Ok(result.min < limits.min || result.max > limits.max)
 }
 
-/// Limits of the values of an integer expression.
+/// The range of an integer expression.
 #[derive(Clone, Copy)]
 struct Bounds {
     min: i128,

@@ -1,7 +1,7 @@
-//! Resolves the key of a `USING` join where it is written without a table.
+//! Resolves unqualified references to the key of a `USING` join.
 //!
-//! In `WHERE` and `ON` DataFusion calls such a name ambiguous, and in a subquery it takes the outer query's column of
-//! that name. No planner is asked about names, so [`KeyMarker`] puts them under an operator that [`BareKeys`] plans.
+//! In `WHERE` and `ON` DataFusion rejects such a name as ambiguous, and in a subquery it binds it to the outer query's
+//! column. There is no planner hook for names, so [`KeyMarker`] wraps them in an operator that [`BareKeys`] plans.
 
 use std::collections::HashSet;
 
@@ -115,7 +115,7 @@ fn unmark(expr: &mut ast::Expr) {
     }
 }
 
-/// The keys of the joins of one statement that are planned so far. Of a key's columns the first has its value.
+/// The keys of a statement's joins that were planned so far. Each is a list of columns, of which the first has the value.
 #[derive(Debug, Default)]
 pub(super) struct BareKeys(Mutex<HashSet<Vec<Column>>>);
 

@@ -1,4 +1,4 @@
-//! Gives the key of `USING` and `NATURAL` joins the value of the side that has a row.
+//! Coalesces the key columns of `USING` and `NATURAL` outer joins.
 //!
 //! DataFusion keeps the keys of both sides. It resolves a bare `id` to the first of them, and `*` to the one whose table
 //! sorts first. An outer join may have NULL in either. So the join gets one more column, which is first in both orders:
@@ -7,8 +7,8 @@
 //!  a FULL JOIN b USING (id)   ->   "(a, b)".id = coalesce(a.id, b.id),  a.id, a.x,  b.id, b.y
 //! ```
 //!
-//! DataFusion takes columns for one key only if a single `USING` join names them all. A *scaffold* is such a join with
-//! nothing. It exists only while names are resolved.
+//! DataFusion treats columns as one key only if a single `USING` join names them all. A *scaffold* is such a join with
+//! an empty relation. It exists only while names are resolved.
 
 mod bare_keys;
 
@@ -34,7 +34,7 @@ use bare_keys::{BareKeys, KeyMarker};
 const MARK: &str = "\0using";
 const MARK_WILDCARD: &str = "\0using *";
 
-/// Plans a statement, with the right keys if it has such joins.
+/// Plans a statement, and corrects the keys of its `USING` joins.
 pub(super) async fn plan_with_keys(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let mut joins = JoinMarker::default();
     visit(&mut statement, &mut joins)?;

@@ -1,6 +1,6 @@
-//! `operator_chain('+ -', a, b, c)` is `a + b - c` in one level. Each step is DataFusion's own operator with its own
-//! conversions, so values, types and errors are those of the nested expression. The analyzer writes `+!` for a step that
-//! must fail if integers overflow.
+//! The function `operator_chain`, a flat form of nested binary operators: `operator_chain('+ -', a, b, c)` is
+//! `a + b - c`. Each step uses DataFusion's operator and coercions, so values, types and errors match the nested
+//! expression. The analyzer writes `+!` for a step that must fail on integer overflow.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -43,7 +43,7 @@ static OPERATORS: [(&str, BinaryOperator, Operator); 9] = [
     ("BIT_XOR", BinaryOperator::BitwiseXor, Operator::BitwiseXor),
 ];
 
-/// The operator as the names of columns have it; `None` if chains do not take it.
+/// The operator's symbol in column names; `None` if chains do not support it.
 pub(super) fn symbol_of(operator: &BinaryOperator) -> Option<&'static str> {
     OPERATORS.iter().find(|(_, parsed, _)| parsed == operator).map(|(symbol, ..)| *symbol)
 }
@@ -184,8 +184,8 @@ impl Step {
     }
 }
 
-/// Makes a chain compute one term at a time. As a function it would hold a batch of each term at once. Other expressions
-/// stay as they are.
+/// Makes a chain evaluate one term at a time. A scalar function would materialize all of its arguments at once. Other
+/// expressions are returned unchanged.
 pub(crate) fn with_lazy_terms(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     match ScalarFunctionExpr::try_downcast_func::<OperatorChain>(&*expr) {
         Some(_) => Arc::new(LazyChain(expr)),

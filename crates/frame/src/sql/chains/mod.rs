@@ -1,4 +1,4 @@
-//! Flattens the long chains of generated queries before DataFusion plans them.
+//! Flattens long operator chains, as in machine-generated SQL, before DataFusion plans them.
 //!
 //! The parser makes `a + b + c ...` a tree with a level for each term. DataFusion derives the type and the name of each
 //! level from all levels below it, which takes quadratic time or more, and recurses without checking its stack.
@@ -7,8 +7,8 @@
 //! |---|---|
 //! | `OR` | a balanced tree |
 //! | `UNION` | one operator |
-//! | `AND` | a balanced tree of a few groups. The optimizer would make a chain again of all terms that it sees. |
-//! | arithmetic, concatenation | one call of `function`. Another order would round and convert differently. |
+//! | `AND` | a balanced tree of a few groups. The optimizer would rebuild a chain from all terms that it can see. |
+//! | arithmetic, concatenation | one `operator_chain` call. Reassociating would change rounding and coercion. |
 //!
 //! Terms keep their order, and columns their names.
 
@@ -37,7 +37,7 @@ const GROUPS: usize = 32;
 /// Flattens all long chains. Returns false if there are none.
 ///
 /// # Errors
-/// The statement stays too deep.
+/// The statement is still too deep after flattening.
 pub(crate) fn flatten(statement: &mut Statement) -> Result<bool> {
     let mut flattener = Flattener::default();
     visit(statement, &mut flattener)?;
@@ -47,7 +47,7 @@ pub(crate) fn flatten(statement: &mut Statement) -> Result<bool> {
 #[derive(Default)]
 struct Flattener {
     has_changed: bool,
-    /// For each expression above the current one, the `AND` or `OR` whose chain it is a part of.
+    /// For each ancestor of the current expression, the `AND` or `OR` chain that it belongs to.
     parents: Vec<Option<BinaryOperator>>,
 }
 
@@ -69,7 +69,7 @@ impl Rewriter for Flattener {
                 }
                 Some(op)
             }
-            // The optimizer would make an `AND` of it.
+            // The optimizer would rewrite this to an `AND` chain.
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => {
                 if is_long(expr, &BinaryOperator::Or) && !contains(expr, is_subquery) {
                     **expr = group(take_expr(expr));
@@ -185,7 +185,7 @@ fn is_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. })
 }
 
-/// A chain of one term, which the optimizer does not take apart.
+/// Wraps a term in a one-element chain, which is opaque to the optimizer.
 fn group(term: Expr) -> Expr {
     function_call(NAME, [string_literal(""), term])
 }

@@ -1,4 +1,4 @@
-//! Makes one operator of a long `UNION`. A syntax tree has only unions of two queries, so there it is a balanced tree.
+//! Flattens a long `UNION` into one operator. The AST has only binary unions, so there it becomes a balanced tree.
 
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ pub(super) fn balance_union(body: &mut SetExpr) -> bool {
     true
 }
 
-/// Merges the trees of long unions in a plan. In a tree, neighbours would first be converted to a type of their own:
-/// 1 beside 2.5 would become '1.0' in a column of strings.
+/// Merges the trees of long unions in a plan. In a tree, each pair would first be coerced to its own common type: 1
+/// next to 2.5 would become '1.0' in a string column.
 pub(crate) fn merge_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
     let merged = plan.transform_down_with_subqueries(|node| {
         let (top, is_distinct) = match &node {

@@ -1,4 +1,4 @@
-//! Tests that the forms in which spreadsheets and people write a table are read like the plain one.
+//! Tests the detection of dialects, encodings and number formats.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::arrow::util::display::array_value_to_string;

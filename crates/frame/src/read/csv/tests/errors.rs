@@ -1,4 +1,4 @@
-//! Tests that errors tell the place and the reason.
+//! Tests that errors report their position and cause.
 
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type};

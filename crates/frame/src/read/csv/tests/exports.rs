@@ -1,5 +1,4 @@
-//! Tests one table in the forms in which spreadsheets, other programs and people save it. The answer is always the
-//! same.
+//! Tests that one table gives the same result in every form in which spreadsheets and other programs export it.
 
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::util::display::array_value_to_string;

@@ -1,4 +1,4 @@
-//! Tests that the places of rows and fields are exact.
+//! Tests that record and field boundaries are exact, however a file is split.
 
 use datafusion::arrow::array::{Array, AsArray};
 use datafusion::arrow::datatypes::{DataType, Field};

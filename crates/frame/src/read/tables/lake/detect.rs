@@ -1,4 +1,4 @@
-//! Keeps the files of a table with a log from being read as plain Parquet, with their deleted and replaced rows.
+//! Detects Delta Lake and Iceberg tables. Reading their files as plain Parquet would return deleted and replaced rows.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ use crate::read::tables::locations::{shown, url_of};
 use crate::read::tables::options::Settings;
 use crate::read::tables::{FileKind, is_hidden};
 
-/// The number of objects among which a data file of Iceberg is looked for: one page of a listing.
+/// The number of objects searched for an Iceberg data file: one page of a listing.
 const SEARCHED_OBJECTS_MAX: usize = 1_000;
-/// The number of locations in which one is looked for.
+/// The number of locations searched for an Iceberg data file.
 const SEARCHED_LOCATIONS_MAX: usize = 4;
 
 /// The format of the table whose folder is the only location. Errors are left to the listing that follows.
@@ -89,7 +89,7 @@ pub(in crate::read::tables) async fn refuse_enclosing(store: &dyn ObjectStore, u
     Ok(())
 }
 
-/// The format of the table that is at this location, or around it.
+/// The format of the table that is at this location or contains it.
 pub(crate) async fn lake_around(store: &dyn ObjectStore, url: &ListingTableUrl) -> Option<LakeFormat> {
     match LakeFormat::detect(store, url.prefix()).await {
         None => Some(find_enclosing(store, std::slice::from_ref(url)).await?.0),

@@ -1,11 +1,11 @@
-//! Converts the filters of a scan to the conditions by which a snapshot skips files.
+//! Converts the filters of a scan to predicates for file pruning in a snapshot.
 
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
 use starling_lake::{Comparison, Filter, Value};
 
-/// The number of parts of a scan's filters that are converted. The formats' libraries recurse over them.
+/// The maximum number of expression nodes to convert. The formats' libraries recurse over them.
 const PARTS_MAX: usize = 100;
 
 pub(super) fn convert_all(filters: &[Expr], schema: &Schema) -> Filter {

@@ -128,7 +128,7 @@ impl LakeTable {
     }
 }
 
-/// Drops the rows that a later key deletes.
+/// Applies equality deletes: drops the rows that match a delete key with a later sequence number.
 fn without_keys(
     rows: Arc<dyn ExecutionPlan>,
     keys: Arc<dyn ExecutionPlan>,

@@ -1,4 +1,4 @@
-//! Compares the sizes in a table's log with its files. A scan finds the footer of a file by its size.
+//! Validates the file sizes in a table's log. A scan needs the exact size to locate a file's footer.
 
 use datafusion::catalog::Session;
 use datafusion::error::Result;

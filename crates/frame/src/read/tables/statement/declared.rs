@@ -1,5 +1,5 @@
-//! Checks the columns that a statement declares for files with columns of their own. They are found by name, but those
-//! of Arrow files by position.
+//! Validates declared columns against the schemas of self-describing files. Columns are matched by name, except in
+//! Arrow files, where they are matched by position.
 
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::catalog::Session;

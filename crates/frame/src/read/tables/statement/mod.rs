@@ -28,7 +28,7 @@ use super::schema_inference::TableFiles;
 use super::{TableError, TableFormat};
 use crate::read::hive::PartitionColumns;
 
-/// Makes the tables of statements. CSV, and files that grow while they are read, are left to another factory.
+/// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `others`.
 #[derive(Debug)]
 pub(crate) struct StatementTables {
     others: Arc<dyn TableProviderFactory>,
@@ -176,7 +176,7 @@ async fn find_files(
             listed => listed?,
         };
         if listed.files.is_empty() && !listed.skipped.is_empty() {
-            // The statement says the format, and no name does.
+            // No file has a matching extension, so trust the statement's format.
             names = FileNames::All;
             listed = list(&*found.store, &url, None, &|_| true).await?;
         }
