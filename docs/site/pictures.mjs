@@ -19,11 +19,14 @@ for line in sys.stdin:
     exec(compile(json.loads(line), "example.py", "exec"))
     print("DONE", flush=True)`;
 
-/** Each picture's dashboard page and height, and how it waits for the right moment. `finished` is the end of the example. */
+// Starts all task processes, so that their start and their imports are not in the picture.
+const WARM_UP = 'client.run(exec, "import pandas")';
+
+/** Each picture's dashboard page, its height, how it waits for the right moment, and code to run beforehand. */
 const PICTURES = {
-  "slow-idle.png": ["tasks", 410, showAllTasks],
-  "slow-skew.png": ["tasks", 410, showAllTasks],
-  "slow-profile.png": ["profile", 528, takeProfile],
+  "slow-idle.png": ["tasks", 520, showAllTasks, WARM_UP],
+  "slow-skew.png": ["tasks", 520, showAllTasks, WARM_UP],
+  "slow-profile.png": ["profile", 528, takeProfile, WARM_UP],
   "memory-outputs.png": ["memory", 695, reloadWhenFinished],
   "memory-tasks.png": ["memory", 586, (page) => page.getByText(/Most memory of .*,.* is not outputs/).waitFor()],
 };
@@ -35,7 +38,6 @@ async function showAllTasks(page, finished) {
 }
 
 async function takeProfile(page) {
-  await page.waitForTimeout(3_000);
   await page.getByRole("button", { name: "Start" }).click();
   await page.getByRole("button", { name: /parse_dates/ }).first().waitFor();
 }
@@ -72,7 +74,8 @@ async function illustrate(browser, guide) {
     if (!picture) continue;
     const python = startPython();
     const [link] = await python.run(setup);
-    const [path, height, waitForMoment] = PICTURES[picture];
+    const [path, height, waitForMoment, preparation = ""] = PICTURES[picture];
+    await python.run(preparation);
     const page = await browser.newPage({ viewport: { width: 1_000, height } });
     page.setDefaultTimeout(120_000);
     await page.goto(link);
