@@ -47,7 +47,7 @@ impl Persist for DataFrame {
     async fn persist(self, name: &str) -> Result<DataFrame, FrameError> {
         let (state, plan) = self.into_parts();
         let plan = state.create_physical_plan(&plan).await?;
-        let (outputs, plan) = store(plan, &state).await?;
+        let (outputs, plan) = compute_and_store(plan, &state).await?;
         let table = StoredTable::new(plan.schema(), outputs, plan.output_ordering().cloned());
         // Reject duplicate column names before the old table is deregistered.
         DFSchema::try_from(plan.schema())?;
@@ -58,12 +58,12 @@ impl Persist for DataFrame {
     }
 }
 
-pub(crate) fn no_cluster() -> DataFusionError {
-    DataFusionError::Plan("the frame's session has no cluster to keep it in".to_owned())
+pub(crate) fn no_cluster_error() -> DataFusionError {
+    DataFusionError::Plan("the frame's session has no cluster".to_owned())
 }
 
 /// Runs the plan's scalar subqueries, and returns the plan below them, which refers to their results.
-pub(crate) async fn with_subqueries_run(
+pub(crate) async fn run_subqueries(
     plan: Arc<dyn ExecutionPlan>,
     state: &SessionState,
 ) -> Result<Arc<dyn ExecutionPlan>> {
@@ -75,35 +75,35 @@ pub(crate) async fn with_subqueries_run(
 }
 
 /// Runs a plan, and keeps the outputs on the workers.
-pub(crate) async fn store(
+pub(crate) async fn compute_and_store(
     plan: Arc<dyn ExecutionPlan>,
     state: &SessionState,
 ) -> Result<(Vec<Future<Parts>>, Arc<dyn ExecutionPlan>)> {
-    let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster)?;
-    let plan = with_subqueries_run(plan, state).await?;
+    let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster_error)?;
+    let plan = run_subqueries(plan, state).await?;
     // Reuse the plan's statement, which may hold stage outputs that the subqueries have computed.
     let mut statement = Arc::default();
-    let whole = plan.transform_down(|node| {
+    let original_plan = plan.transform_down(|node| {
         Ok(match node.downcast_ref::<MeshExec>() {
-            Some(placed) => {
-                statement = Arc::clone(placed.statement());
-                Transformed::yes(Arc::clone(placed.whole()))
+            Some(distributed) => {
+                statement = Arc::clone(distributed.statement());
+                Transformed::yes(Arc::clone(distributed.whole()))
             }
             None => Transformed::no(node),
         })
     });
-    let whole = whole.data()?;
-    if let Ok(placed) = MeshExec::try_new(&whole, &session, state.config_options(), &statement) {
+    let original_plan = original_plan.data()?;
+    if let Ok(distributed) = MeshExec::try_new(&original_plan, &session, state.config_options(), &statement) {
         let query = state.config().get_extension::<QueryTitle>();
-        let (outputs, _) = placed.start(state.config_options(), query).await?;
-        return Ok((outputs, whole));
+        let (outputs, _) = distributed.start(state.config_options(), query).await?;
+        return Ok((outputs, original_plan));
     }
-    let cluster = session.cluster.upgrade().ok_or_else(no_cluster)?;
+    let cluster = session.cluster.upgrade().ok_or_else(no_cluster_error)?;
     let mut outputs = Vec::new();
-    for partition in execute_stream_partitioned(Arc::clone(&whole), state.task_ctx())? {
+    for partition in execute_stream_partitioned(Arc::clone(&original_plan), state.task_ctx())? {
         let batches = Batches::new(partition.try_collect().await?);
         let output = cluster.scatter(Parts::live([batches])).await;
         outputs.push(output.map_err(|error| DataFusionError::External(Box::new(error)))?);
     }
-    Ok((outputs, whole))
+    Ok((outputs, original_plan))
 }

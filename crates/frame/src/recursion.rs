@@ -35,15 +35,15 @@ const CHAIN_TOKENS_MAX: usize = 1_000_000;
 const TOKEN_BYTES: usize = 128;
 
 /// With less stack left than this, the next recursive call gets a new segment of `STACK_SEGMENT_BYTES`.
-const STEP_BYTES: usize = 256 << 10;
-const STEP_STACK_BYTES: usize = 4 << 20;
+const RED_ZONE_BYTES: usize = 256 << 10;
+const STACK_SEGMENT_BYTES: usize = 4 << 20;
 
 /// Stack bytes per level for comparing, cloning or dropping an expression. These are derived impls, which cannot grow
 /// the stack.
 const LEVEL_BYTES: usize = if cfg!(debug_assertions) { 24 << 10 } else { 8 << 10 };
 
 /// Stack bytes per level on the caller's thread, where DataFusion recurses to derive column names from expressions.
-const USERS_LEVEL_BYTES: usize = if cfg!(debug_assertions) { 12 << 10 } else { 5 << 9 };
+const CALLER_LEVEL_BYTES: usize = if cfg!(debug_assertions) { 12 << 10 } else { 5 << 9 };
 
 /// The maximum stack size for a statement. The OS commits only the pages that are used.
 const STATEMENT_STACK_BYTES_MAX: usize = 4 << 30;
@@ -52,20 +52,20 @@ const STATEMENT_STACK_BYTES_MAX: usize = 4 << 30;
 const LEVELS_SHALLOW: usize = 128;
 
 /// Runs one step of a recursion, on a new stack if little is left.
-pub(crate) fn step<T>(run: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(STEP_BYTES, STEP_STACK_BYTES, run)
+pub(crate) fn grow_stack<T>(run: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(RED_ZONE_BYTES, STACK_SEGMENT_BYTES, run)
 }
 
 /// Runs a task on a stack that is large enough for an encoded plan of this size. `ulimit` may have made the stack of
 /// the task's thread small.
-pub(crate) fn task<T>(plan_bytes: usize, run: impl FnOnce() -> T) -> T {
+pub(crate) fn with_task_stack<T>(plan_bytes: usize, run: impl FnOnce() -> T) -> T {
     const ENCODED_LEVEL_BYTES_MIN: usize = 4;
     let bytes = (plan_bytes / ENCODED_LEVEL_BYTES_MIN).min(LEVELS_MAX) * LEVEL_BYTES;
-    stacker::maybe_grow(bytes, bytes + STEP_STACK_BYTES, run)
+    stacker::maybe_grow(bytes, bytes + STACK_SEGMENT_BYTES, run)
 }
 
 /// Polls and drops `future` on a stack that is large enough for expressions of depth `levels`.
-pub(crate) async fn statement<F: Future>(levels: usize, future: F) -> F::Output {
+pub(crate) async fn with_statement_stack<F: Future>(levels: usize, future: F) -> F::Output {
     if levels <= LEVELS_SHALLOW {
         return future.await;
     }
@@ -73,12 +73,12 @@ pub(crate) async fn statement<F: Future>(levels: usize, future: F) -> F::Output 
 }
 
 /// Polls a future that parses, checks and plans `sql`, on a stack that is large enough.
-pub(crate) async fn statement_text<T>(
+pub(crate) async fn with_text_stack<T>(
     sql: &str,
     dialect: &Dialect,
     future: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    match levels_of_text(sql, dialect) {
+    match text_depth(sql, dialect) {
         tokens if tokens <= LEVELS_SHALLOW => future.await,
         tokens if tokens <= CHAIN_TOKENS_MAX => {
             with_stack(tokens.min(2 * LEVELS_MAX) * LEVEL_BYTES + tokens * TOKEN_BYTES, future).await
@@ -92,7 +92,7 @@ pub(crate) async fn statement_text<T>(
 async fn with_stack<F: Future>(bytes: usize, future: F) -> F::Output {
     let mut future = pin!(Some(future));
     poll_fn(|context| {
-        stacker::maybe_grow(bytes, bytes + STEP_STACK_BYTES, || {
+        stacker::maybe_grow(bytes, bytes + STACK_SEGMENT_BYTES, || {
             let Some(running) = future.as_mut().as_pin_mut() else { return Poll::Pending };
             let polled = running.poll(context);
             if polled.is_ready() {
@@ -106,20 +106,20 @@ async fn with_stack<F: Future>(bytes: usize, future: F) -> F::Output {
 
 /// The number of expression levels for which this thread's stack is large enough.
 pub(crate) fn levels_max() -> usize {
-    stacker::remaining_stack().map_or(usize::MAX, |bytes| bytes / USERS_LEVEL_BYTES)
+    stacker::remaining_stack().map_or(usize::MAX, |bytes| bytes / CALLER_LEVEL_BYTES)
 }
 
 /// Fails if a parsed statement is too deep. `stack_levels` is the result of [`levels_max`] on the caller's thread.
 pub(crate) fn check_statement(statement: &mut Statement, stack_levels: usize) -> Result<()> {
-    let mut levels = Levels::default();
+    let mut levels = DepthChecker::default();
     visit(statement, &mut levels)?;
-    check_expression(levels.most, stack_levels)
+    check_expression(levels.deepest, stack_levels)
 }
 
 /// Fails if a plan, with the views in it, is too deep or too large.
 pub(crate) fn check_plan(plan: &LogicalPlan, stack_levels: usize) -> Result<()> {
     check_operators(plan, 1, &mut 0)?;
-    check_expression(levels(plan)?, stack_levels)
+    check_expression(plan_depth(plan)?, stack_levels)
 }
 
 fn check_operators(plan: &LogicalPlan, level: usize, count: &mut usize) -> Result<TreeNodeRecursion> {
@@ -131,8 +131,8 @@ fn check_operators(plan: &LogicalPlan, level: usize, count: &mut usize) -> Resul
              a part of it with CREATE TABLE AS or COPY"
         );
     }
-    plan.apply_subqueries(|subquery| step(|| check_operators(subquery, level + 1, count)))?;
-    plan.apply_children(|input| step(|| check_operators(input, level + 1, count)))
+    plan.apply_subqueries(|subquery| grow_stack(|| check_operators(subquery, level + 1, count)))?;
+    plan.apply_children(|input| grow_stack(|| check_operators(input, level + 1, count)))
 }
 
 fn check_query(levels: usize) -> Result<()> {
@@ -151,7 +151,7 @@ fn check_expression(levels: usize, stack_levels: usize) -> Result<()> {
     }
     if levels > stack_levels {
         return plan_err!(
-            "an expression has {levels} levels, nested in each other, and the stack of this thread has room for \
+            "an expression is nested {levels} levels deep, but the stack of this thread allows only \
              {stack_levels}: run the query on a thread with a larger stack, or write the expression in parts"
         );
     }
@@ -159,12 +159,12 @@ fn check_expression(levels: usize, stack_levels: usize) -> Result<()> {
 }
 
 #[derive(Default)]
-struct Levels {
+struct DepthChecker {
     now: usize,
-    most: usize,
+    deepest: usize,
 }
 
-impl Rewriter for Levels {
+impl Rewriter for DepthChecker {
     fn enter_query(&mut self, query: &mut ast::Query) -> Result<()> {
         check_set_operations(&query.body)
     }
@@ -175,7 +175,7 @@ impl Rewriter for Levels {
 
     fn enter_expr(&mut self, _: &mut ast::Expr) -> Result<()> {
         self.now += 1;
-        self.most = self.most.max(self.now);
+        self.deepest = self.deepest.max(self.now);
         check_nesting(self.now)
     }
 
@@ -203,40 +203,40 @@ pub(crate) fn check_nesting(levels: usize) -> Result<()> {
 }
 
 /// The maximum expression depth in a plan.
-pub(crate) fn levels(plan: &LogicalPlan) -> Result<usize> {
-    let mut most = 0;
+pub(crate) fn plan_depth(plan: &LogicalPlan) -> Result<usize> {
+    let mut deepest = 0;
     plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {
-            most = levels_of(expr)?.max(most);
+            deepest = expr_depth(expr)?.max(deepest);
             Ok(TreeNodeRecursion::Continue)
         })
     })?;
-    Ok(most)
+    Ok(deepest)
 }
 
-fn levels_of(expr: &Expr) -> Result<usize> {
-    let mut most = 0;
+fn expr_depth(expr: &Expr) -> Result<usize> {
+    let mut deepest = 0;
     let mut found = vec![(expr, 1)];
     while let Some((expr, level)) = found.pop() {
-        most = most.max(level);
+        deepest = deepest.max(level);
         expr.apply_children(|child| {
             found.push((child, level + 1));
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    Ok(most)
+    Ok(deepest)
 }
 
 /// An upper bound on the expression depth of a statement, from its tokens: each operator and operand counts as a
 /// level, and a comma resets the count. Each query adds the levels of its operators.
-fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
+fn text_depth(sql: &str, dialect: &Dialect) -> usize {
     let tokens = dialect_from_str(dialect).map(|dialect| Tokenizer::new(&*dialect, sql).tokenize());
     // The parser will report the tokenizer's error.
     let Some(Ok(tokens)) = tokens else { return 0 };
     let keywords = [Keyword::SELECT, Keyword::VALUES, Keyword::JOIN];
     let is_query = |token: &&Token| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
     let query_levels = 4 * tokens.iter().filter(is_query).count();
-    let (mut most, mut words) = (0, 0);
+    let (mut deepest, mut words) = (0, 0);
     // The maximum token count so far within the innermost open parenthesis.
     let mut inner = 0;
     // For each open parenthesis: the token count before it, and the `inner` of the enclosing one.
@@ -258,9 +258,9 @@ fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
             _ => words += 1,
         }
         inner = inner.max(words);
-        most = most.max(words);
+        deepest = deepest.max(words);
     }
-    most + query_levels
+    deepest + query_levels
 }
 
 #[cfg(test)]
@@ -272,18 +272,18 @@ mod tests {
     fn depth(left: u32) -> u32 {
         // Takes more stack than the test's thread has.
         let ballast = std::hint::black_box([left; 256]);
-        if left == 0 { ballast[0] } else { 1 + step(|| depth(left - 1)) }
+        if left == 0 { ballast[0] } else { 1 + grow_stack(|| depth(left - 1)) }
     }
 
     #[test]
-    fn a_recursion_in_steps_is_deeper_than_the_threads_stack() {
+    fn recursion_can_exceed_the_thread_stack() {
         let thread = std::thread::Builder::new().stack_size(512 << 10).spawn(|| depth(20_000)).unwrap();
         assert_eq!(thread.join().unwrap(), 20_000);
     }
 
     #[tokio::test]
     async fn a_deep_statement_has_a_large_stack_wherever_it_is_polled() {
-        let left = statement(10_000, async {
+        let left = with_statement_stack(10_000, async {
             tokio::task::yield_now().await;
             stacker::remaining_stack()
         });
@@ -291,14 +291,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_text_tells_at_least_as_many_levels_as_its_expressions_have() {
+    async fn text_depth_is_an_upper_bound_on_expression_depth() {
         let (sum, part) = (vec!["a"; 500].join("+"), vec!["a"; 100].join("+"));
         let list = (0..500).map(|number| format!("'x, y (z {number}'")).collect::<Vec<_>>().join(", ");
         let either = vec!["a IN (1, 2, 3)"; 300].join(" OR ");
         let context = SessionContext::new();
         context.sql("CREATE TABLE t AS VALUES (1)").await.unwrap();
         let dialect = context.copied_config().options().sql_parser.dialect;
-        for (text, least, most) in [
+        for (text, least, deepest) in [
             (format!("SELECT {sum} FROM t"), 500, 2_000),
             (format!("SELECT a IN (1, {sum}) FROM t"), 500, 2_000),
             (format!("SELECT a FROM t WHERE {either}"), 300, 3_000),
@@ -309,11 +309,11 @@ mod tests {
             (format!(r"SELECT E'it\'s', {sum} FROM t"), 500, 2_000),
             (format!("SELECT ((({part}) + {part}) + {part}) + {part} FROM t"), 400, 1_600),
         ] {
-            let estimate = levels_of_text(&text, &dialect);
-            assert!((least..=most).contains(&estimate), "{estimate} levels in {text}");
+            let estimate = text_depth(&text, &dialect);
+            assert!((least..=deepest).contains(&estimate), "{estimate} levels in {text}");
             let text = text.replace("a", "column1").replace("SELECT column1 FROM t -- it's", "SELECT column1 FROM t");
-            let plan = statement(estimate, context.state().create_logical_plan(&text)).await.unwrap();
-            assert!(levels(&plan).unwrap() <= estimate.max(2), "{text}");
+            let plan = with_statement_stack(estimate, context.state().create_logical_plan(&text)).await.unwrap();
+            assert!(plan_depth(&plan).unwrap() <= estimate.max(2), "{text}");
         }
     }
 }

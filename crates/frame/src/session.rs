@@ -14,8 +14,8 @@ use crate::functions::register_linked;
 use crate::plan::optimizer;
 use crate::progress::QueryProgress;
 use crate::read::csv::CsvTableFactory;
-use crate::read::json::JsonTablesFactory;
-use crate::read::tables::StatementTables;
+use crate::read::json::JsonFileFormatFactory;
+use crate::read::tables::ExternalTableFactory;
 use crate::semantics;
 use crate::settings::SessionSettings;
 use crate::sql::plan_text;
@@ -55,7 +55,7 @@ impl FrameSession {
             runtime,
             progress: Arc::clone(&progress),
         };
-        FrameSession { context: context(cluster, session), files, progress }
+        FrameSession { context: create_context(cluster, session), files, progress }
     }
 }
 
@@ -102,9 +102,9 @@ impl Frames {
     }
 }
 
-fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
+fn create_context(cluster: &Cluster, session: MeshSession) -> SessionContext {
     let mut state = semantics::with_rules(limit_folding(SessionStateBuilder::new()))
-        .with_config(config(cluster).with_extension(Arc::new(session.clone())))
+        .with_config(session_config(cluster).with_extension(Arc::new(session.clone())))
         .with_default_features()
         .with_runtime_env(Arc::clone(&session.runtime))
         .with_optimizer_rule(Arc::new(optimizer::SemiJoinsFirst))
@@ -112,8 +112,8 @@ fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
         .with_physical_optimizer_rules(optimizer::rules(session))
         .build();
     state.table_factories_mut().insert("CSV".to_owned(), Arc::new(CsvTableFactory::new(cluster)));
-    StatementTables::install(&mut state);
-    if let Err(error) = state.register_file_format(Arc::new(JsonTablesFactory::default()), true) {
+    ExternalTableFactory::install(&mut state);
+    if let Err(error) = state.register_file_format(Arc::new(JsonFileFormatFactory::default()), true) {
         tracing::error!(%error, "JSON is read by DataFusion's own reader");
     }
     if let Err(error) = register_linked(&mut state) {
@@ -122,7 +122,7 @@ fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
     SessionContext::new_with_state(state)
 }
 
-fn config(cluster: &Cluster) -> SessionConfig {
+fn session_config(cluster: &Cluster) -> SessionConfig {
     let mut config = SessionConfig::new()
         .with_target_partitions(partitions_for(cluster.nthreads()))
         .with_information_schema(true)

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_slice_has_its_texts_and_not_those_of_others() {
+    fn the_size_of_a_slice_counts_only_its_own_strings() {
         let texts: StringViewArray = (0..1000).map(|n| Some(format!("{n:0100}"))).collect();
         let list = ListArray::new(
             Arc::new(Field::new_list_field(DataType::Utf8View, true)),
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn decoded_batches_lie_where_their_encoding_is() {
+    fn decoding_does_not_copy_buffers() {
         let encoded = Encoded::of(&Batches::new((0..20).map(|number| batch(1000 * number)).collect())).unwrap();
         let [stream] = &*encoded.buffers else { panic!("{} buffers", encoded.buffers.len()) };
         let back: Batches = encoded.decode().unwrap();
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_stream_is_an_error() {
+    fn an_invalid_stream_is_an_error() {
         let stream = BatchStream { types: None, lengths: vec![100], bytes: vec![1_u8; 100].into() };
         let broken = Encoded::of(&Some(stream)).unwrap();
         assert!(broken.decode::<Batches>().is_err());

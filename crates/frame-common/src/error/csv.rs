@@ -21,7 +21,7 @@ pub enum CsvTableError {
     #[error(
         "{path}, line {line}: {value:?} in column {column} is not of type {data_type}; {}give the column another type (option types), or \
          skip bad rows",
-        remedy(.value)
+        value_advice(.value)
     )]
     Value {
         /// The file.
@@ -49,7 +49,7 @@ pub enum CsvTableError {
     #[error(
         "{path} has other columns than {first}{}{}{}; read them as separate tables, or combine them nevertheless \
          (option union_by_name)",
-        named(" it lacks ", .missing), named(" it adds ", .added),
+        list_columns(" it lacks ", .missing), list_columns(" it adds ", .added),
         if .missing.is_empty() && .added.is_empty() { ": their order differs" } else { "" }
     )]
     Columns {
@@ -152,7 +152,7 @@ pub enum CsvTableError {
 }
 
 /// The advice for a string that is not a number: an option to read it as one, or as NULL.
-fn remedy(value: &str) -> &'static str {
+fn value_advice(value: &str) -> &'static str {
     match value.bytes().any(|byte| byte.is_ascii_digit()) {
         true if value.contains([',', '.']) => {
             "set the decimal separator (option decimal) and the thousands separator (option thousands), "
@@ -162,7 +162,7 @@ fn remedy(value: &str) -> &'static str {
     }
 }
 
-fn named(what: &str, columns: &[String]) -> String {
+fn list_columns(what: &str, columns: &[String]) -> String {
     if columns.is_empty() { String::new() } else { format!(",{what}{}", columns.join(", ")) }
 }
 

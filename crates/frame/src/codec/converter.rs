@@ -35,7 +35,7 @@ use datafusion_proto::protobuf::{
 };
 use prost::Message;
 
-use super::messages::{ExtensionNode, malformed};
+use super::messages::{ExtensionNode, malformed_plan};
 use super::scalars;
 use super::substitutes::{restore_call, substitute_call, substitute_opaque};
 use crate::exec::value_size::with_checked_operands;
@@ -90,11 +90,11 @@ impl PlanEncoder {
     }
 
     /// Runs `encode` one level deeper. The returned flag is true if its message must be embedded as bytes.
-    fn level<T>(&self, encode: impl FnOnce() -> Result<T>) -> Result<(T, bool)> {
+    fn nested<T>(&self, encode: impl FnOnce() -> Result<T>) -> Result<(T, bool)> {
         let levels = self.levels.get();
         let is_encoded = levels == LEVELS_MAX;
         self.levels.set(if is_encoded { 1 } else { levels + 1 });
-        let encoded = recursion::step(encode);
+        let encoded = recursion::grow_stack(encode);
         self.levels.set(levels);
         Ok((encoded?, is_encoded))
     }
@@ -128,11 +128,11 @@ impl PlanEncoder {
             return Ok(extension_expr(ExprNode { encoded, field, ..ExprNode::default() }, Vec::new()));
         }
         let mut node = serialize_physical_expr_with_converter(expr, codec, self)?;
-        node.expr_id = node.expr_id.map(|id| self.number_of(id));
+        node.expr_id = node.expr_id.map(|id| self.renumber_filter(id));
         if let (Some(subquery), Some(ExprType::ScalarSubquery(message))) =
             (expr.downcast_ref::<ScalarSubqueryExpr>(), &node.expr_type)
         {
-            self.needs(subquery.results(), message.index as usize)?;
+            self.record_subquery(subquery.results(), message.index as usize)?;
         }
         Ok(match ExprNode::extra_of(expr)? {
             Some(extra) => extension_expr(extra, vec![node]),
@@ -141,16 +141,16 @@ impl PlanEncoder {
     }
 
     /// Renumbers a dynamic filter for this encoding. Process-wide ids would make identical plans differ.
-    fn number_of(&self, id: u64) -> u64 {
+    fn renumber_filter(&self, id: u64) -> u64 {
         let mut known = self.filters.borrow_mut();
-        let place = known.iter().position(|known| *known == id);
-        place.unwrap_or_else(|| {
+        let index = known.iter().position(|known| *known == id);
+        index.unwrap_or_else(|| {
             known.push(id);
             known.len() - 1
         }) as u64
     }
 
-    fn needs(&self, results: &ScalarSubqueryResults, index: usize) -> Result<()> {
+    fn record_subquery(&self, results: &ScalarSubqueryResults, index: usize) -> Result<()> {
         let mut known = self.subqueries.borrow_mut();
         let known = known.get_or_insert_with(|| Subqueries { results: results.clone(), indices: BTreeSet::new() });
         if !ScalarSubqueryResults::ptr_eq(&known.results, results) {
@@ -168,7 +168,7 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
         plan: &Arc<dyn ExecutionPlan>,
         codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalPlanNode> {
-        let (node, is_encoded) = self.level(|| self.plan(plan, codec))?;
+        let (node, is_encoded) = self.nested(|| self.plan(plan, codec))?;
         Ok(match is_encoded {
             true => extension(ExtensionNode::of_encoded(node.encode_to_vec()), Vec::new()),
             false => node,
@@ -180,7 +180,7 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
         expr: &Arc<dyn PhysicalExpr>,
         codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
-        let (node, is_encoded) = self.level(|| self.expr(expr, codec))?;
+        let (node, is_encoded) = self.nested(|| self.expr(expr, codec))?;
         Ok(match is_encoded {
             true => extension_expr(ExprNode { encoded: Some(node.encode_to_vec()), ..ExprNode::default() }, Vec::new()),
             false => node,
@@ -227,7 +227,7 @@ impl PhysicalProtoConverterExtension for PlanDecoder {
         node: &PhysicalPlanNode,
         context: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        recursion::step(|| node.try_into_physical_plan_with_context(context, self))
+        recursion::grow_stack(|| node.try_into_physical_plan_with_context(context, self))
     }
 
     fn proto_to_physical_expr(
@@ -237,7 +237,7 @@ impl PhysicalProtoConverterExtension for PlanDecoder {
         context: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
         let is_child = self.is_in_expr.replace(true);
-        let expr = recursion::step(|| parse_physical_expr_with_converter(node, schema, context, self));
+        let expr = recursion::grow_stack(|| parse_physical_expr_with_converter(node, schema, context, self));
         self.is_in_expr.set(is_child);
         let expr = if self.is_for_task { with_checked_operands(with_lazy_terms(expr?), !is_child)? } else { expr? };
         let Some(id) = node.expr_id else { return Ok(expr) };
@@ -287,8 +287,9 @@ fn is_encoded_in_full(literal: &Literal) -> bool {
         value.data_type(),
         DataType::Boolean | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Utf8 | DataType::Utf8View
     );
-    let again = || ScalarValue::try_from(&protobuf::ScalarValue::try_from(value).ok()?).ok();
-    is_plain || again().is_some_and(|again| again.data_type() == value.data_type() && again == *value)
+    let round_trip = || ScalarValue::try_from(&protobuf::ScalarValue::try_from(value).ok()?).ok();
+    is_plain
+        || round_trip().is_some_and(|round_trip| round_trip.data_type() == value.data_type() && round_trip == *value)
 }
 
 /// True for the column to which DataFusion rewrites `file_row_index()`.
@@ -336,7 +337,8 @@ impl ExprNode {
         decode: impl FnOnce(&PhysicalExprNode) -> Result<Arc<dyn PhysicalExpr>>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
         if let Some(encoded) = self.encoded {
-            let node = PhysicalExprNode::decode(encoded.as_slice()).map_err(|error| malformed(&error.to_string()))?;
+            let node =
+                PhysicalExprNode::decode(encoded.as_slice()).map_err(|error| malformed_plan(&error.to_string()))?;
             return match &self.field {
                 Some(field) => restore_call(&decode(&node)?, field_of(field)?),
                 None => decode(&node),
@@ -344,11 +346,11 @@ impl ExprNode {
         }
         if let Some(literal) = self.literal {
             let [(field, value)] = <[_; 1]>::try_from(scalars::decode(&literal)?)
-                .map_err(|_| malformed("a literal must have one value"))?;
+                .map_err(|_| malformed_plan("a literal must have one value"))?;
             let metadata = Some(FieldMetadata::new_from_field(&field)).filter(|metadata| !metadata.is_empty());
             return Ok(Arc::new(Literal::new_with_metadata(value, metadata)));
         }
-        let [expr] = inputs else { return Err(malformed("an extension of an expression needs one input")) };
+        let [expr] = inputs else { return Err(malformed_plan("an extension of an expression needs one input")) };
         let field = self.field.as_ref().map(field_of).transpose()?;
         if let Some(cast) = expr.downcast_ref::<CastExpr>() {
             let input = Arc::clone(cast.expr());
@@ -367,14 +369,14 @@ impl ExprNode {
                 Arc::new(function.config_options().clone()),
             )));
         }
-        Err(malformed("an extension of an expression that is neither a cast nor a function"))
+        Err(malformed_plan("an extension of an expression that is neither a cast nor a function"))
     }
 }
 
 fn field_of(schema: &protobuf::Schema) -> Result<FieldRef> {
     let schema = Schema::try_from(schema)?;
     let field: Option<&Arc<Field>> = schema.fields().first();
-    field.cloned().ok_or_else(|| malformed("an expression without a field"))
+    field.cloned().ok_or_else(|| malformed_plan("an expression without a field"))
 }
 
 /// The functions of a window operator; none for other operators.
@@ -383,7 +385,7 @@ pub(crate) fn window_exprs(plan: &Arc<dyn ExecutionPlan>) -> &[Arc<dyn WindowExp
     bounded.or_else(|| plan.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr)).unwrap_or_default()
 }
 
-pub(crate) fn function_of(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUDFExpr> {
+pub(crate) fn window_function_of(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUDFExpr> {
     expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()
 }
 
@@ -392,7 +394,7 @@ pub(crate) fn function_of(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUDFExpr> 
 fn set_window_flags(exprs: &[Arc<dyn WindowExpr>], window: &mut WindowAggExecNode) -> Result<Vec<u32>> {
     let mut reversed = Vec::new();
     for (number, (expr, message)) in exprs.iter().zip(&mut window.window_expr).enumerate() {
-        let Some(function) = function_of(expr) else { continue };
+        let Some(function) = window_function_of(expr) else { continue };
         let cannot = || {
             let what = format!("the window function {} cannot be sent to workers", expr.name());
             DataFusionError::NotImplemented(what)
@@ -432,8 +434,11 @@ impl WindowFlags {
 }
 
 /// Reverses the functions with these indices of a window operator.
-pub(crate) fn reverse(plan: &Arc<dyn ExecutionPlan>, numbers: &[u32]) -> Result<Arc<dyn ExecutionPlan>> {
-    let cannot = || malformed("a window function that cannot be reversed");
+pub(crate) fn reverse_window_functions(
+    plan: &Arc<dyn ExecutionPlan>,
+    numbers: &[u32],
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let cannot = || malformed_plan("a window function that cannot be reversed");
     let exprs = window_exprs(plan).iter().enumerate().map(|(number, expr)| {
         if !numbers.contains(&(number as u32)) {
             return Ok(Arc::clone(expr));

@@ -12,8 +12,8 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
-use crate::plan::node_macros::unchanging;
-use crate::read::json::{JsonRows, JsonScanOptions};
+use crate::plan::node_macros::fixed_node_methods;
+use crate::read::json::{JsonFileSource, JsonScanOptions};
 use crate::read::parquet_adapter::{LakeScan, needs_readers, with_readers};
 
 /// A file scan and its extra options.
@@ -38,13 +38,13 @@ impl ScanExec {
     /// # Errors
     /// The scan reads the Arrow IPC stream format, which the encoding cannot distinguish from the file format.
     pub(crate) fn wrap(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<ScanExec>> {
-        let Some(scan) = config_of(plan) else { return Ok(None) };
+        let Some(scan) = file_scan_config(plan) else { return Ok(None) };
         if scan.file_source.file_type() == "arrow_stream" {
             let what = "workers can read Arrow IPC files, but not IPC streams".to_owned();
             return Err(DataFusionError::NotImplemented(what));
         }
         let compression = scan.file_compression_type;
-        let json = JsonRows::options_of(&*scan.file_source);
+        let json = JsonFileSource::options_of(&*scan.file_source);
         if compression == FileCompressionType::UNCOMPRESSED && json.is_none() && !needs_readers(scan) {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl ScanExec {
         let scan = match json {
             None => Arc::clone(plan),
             Some(_) => {
-                let source = JsonRows::plain(&*scan.file_source)?;
+                let source = JsonFileSource::datafusion_source(&*scan.file_source)?;
                 DataSourceExec::from_data_source(FileScanConfigBuilder::from(scan.clone()).with_source(source).build())
             }
         };
@@ -67,11 +67,11 @@ impl ScanOptions {
     /// Adds the options to the decoded scan.
     pub(crate) fn restore(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let no_files = || DataFusionError::Plan("the plan sent as a scan of files is another node".to_owned());
-        let scan = config_of(plan).ok_or_else(no_files)?;
+        let scan = file_scan_config(plan).ok_or_else(no_files)?;
         let mut restored = FileScanConfigBuilder::from(scan.clone())
             .with_file_compression_type(FileCompressionType::from_str(&self.compression)?);
         if let Some(options) = self.json {
-            restored = restored.with_source(Arc::new(JsonRows::of(&*scan.file_source, options)));
+            restored = restored.with_source(Arc::new(JsonFileSource::of(&*scan.file_source, options)));
         }
         if let Some(lake) = &self.lake {
             restored = restored.with_file_groups(lake.attach(scan)?);
@@ -81,7 +81,7 @@ impl ScanOptions {
 }
 
 /// The configuration of a scan of files; `None` for other plan nodes.
-pub(crate) fn config_of(plan: &Arc<dyn ExecutionPlan>) -> Option<&FileScanConfig> {
+pub(crate) fn file_scan_config(plan: &Arc<dyn ExecutionPlan>) -> Option<&FileScanConfig> {
     plan.downcast_ref::<DataSourceExec>()?.data_source().downcast_ref::<FileScanConfig>()
 }
 
@@ -104,7 +104,7 @@ impl ExecutionPlan for ScanExec {
         Vec::new()
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         self.scan.execute(partition, context)

@@ -96,6 +96,6 @@ pub(crate) struct OrderingNode {
     pub(crate) exprs: Vec<protobuf::PhysicalSortExprNode>,
 }
 
-pub(crate) fn malformed(what: &str) -> DataFusionError {
+pub(crate) fn malformed_plan(what: &str) -> DataFusionError {
     DataFusionError::Plan(format!("the plan of a stage is malformed: {what}"))
 }

@@ -42,9 +42,9 @@ use datafusion_proto::physical_plan::{
 use datafusion_proto::protobuf;
 use prost::Message;
 
-use self::converter::{ExprNode, PlanDecoder, PlanEncoder, Subqueries, reverse};
+use self::converter::{ExprNode, PlanDecoder, PlanEncoder, Subqueries, reverse_window_functions};
 use self::file_scan::{ScanExec, ScanOptions};
-use self::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode, ScanNode, malformed};
+use self::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode, ScanNode, malformed_plan};
 use self::substitutes::restore_opaque;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
 use crate::plan::key_filters::{KeyFilterExec, KeySetExec};
@@ -70,7 +70,7 @@ pub(crate) struct EncodedPlan {
 /// # Errors
 /// A node cannot be encoded. `round_trip` detects nodes that encode, but lose information.
 pub(crate) fn encode(plan: &Arc<dyn ExecutionPlan>) -> Result<EncodedPlan> {
-    let plan = Arc::clone(plan).transform_up(sendable).data()?;
+    let plan = Arc::clone(plan).transform_up(make_encodable).data()?;
     let (encoder, codec) = (PlanEncoder::default(), FrameCodec::default());
     let node = encoder.execution_plan_to_proto(&plan, &codec).map_err(|error| match codec.refused.into_inner() {
         Some(refused) => error.context(refused),
@@ -136,7 +136,7 @@ impl EncodedPlan {
 }
 
 /// Replaces a node whose encoding would be lossy with an equivalent one.
-fn sendable(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn make_encodable(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     if let Some(scan) = ScanExec::wrap(&plan)? {
         return Ok(Transformed::yes(Arc::new(scan)));
     }
@@ -157,20 +157,20 @@ fn sendable(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Executio
 
 /// Decodes a plan. `context` has the functions that it names.
 pub(crate) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-    let (length, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("it is too short"))?;
+    let (length, rest) = bytes.split_first_chunk().ok_or_else(|| malformed_plan("it is too short"))?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed("it is truncated"))?;
+    let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed_plan("it is truncated"))?;
     if values.is_empty() {
         return FrameCodec::default().plan_with(plan, context, &PlanDecoder::for_task());
     }
     let mut indexed = Vec::new();
     for (field, value) in scalars::decode(values)? {
-        let index = field.name().parse::<u32>().map_err(|_| malformed("a value without a number"))?;
+        let index = field.name().parse::<u32>().map_err(|_| malformed_plan("a value without a number"))?;
         indexed.push((index as usize, value));
     }
     let count = indexed.iter().map(|(index, _)| index + 1).max().unwrap_or_default();
     if count > SUBQUERIES_MAX {
-        return Err(malformed("it has too many subqueries"));
+        return Err(malformed_plan("it has too many subqueries"));
     }
     let results = ScalarSubqueryResults::new(count);
     for (index, value) in indexed {
@@ -213,12 +213,12 @@ impl FrameCodec {
         context: &TaskContext,
         converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let node = protobuf::PhysicalPlanNode::decode(bytes).map_err(|error| malformed(&error.to_string()))?;
+        let node = protobuf::PhysicalPlanNode::decode(bytes).map_err(|error| malformed_plan(&error.to_string()))?;
         converter.proto_to_execution_plan(&node, &self.context(context))
     }
 }
 
-const READS: [ExchangeRead; 4] =
+const EXCHANGE_READS: [ExchangeRead; 4] =
     [ExchangeRead::Part, ExchangeRead::MergePart, ExchangeRead::Gather, ExchangeRead::Each];
 
 fn unknown_function(name: &str) -> DataFusionError {
@@ -252,7 +252,7 @@ impl PhysicalExtensionCodec for FrameCodec {
             encoded.exchange = Some(ExchangeNode {
                 exchange: source.exchange,
                 outputs: source.outputs,
-                read: READS.iter().position(|read| *read == source.read).unwrap_or_default() as u32,
+                read: EXCHANGE_READS.iter().position(|read| *read == source.read).unwrap_or_default() as u32,
                 schema: Some(node.schema().as_ref().try_into()?),
                 partitioning: Some(serialize_partitioning(source.properties().output_partitioning(), self, converter)?),
                 orderings: equivalence.oeq_class().iter().map(sort_exprs).collect::<Result<_>>()?,
@@ -292,16 +292,16 @@ impl PhysicalExtensionCodec for FrameCodec {
         context: &TaskContext,
         converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let node = ExtensionNode::decode(buf).map_err(|error| malformed(&error.to_string()))?;
+        let node = ExtensionNode::decode(buf).map_err(|error| malformed_plan(&error.to_string()))?;
         if let Some(scan) = node.csv {
             return CsvScanExec::decode(&scan, context);
         }
         if let Some(ScanNode { scan, compression, json, lake }) = node.scan {
             let scan = self.plan_with(&scan, context, converter)?;
             let json = json.as_deref().map(postcard::from_bytes).transpose();
-            let json = json.map_err(|error| malformed(&error.to_string()))?;
+            let json = json.map_err(|error| malformed_plan(&error.to_string()))?;
             let lake = lake.as_deref().map(postcard::from_bytes).transpose();
-            let lake = lake.map_err(|error| malformed(&error.to_string()))?;
+            let lake = lake.map_err(|error| malformed_plan(&error.to_string()))?;
             return ScanOptions { compression, json, lake }.restore(&scan);
         }
         if let Some(plan) = node.encoded {
@@ -310,24 +310,24 @@ impl PhysicalExtensionCodec for FrameCodec {
         }
         if !node.reversed.is_empty() {
             let [window] = inputs else {
-                return Err(malformed("reversed functions need one window operator as input"));
+                return Err(malformed_plan("reversed functions need one window operator as input"));
             };
-            return reverse(window, &node.reversed);
+            return reverse_window_functions(window, &node.reversed);
         }
         if let Some(sink) = node.write {
-            let [input] = inputs else { return Err(malformed("a write of files needs one input")) };
+            let [input] = inputs else { return Err(malformed_plan("a write of files needs one input")) };
             let write = WriteFilesExec::of(decode(&sink, context)?, Arc::clone(input))?;
-            return Ok(Arc::new(write.ok_or_else(|| malformed("a write without a sink of files"))?));
+            return Ok(Arc::new(write.ok_or_else(|| malformed_plan("a write without a sink of files"))?));
         }
         if let Some(column) = node.key.map(|column| column as usize) {
             return Ok(match inputs {
                 [input] => Arc::new(KeySetExec::try_new(Arc::clone(input), column)?),
                 [keys, input] => Arc::new(KeyFilterExec::try_new(Arc::clone(keys), Arc::clone(input), column)?),
-                _ => return Err(malformed("an operator of keys needs one or two inputs")),
+                _ => return Err(malformed_plan("an operator of keys needs one or two inputs")),
             });
         }
-        let Some(source) = node.exchange else { return Err(malformed("an extension node of no known kind")) };
-        let schema: Schema = source.schema.as_ref().ok_or_else(|| malformed("no schema"))?.try_into()?;
+        let Some(source) = node.exchange else { return Err(malformed_plan("an extension node of no known kind")) };
+        let schema: Schema = source.schema.as_ref().ok_or_else(|| malformed_plan("no schema"))?.try_into()?;
         let schema = Arc::new(schema);
         let context = self.context(context);
         let partitioning = parse_protobuf_partitioning(source.partitioning.as_ref(), &context, &schema, converter)?;
@@ -363,9 +363,11 @@ impl PhysicalExtensionCodec for FrameCodec {
         Ok(Arc::new(ExchangeSourceExec::new(
             source.exchange,
             source.outputs,
-            *READS.get(source.read as usize).ok_or_else(|| malformed("an unknown way to read an exchange"))?,
+            *EXCHANGE_READS
+                .get(source.read as usize)
+                .ok_or_else(|| malformed_plan("an unknown way to read an exchange"))?,
             equivalence,
-            partitioning.ok_or_else(|| malformed("no partitioning"))?,
+            partitioning.ok_or_else(|| malformed_plan("no partitioning"))?,
         )))
     }
 
@@ -396,7 +398,7 @@ impl PhysicalExtensionCodec for FrameCodec {
         inputs: &[Arc<dyn PhysicalExpr>],
         context: &PhysicalExprDecodeCtx<'_>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
-        let node = ExprNode::decode(buf).map_err(|error| malformed(&error.to_string()))?;
+        let node = ExprNode::decode(buf).map_err(|error| malformed_plan(&error.to_string()))?;
         node.restore(inputs, |node| context.decode(node))
     }
 }

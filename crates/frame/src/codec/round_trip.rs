@@ -25,28 +25,32 @@ use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr, ScalarFunctionEx
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, WindowExpr};
 
-use super::converter::{WindowFlags, function_of, window_exprs};
+use super::converter::{WindowFlags, window_exprs, window_function_of};
 use super::{EncodedPlan, encode};
 use crate::exec::slice::orders_of;
 use crate::read::csv::CsvScanExec;
 
 /// The largest encoding that is compared in full. Larger ones are mostly file lists or table data.
-const WHOLE_BYTES_MAX: usize = 64 << 10;
+const FULL_CHECK_BYTES_MAX: usize = 64 << 10;
 
 /// Checks that a plan survives encoding and decoding. `context` must match a worker's.
 ///
 /// # Errors
 /// [`DataFusionError::NotImplemented`] names the operator and the part of it that would be lost.
-pub(crate) fn check(plan: &Arc<dyn ExecutionPlan>, encoded: &EncodedPlan, context: &TaskContext) -> Result<()> {
-    if encoded.len() <= WHOLE_BYTES_MAX {
+pub(crate) fn check_round_trip(
+    plan: &Arc<dyn ExecutionPlan>,
+    encoded: &EncodedPlan,
+    context: &TaskContext,
+) -> Result<()> {
+    if encoded.len() <= FULL_CHECK_BYTES_MAX {
         return compare(plan, &encoded.decode(context)?);
     }
-    let sample = Arc::clone(plan).transform_up(sampled).data()?;
+    let sample = Arc::clone(plan).transform_up(shrink_scan).data()?;
     compare(&sample, &encode(&sample)?.decode(context)?)
 }
 
 /// Reduces a scan to one file, or to an empty table.
-fn sampled(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn shrink_scan(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     if let Some(scan) = plan.downcast_ref::<CsvScanExec>() {
         return Ok(Transformed::yes(scan.slice(0)?));
     }
@@ -69,52 +73,57 @@ fn sampled(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execution
     Ok(Transformed::no(plan))
 }
 
-fn compare(sent: &Arc<dyn ExecutionPlan>, got: &Arc<dyn ExecutionPlan>) -> Result<()> {
-    let mut pairs = vec![(sent, got)];
-    while let Some((sent, got)) = pairs.pop() {
-        if let Some(lost) = difference(sent, got)? {
-            let what = format!("{lost} of {} would be lost on the way to workers", sent.name());
+fn compare(original: &Arc<dyn ExecutionPlan>, decoded: &Arc<dyn ExecutionPlan>) -> Result<()> {
+    let mut pairs = vec![(original, decoded)];
+    while let Some((original, decoded)) = pairs.pop() {
+        if let Some(lost) = first_difference(original, decoded)? {
+            let what = format!("{lost} of {} would be lost when the plan is encoded for workers", original.name());
             return Err(DataFusionError::NotImplemented(what));
         }
-        pairs.extend(sent.children().into_iter().zip(got.children()));
+        pairs.extend(original.children().into_iter().zip(decoded.children()));
     }
     Ok(())
 }
 
 /// The first part of an operator that differs, apart from its inputs.
-fn difference(sent: &Arc<dyn ExecutionPlan>, got: &Arc<dyn ExecutionPlan>) -> Result<Option<&'static str>> {
-    if sent.name() != got.name() || sent.children().len() != got.children().len() {
+fn first_difference(
+    original: &Arc<dyn ExecutionPlan>,
+    decoded: &Arc<dyn ExecutionPlan>,
+) -> Result<Option<&'static str>> {
+    if original.name() != decoded.name() || original.children().len() != decoded.children().len() {
         return Ok(Some("the kind"));
     }
-    if sent.schema() != got.schema() {
+    if original.schema() != decoded.schema() {
         return Ok(Some("the columns' types"));
     }
-    if sent.output_partitioning().partition_count() != got.output_partitioning().partition_count() {
+    if original.output_partitioning().partition_count() != decoded.output_partitioning().partition_count() {
         return Ok(Some("the partitions"));
     }
-    if sent.fetch() != got.fetch() {
+    if original.fetch() != decoded.fetch() {
         return Ok(Some("the limit"));
     }
-    if !are_same(&exprs(sent)?, &exprs(got)?)? {
+    if !are_same(&exprs(original)?, &exprs(decoded)?)? {
         return Ok(Some("an expression"));
     }
-    for (sent, got) in window_exprs(sent).iter().zip(window_exprs(got)) {
-        if !is_same_window(sent, got)? {
+    for (original, decoded) in window_exprs(original).iter().zip(window_exprs(decoded)) {
+        if !is_same_window(original, decoded)? {
             return Ok(Some("a window function"));
         }
     }
-    if let (Some(sent), Some(got)) = (sent.downcast_ref::<AggregateExec>(), got.downcast_ref::<AggregateExec>()) {
-        for (sent, got) in sent.aggr_expr().iter().zip(got.aggr_expr()) {
-            if !is_same_aggregate(sent, got)? {
+    if let (Some(original), Some(decoded)) =
+        (original.downcast_ref::<AggregateExec>(), decoded.downcast_ref::<AggregateExec>())
+    {
+        for (original, decoded) in original.aggr_expr().iter().zip(decoded.aggr_expr()) {
+            if !is_same_aggregate(original, decoded)? {
                 return Ok(Some("an aggregate function"));
             }
         }
-        if words(sent.group_expr()) != words(got.group_expr()) {
+        if debug_hash(original.group_expr()) != debug_hash(decoded.group_expr()) {
             return Ok(Some("a grouping"));
         }
     }
     // The text of a scan depends on its files, and its expressions were compared above.
-    let is_same = sent.is::<DataSourceExec>() || shown(sent) == shown(got);
+    let is_same = original.is::<DataSourceExec>() || explain_hash(original) == explain_hash(decoded);
     Ok((!is_same).then_some("an option"))
 }
 
@@ -128,12 +137,12 @@ fn exprs(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
 }
 
 /// Compares lists of expressions. Lists of different lengths differ.
-fn are_same(sent: &[Arc<dyn PhysicalExpr>], got: &[Arc<dyn PhysicalExpr>]) -> Result<bool> {
-    if sent.len() != got.len() {
+fn are_same(original: &[Arc<dyn PhysicalExpr>], decoded: &[Arc<dyn PhysicalExpr>]) -> Result<bool> {
+    if original.len() != decoded.len() {
         return Ok(false);
     }
-    for (sent, got) in sent.iter().zip(got) {
-        if comparable(sent)? != comparable(got)? {
+    for (original, decoded) in original.iter().zip(decoded) {
+        if normalize_expr(original)? != normalize_expr(decoded)? {
             return Ok(false);
         }
     }
@@ -141,12 +150,12 @@ fn are_same(sent: &[Arc<dyn PhysicalExpr>], got: &[Arc<dyn PhysicalExpr>]) -> Re
 }
 
 /// An expression, and a [`debug_hash`] of each function that it calls.
-type Comparable = (Arc<dyn PhysicalExpr>, Vec<(u64, u64)>);
+type NormalizedExpr = (Arc<dyn PhysicalExpr>, Vec<(u64, u64)>);
 
 /// Normalizes an expression for comparison. A dynamic filter, which never equals another, becomes a literal, and
 /// functions lose the session's settings, which are slow to compare. Decoded functions are different objects, so they
 /// are compared by their `Debug` output.
-fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
+fn normalize_expr(expr: &Arc<dyn PhysicalExpr>) -> Result<NormalizedExpr> {
     static SETTINGS: OnceLock<Arc<ConfigOptions>> = OnceLock::new();
     let mut functions = Vec::new();
     let replaced = Arc::clone(expr).transform_up(|expr| {
@@ -154,7 +163,7 @@ fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
             return Ok(Transformed::yes(Arc::new(Literal::new(ScalarValue::Boolean(Some(true)))) as _));
         }
         let Some(function) = expr.downcast_ref::<ScalarFunctionExpr>() else { return Ok(Transformed::no(expr)) };
-        functions.push(words(function.fun().inner()));
+        functions.push(debug_hash(function.fun().inner()));
         let function = ScalarFunctionExpr::new(
             function.name(),
             nullif(),
@@ -167,42 +176,46 @@ fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
     Ok((replaced.data()?, functions))
 }
 
-fn is_same_aggregate(sent: &AggregateFunctionExpr, got: &AggregateFunctionExpr) -> Result<bool> {
+fn is_same_aggregate(original: &AggregateFunctionExpr, decoded: &AggregateFunctionExpr) -> Result<bool> {
     let flags = |expr: &AggregateFunctionExpr| (expr.is_distinct(), expr.ignore_nulls(), expr.is_reversed());
-    Ok(sent.name() == got.name()
-        && flags(sent) == flags(got)
-        && sent.field().data_type() == got.field().data_type()
-        && words_of_aggregate(sent.fun()) == words_of_aggregate(got.fun())
-        && is_same_order(sent.order_bys(), got.order_bys())?
-        && are_same(&sent.expressions(), &got.expressions())?)
+    Ok(original.name() == decoded.name()
+        && flags(original) == flags(decoded)
+        && original.field().data_type() == decoded.field().data_type()
+        && aggregate_hash(original.fun()) == aggregate_hash(decoded.fun())
+        && is_same_order(original.order_bys(), decoded.order_bys())?
+        && are_same(&original.expressions(), &decoded.expressions())?)
 }
 
 /// Hashes an aggregate function's `Debug` output, without its input order, which the worker derives again.
-fn words_of_aggregate(function: &AggregateUDF) -> (u64, u64) {
+fn aggregate_hash(function: &AggregateUDF) -> (u64, u64) {
     let unordered = function.clone().with_beneficial_ordering(false).ok().flatten();
-    words(unordered.as_ref().unwrap_or(function).inner())
+    debug_hash(unordered.as_ref().unwrap_or(function).inner())
 }
 
-fn is_same_window(sent: &Arc<dyn WindowExpr>, got: &Arc<dyn WindowExpr>) -> Result<bool> {
-    if sent.name() != got.name()
-        || sent.get_window_frame() != got.get_window_frame()
-        || !is_same_order(sent.order_by(), got.order_by())?
+fn is_same_window(original: &Arc<dyn WindowExpr>, decoded: &Arc<dyn WindowExpr>) -> Result<bool> {
+    if original.name() != decoded.name()
+        || original.get_window_frame() != decoded.get_window_frame()
+        || !is_same_order(original.order_by(), decoded.order_by())?
     {
         return Ok(false);
     }
-    if let (Some(sent_aggregate), Some(got_aggregate)) = (aggregate_of(sent), aggregate_of(got)) {
-        return Ok(has_filter(sent) == has_filter(got) && is_same_aggregate(sent_aggregate, got_aggregate)?);
+    if let (Some(original_aggregate), Some(decoded_aggregate)) = (aggregate_of(original), aggregate_of(decoded)) {
+        return Ok(
+            has_filter(original) == has_filter(decoded) && is_same_aggregate(original_aggregate, decoded_aggregate)?
+        );
     }
-    let (Some(sent), Some(got)) = (function_of(sent), function_of(got)) else { return Ok(false) };
-    Ok(words(sent.fun().inner()) == words(got.fun().inner())
-        && WindowFlags::of(sent) == WindowFlags::of(got)
-        && are_same(sent.args(), got.args())?)
+    let (Some(original), Some(decoded)) = (window_function_of(original), window_function_of(decoded)) else {
+        return Ok(false);
+    };
+    Ok(debug_hash(original.fun().inner()) == debug_hash(decoded.fun().inner())
+        && WindowFlags::of(original) == WindowFlags::of(decoded)
+        && are_same(original.args(), decoded.args())?)
 }
 
-fn is_same_order(sent: &[PhysicalSortExpr], got: &[PhysicalSortExpr]) -> Result<bool> {
+fn is_same_order(original: &[PhysicalSortExpr], decoded: &[PhysicalSortExpr]) -> Result<bool> {
     let exprs = |order: &[PhysicalSortExpr]| order.iter().map(|by| Arc::clone(&by.expr)).collect::<Vec<_>>();
-    let is_same = sent.iter().map(|by| by.options).eq(got.iter().map(|by| by.options));
-    Ok(is_same && are_same(&exprs(sent), &exprs(got))?)
+    let is_same = original.iter().map(|by| by.options).eq(decoded.iter().map(|by| by.options));
+    Ok(is_same && are_same(&exprs(original), &exprs(decoded))?)
 }
 
 pub(crate) fn aggregate_of(expr: &Arc<dyn WindowExpr>) -> Option<&AggregateFunctionExpr> {
@@ -217,11 +230,11 @@ fn has_filter(expr: &Arc<dyn WindowExpr>) -> bool {
 }
 
 /// Hashes an operator's `EXPLAIN` line, without its input order, which the worker derives again.
-fn shown(plan: &Arc<dyn ExecutionPlan>) -> (u64, u64) {
-    const FOUND_OUT: [&str; 2] = [", maintains_sort_order=", ", sort_prefix="];
+fn explain_hash(plan: &Arc<dyn ExecutionPlan>) -> (u64, u64) {
+    const DERIVED_FIELDS: [&str; 2] = [", maintains_sort_order=", ", sort_prefix="];
     let text = format!("{:?}", OperatorText(plan));
-    let end = FOUND_OUT.into_iter().filter_map(|found| text.find(found)).min();
-    words(&text[..end.unwrap_or(text.len())])
+    let end = DERIVED_FIELDS.into_iter().filter_map(|found| text.find(found)).min();
+    debug_hash(&text[..end.unwrap_or(text.len())])
 }
 
 struct OperatorText<'a>(&'a Arc<dyn ExecutionPlan>);
@@ -234,23 +247,23 @@ impl Debug for OperatorText<'_> {
 
 /// The sum of the hashes of the tokens in a value's `Debug` output, and their count. The hash ignores token order,
 /// because metadata is stored in hash maps.
-fn words<T: Debug + ?Sized>(value: &T) -> (u64, u64) {
+fn debug_hash<T: Debug + ?Sized>(value: &T) -> (u64, u64) {
     static HASHER: OnceLock<RandomState> = OnceLock::new();
-    let mut words = Words { hasher: HASHER.get_or_init(RandomState::new), word: String::new(), sum: 0, count: 0 };
+    let mut words = TokenHasher { hasher: HASHER.get_or_init(RandomState::new), word: String::new(), sum: 0, count: 0 };
     // Writing to a `TokenHasher` never fails.
     let _ = write!(words, "{value:?}");
     words.end();
     (words.sum, words.count)
 }
 
-struct Words<'a> {
+struct TokenHasher<'a> {
     hasher: &'a RandomState,
     word: String,
     sum: u64,
     count: u64,
 }
 
-impl Words<'_> {
+impl TokenHasher<'_> {
     fn end(&mut self) {
         self.sum = self.sum.wrapping_add(self.hasher.hash_one(&self.word));
         self.count += 1;
@@ -258,7 +271,7 @@ impl Words<'_> {
     }
 }
 
-impl Write for Words<'_> {
+impl Write for TokenHasher<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for (number, part) in text.split([',', '{', '}', '(', ')', '[', ']']).enumerate() {
             if number > 0 {
@@ -289,8 +302,8 @@ mod tests {
         context.register_table("t", Arc::new(table)).unwrap();
         let plan = context.sql("SELECT b FROM t").await.unwrap().create_physical_plan().await.unwrap();
         let encoded = encode(&plan).unwrap();
-        assert!(encoded.len() > WHOLE_BYTES_MAX);
-        check(&plan, &encoded, &context.task_ctx()).unwrap();
+        assert!(encoded.len() > FULL_CHECK_BYTES_MAX);
+        check_round_trip(&plan, &encoded, &context.task_ctx()).unwrap();
         slice(&plan, 1).unwrap();
     }
 }

@@ -20,7 +20,7 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 
-use super::messages::malformed;
+use super::messages::malformed_plan;
 use crate::semantics::{CheckedOperator, OpaqueExec, opaque_function};
 use crate::sql::chains::chain_function;
 
@@ -44,7 +44,7 @@ pub(crate) fn substitute_call(call: &ScalarFunctionExpr) -> Option<Arc<dyn Physi
 
 /// The reverse of [`substitute_call`], for a call with this return field.
 pub(crate) fn restore_call(substitute: &Arc<dyn PhysicalExpr>, field: FieldRef) -> Result<Arc<dyn PhysicalExpr>> {
-    let unknown = || malformed("an unknown substitute of a function");
+    let unknown = || malformed_plan("an unknown substitute of a function");
     match substitute.children()[..] {
         [_, value] => Ok(call_of(opaque_function(), vec![Arc::clone(value)], field)),
         [wide] => {
@@ -74,7 +74,7 @@ pub(crate) fn substitute_opaque(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<
 
 /// The reverse of [`substitute_opaque`].
 pub(crate) fn restore_opaque(substitute: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let [input] = substitute.children()[..] else { return Err(malformed("an opaque operator needs one input")) };
+    let [input] = substitute.children()[..] else { return Err(malformed_plan("an opaque operator needs one input")) };
     Ok(Arc::new(OpaqueExec::new(Arc::clone(input))))
 }
 

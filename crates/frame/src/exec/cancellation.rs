@@ -4,7 +4,7 @@
 //! after its task was cancelled. A wrapper around every operator checks for cancellation before each batch. `EXPLAIN`
 //! and downcasts see the original operators.
 //!
-//! The wrapper also compacts the input batches of sorts, with [`owned`].
+//! The wrapper also compacts the input batches of sorts, with [`compact_batch`].
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,29 +27,29 @@ use futures::future::{Either, select};
 use futures::{Stream, StreamExt};
 use starling_runtime::executor::Cancellation;
 
-use crate::plan::low_memory::compact::owned;
+use crate::plan::low_memory::compact::compact_batch;
 
 /// Wraps all operators of a plan, so that they stop when the current task is cancelled.
-pub(crate) fn watched(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    watch(plan, false, &Cancellation::current())
+pub(crate) fn with_cancellation(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    wrap_operators(plan, false, &Cancellation::current())
 }
 
-/// `is_sorted` is true if the plan's parent is a sort.
-fn watch(
+/// `feeds_sort` is true if the plan's parent is a sort.
+fn wrap_operators(
     plan: &Arc<dyn ExecutionPlan>,
-    is_sorted: bool,
+    feeds_sort: bool,
     cancellation: &Cancellation,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let is_sort = plan.is::<SortExec>();
     let children: Vec<_> =
-        plan.children().into_iter().map(|child| watch(child, is_sort, cancellation)).collect::<Result<_>>()?;
+        plan.children().into_iter().map(|child| wrap_operators(child, is_sort, cancellation)).collect::<Result<_>>()?;
     let inner =
         if children.is_empty() { Arc::clone(plan) } else { replace_children_if_necessary(Arc::clone(plan), children)? };
-    Ok(Arc::new(WatchedExec { inner, is_sorted, cancellation: cancellation.clone() }))
+    Ok(Arc::new(CancellableExec { inner, feeds_sort, cancellation: cancellation.clone() }))
 }
 
 /// The error of a cancelled operator. It is never reported.
-fn cancelled() -> DataFusionError {
+fn cancelled_error() -> DataFusionError {
     DataFusionError::Execution("the task was cancelled".to_owned())
 }
 
@@ -57,32 +57,32 @@ fn cancelled() -> DataFusionError {
 pub(crate) async fn unless_cancelled<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let cancellation = Cancellation::current();
     match select(pin!(cancellation.cancelled()), pin!(work)).await {
-        Either::Left(_) => Err(cancelled()),
+        Either::Left(_) => Err(cancelled_error()),
         Either::Right((outcome, _)) => outcome,
     }
 }
 
 #[derive(Debug)]
-struct WatchedExec {
+struct CancellableExec {
     inner: Arc<dyn ExecutionPlan>,
-    is_sorted: bool,
+    feeds_sort: bool,
     cancellation: Cancellation,
 }
 
-impl WatchedExec {
-    fn again(&self, inner: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
-        Arc::new(WatchedExec { inner, is_sorted: self.is_sorted, cancellation: self.cancellation.clone() })
+impl CancellableExec {
+    fn with_inner(&self, inner: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        Arc::new(CancellableExec { inner, feeds_sort: self.feeds_sort, cancellation: self.cancellation.clone() })
     }
 }
 
-impl DisplayAs for WatchedExec {
+impl DisplayAs for CancellableExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.inner.fmt_as(format, f)
     }
 }
 
 /// Forwards the methods that a plan needs to run. It is not optimized again.
-impl ExecutionPlan for WatchedExec {
+impl ExecutionPlan for CancellableExec {
     fn name(&self) -> &str {
         self.inner.name()
     }
@@ -113,9 +113,9 @@ impl ExecutionPlan for WatchedExec {
 
     fn apply_expressions(
         &self,
-        look: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        self.inner.apply_expressions(look)
+        self.inner.apply_expressions(visit)
     }
 
     fn replace_children(
@@ -123,24 +123,28 @@ impl ExecutionPlan for WatchedExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self.again(Arc::clone(&self.inner).replace_children(children, options)?))
+        Ok(self.with_inner(Arc::clone(&self.inner).replace_children(children, options)?))
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self.again(replace_children_if_necessary(Arc::clone(&self.inner), children)?))
+        Ok(self.with_inner(replace_children_if_necessary(Arc::clone(&self.inner), children)?))
     }
 
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self.again(Arc::clone(&self.inner).reset_state()?))
+        Ok(self.with_inner(Arc::clone(&self.inner).reset_state()?))
     }
 
     fn with_new_state(&self, state: Arc<dyn std::any::Any + Send + Sync>) -> Option<Arc<dyn ExecutionPlan>> {
-        self.inner.with_new_state(state).map(|inner| self.again(inner))
+        self.inner.with_new_state(state).map(|inner| self.with_inner(inner))
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let batches = self.inner.execute(partition, context)?;
-        Ok(Box::pin(WatchedStream { batches, is_sorted: self.is_sorted, cancellation: self.cancellation.clone() }))
+        Ok(Box::pin(CancellableStream {
+            batches,
+            feeds_sort: self.feeds_sort,
+            cancellation: self.cancellation.clone(),
+        }))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
@@ -160,21 +164,23 @@ impl ExecutionPlan for WatchedExec {
     }
 }
 
-struct WatchedStream {
+struct CancellableStream {
     batches: SendableRecordBatchStream,
-    is_sorted: bool,
+    feeds_sort: bool,
     cancellation: Cancellation,
 }
 
-impl Stream for WatchedStream {
+impl Stream for CancellableStream {
     type Item = Result<RecordBatch>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
         if self.cancellation.is_cancelled() {
-            return Poll::Ready(Some(Err(cancelled())));
+            return Poll::Ready(Some(Err(cancelled_error())));
         }
         match self.batches.poll_next_unpin(context) {
-            Poll::Ready(Some(Ok(batch))) if self.is_sorted => Poll::Ready(Some(owned(batch).map_err(Into::into))),
+            Poll::Ready(Some(Ok(batch))) if self.feeds_sort => {
+                Poll::Ready(Some(compact_batch(batch).map_err(Into::into)))
+            }
             polled => polled,
         }
     }
@@ -184,7 +190,7 @@ impl Stream for WatchedStream {
     }
 }
 
-impl RecordBatchStream for WatchedStream {
+impl RecordBatchStream for CancellableStream {
     fn schema(&self) -> SchemaRef {
         self.batches.schema()
     }
@@ -206,7 +212,7 @@ mod tests {
     use starling_runtime::store::Store;
 
     use super::*;
-    use crate::exec::stage::with_runtime;
+    use crate::exec::node::with_runtime;
 
     async fn plan_of(query: &str) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
         let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(2));
@@ -224,7 +230,7 @@ mod tests {
                 let (plan, context) =
                     plan_of(&format!("SELECT count(*) FROM {rows} WHERE (a.value * b.value + c.value) % 7 = d.value"))
                         .await?;
-                let plan = watched(&plan)?;
+                let plan = with_cancellation(&plan)?;
                 IS_BEGUN.store(true, Ordering::Release);
                 Ok::<u64, DataFusionError>(collect(plan, context).await?.len() as u64)
             })
@@ -263,11 +269,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watched_plan_looks_and_answers_as_before_and_tells_its_metrics() {
+    async fn a_wrapped_plan_keeps_its_display_results_and_metrics() {
         let query =
             "SELECT count(*) AS n, sum(a.value) AS total FROM range(100) a JOIN range(50) b ON a.value = b.value";
         let (plan, context) = plan_of(query).await.unwrap();
-        let watched = watched(&plan).unwrap();
+        let watched = with_cancellation(&plan).unwrap();
         let shown = |plan: &Arc<dyn ExecutionPlan>| displayable(&**plan).indent(true).to_string();
         assert_eq!(shown(&watched), shown(&plan));
         let answer = collect(Arc::clone(&watched), Arc::clone(&context)).await.unwrap();

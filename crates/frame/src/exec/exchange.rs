@@ -15,7 +15,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::stream;
 use starling_runtime::parts::Parts;
 
-use crate::plan::node_macros::unchanging;
+use crate::plan::node_macros::fixed_node_methods;
 use starling_frame_common::batches::Batches;
 
 /// How a stage's outputs map to the partitions of an [`ExchangeSourceExec`].
@@ -33,7 +33,7 @@ pub(crate) enum ExchangeRead {
 
 impl ExchangeRead {
     /// True if a partition takes one part of each output, and not whole outputs.
-    pub(crate) fn is_parted(self) -> bool {
+    pub(crate) fn reads_one_part(self) -> bool {
         matches!(self, ExchangeRead::Part | ExchangeRead::MergePart)
     }
 }
@@ -140,13 +140,13 @@ impl ExecutionPlan for ExchangeSourceExec {
         Vec::new()
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (outputs, part) = self.outputs_of(&context)?;
         // Below an operator that takes all partitions the leaf is not sliced, and reads the part of each partition.
         let is_sliced = self.properties.output_partitioning().partition_count() == 1;
-        let part = if is_sliced || !self.read.is_parted() { part } else { partition };
+        let part = if is_sliced || !self.read.reads_one_part() { part } else { partition };
         if self.read == ExchangeRead::MergePart && outputs.len() > 1 {
             return self.merge(outputs, part, &context);
         }

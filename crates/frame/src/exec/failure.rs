@@ -15,19 +15,19 @@ const BUG_REPORT: &str = ".\nThis issue was likely caused by a bug in DataFusion
 /// The text between an error and its cause.
 const CAUSED_BY: &str = "\ncaused by\n";
 
-pub(crate) fn failed(error: ClientError) -> DataFusionError {
+pub(crate) fn from_client_error(error: ClientError) -> DataFusionError {
     let ClientError::Failed(TaskFailure { cause: FailureCause::Error { message, .. }, task, node, .. }) = &error else {
         return DataFusionError::External(Box::new(error));
     };
-    let place = match node {
+    let location = match node {
         Some(node) => format!(" (task {task} on node {node})"),
         None => format!(" (task {task})"),
     };
-    if let Some(parsed) = error_of_text(message, &place) {
+    if let Some(parsed) = parse_datafusion_error(message, &location) {
         return parsed;
     }
     // The error that wraps this text begins with "External error" too.
-    let text = format!("{}{place}", message.strip_prefix("External error: ").unwrap_or(message));
+    let text = format!("{}{location}", message.strip_prefix("External error: ").unwrap_or(message));
     DataFusionError::External(Box::new(QueryFailed { text, error }))
 }
 
@@ -51,12 +51,12 @@ impl std::error::Error for QueryFailed {
 }
 
 /// Parses the text of a DataFusion error; `None` if its kind is unknown.
-fn error_of_text(message: &str, place: &str) -> Option<DataFusionError> {
+fn parse_datafusion_error(message: &str, location: &str) -> Option<DataFusionError> {
     if let Some((what, cause)) = message.split_once(CAUSED_BY) {
-        return Some(error_of_text(cause, place)?.context(what));
+        return Some(parse_datafusion_error(cause, location)?.context(what));
     }
     let (kind, rest) = message.split_once(": ")?;
-    let text = format!("{rest}{place}");
+    let text = format!("{rest}{location}");
     Some(match kind {
         "Execution error" => DataFusionError::Execution(text),
         "Resources exhausted" => DataFusionError::ResourcesExhausted(text),
@@ -65,19 +65,19 @@ fn error_of_text(message: &str, place: &str) -> Option<DataFusionError> {
         "Invalid or Unsupported Configuration" => DataFusionError::Configuration(text),
         "Internal error" => {
             let what = rest.split_once(BUG_REPORT).map_or(rest, |(what, _)| what);
-            DataFusionError::Internal(format!("{what}{place}"))
+            DataFusionError::Internal(format!("{what}{location}"))
         }
         "IO error" => DataFusionError::IoError(std::io::Error::other(text)),
-        "Parquet error" => DataFusionError::ParquetError(Box::new(parquet(rest, place)?)),
+        "Parquet error" => DataFusionError::ParquetError(Box::new(parse_parquet_error(rest, location)?)),
         // The location goes in the backtrace field, which is displayed last. Some Arrow errors have no message.
-        "Arrow error" => DataFusionError::ArrowError(Box::new(arrow(rest)?), Some(place.to_owned())),
+        "Arrow error" => DataFusionError::ArrowError(Box::new(parse_arrow_error(rest)?), Some(location.to_owned())),
         _ => return None,
     })
 }
 
-fn parquet(message: &str, place: &str) -> Option<ParquetError> {
+fn parse_parquet_error(message: &str, location: &str) -> Option<ParquetError> {
     let (kind, rest) = message.split_once(": ")?;
-    let text = format!("{rest}{place}");
+    let text = format!("{rest}{location}");
     Some(match kind {
         "Parquet error" => ParquetError::General(text),
         "NYI" => ParquetError::NYI(text),
@@ -88,7 +88,7 @@ fn parquet(message: &str, place: &str) -> Option<ParquetError> {
     })
 }
 
-fn arrow(message: &str) -> Option<ArrowError> {
+fn parse_arrow_error(message: &str) -> Option<ArrowError> {
     match message {
         "Divide by zero error" => return Some(ArrowError::DivideByZero),
         "Dictionary key bigger than the key type" => return Some(ArrowError::DictionaryKeyOverflowError),
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_of_the_same_kind_and_reads_the_same_with_its_place_behind() {
+    fn an_error_keeps_its_variant_and_message_with_the_location_appended() {
         let errors = [
             DataFusionError::Execution("a: b".into()),
             DataFusionError::ResourcesExhausted("no memory".into()),
@@ -140,13 +140,13 @@ mod tests {
             DataFusionError::Execution("e".into()).context("while it ran"),
         ];
         for error in errors {
-            let again = error_of_text(&error.to_string(), " (here)").unwrap();
+            let again = parse_datafusion_error(&error.to_string(), " (here)").unwrap();
             assert_eq!(again.to_string(), format!("{error} (here)"));
             assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&error));
         }
-        let internal = error_of_text(&DataFusionError::Internal("i".into()).to_string(), " (here)").unwrap();
+        let internal = parse_datafusion_error(&DataFusionError::Internal("i".into()).to_string(), " (here)").unwrap();
         assert_eq!(internal.to_string(), DataFusionError::Internal("i (here)".into()).to_string());
-        assert!(error_of_text("External error: something: else", "").is_none());
-        assert!(error_of_text("nothing", "").is_none());
+        assert!(parse_datafusion_error("External error: something: else", "").is_none());
+        assert!(parse_datafusion_error("nothing", "").is_none());
     }
 }

@@ -17,13 +17,13 @@ use starling_runtime::store::{MemoryConfig, ScratchFile, Store};
 
 use super::memory_pool::OperatorPool;
 use crate::files;
-use crate::plan::low_memory::merge_join::is_exhausted;
+use crate::plan::low_memory::merge_join::is_out_of_memory;
 
 /// The fraction of a node's memory limit for its operators. The rest is for outputs.
 const OPERATORS_FRACTION: f64 = 0.4;
 
 /// A sort reserves at most the operators' memory divided by this for merging.
-const SORT_RESERVATION_SHARE: usize = 16;
+const SORT_RESERVATION_DIVISOR: usize = 16;
 
 /// With at least this much operator memory, batches have DataFusion's default size. With less, they shrink.
 const FULL_BATCHES_BYTES: usize = 192 << 20;
@@ -53,7 +53,7 @@ fn config_for(operators: Option<usize>) -> SessionConfig {
     let usual = config.batch_size();
     let execution = &mut config.options_mut().execution;
     execution.sort_spill_reservation_bytes =
-        execution.sort_spill_reservation_bytes.min(operators / SORT_RESERVATION_SHARE);
+        execution.sort_spill_reservation_bytes.min(operators / SORT_RESERVATION_DIVISOR);
     let rows = (operators / (FULL_BATCHES_BYTES / usual)).next_power_of_two();
     config.with_batch_size(rows.clamp(BATCH_ROWS_MIN, usual))
 }
@@ -77,10 +77,10 @@ fn runtime_env(memory: &MemoryConfig, store: &Arc<Store>) -> Result<Arc<RuntimeE
 }
 
 /// A task's output may buffer up to the operators' memory divided by this.
-const OUTPUT_SHARE: usize = 4;
+const OUTPUT_DIVISOR: usize = 4;
 
 /// Tracks the memory of a task's growing output, and owns the scratch file to which it spills.
-pub(crate) struct OutputRoom {
+pub(crate) struct OutputBudget {
     max: u64,
     /// The size in bytes of the output's batches in memory.
     used: u64,
@@ -89,18 +89,18 @@ pub(crate) struct OutputRoom {
     file: Option<Arc<ScratchFile>>,
 }
 
-impl OutputRoom {
+impl OutputBudget {
     /// The budget on this node; `None` if there is no memory limit.
-    pub(crate) fn of(memory: &MemoryConfig, store: &Arc<Store>) -> Option<OutputRoom> {
-        Some(OutputRoom::new((operators_bytes(memory)? / OUTPUT_SHARE) as u64, store))
+    pub(crate) fn of(memory: &MemoryConfig, store: &Arc<Store>) -> Option<OutputBudget> {
+        Some(OutputBudget::new((operators_bytes(memory)? / OUTPUT_DIVISOR) as u64, store))
     }
 
-    pub(crate) fn new(max: u64, store: &Arc<Store>) -> OutputRoom {
-        OutputRoom { max, used: 0, store: Arc::clone(store), file: None }
+    pub(crate) fn new(max: u64, store: &Arc<Store>) -> OutputBudget {
+        OutputBudget { max, used: 0, store: Arc::clone(store), file: None }
     }
 
     /// Adds `nbytes` to the usage. Returns false if the usage now exceeds the limit.
-    pub(crate) fn takes(&mut self, nbytes: u64) -> bool {
+    pub(crate) fn record_bytes(&mut self, nbytes: u64) -> bool {
         self.used += nbytes;
         self.used <= self.max
     }
@@ -111,7 +111,7 @@ impl OutputRoom {
     }
 
     /// True if some batches are on disk.
-    pub(crate) fn is_used_up(&self) -> bool {
+    pub(crate) fn has_spilled(&self) -> bool {
         self.file.is_some()
     }
 
@@ -125,8 +125,8 @@ impl OutputRoom {
 }
 
 /// Adds advice about memory options to an out-of-memory error.
-pub(crate) fn with_remedy(error: DataFusionError, memory: &MemoryConfig) -> DataFusionError {
-    if !is_exhausted(&error) {
+pub(crate) fn with_memory_advice(error: DataFusionError, memory: &MemoryConfig) -> DataFusionError {
+    if !is_out_of_memory(&error) {
         return error;
     }
     let remedy = match memory.spill_limit {

@@ -16,34 +16,34 @@ use parking_lot::{Mutex, MutexGuard};
 #[derive(Debug)]
 pub(crate) struct OperatorPool {
     limit: usize,
-    shares: Mutex<Shares>,
+    usage: Mutex<PoolUsage>,
 }
 
 /// The bytes that operators have reserved.
 #[derive(Debug, Default)]
-struct Shares {
+struct PoolUsage {
     /// The number of operators that can spill.
     spillers: usize,
     /// The bytes reserved by spillable operators.
     spillable: usize,
     /// The bytes reserved by unspillable operators.
-    fixed: usize,
+    unspillable: usize,
 }
 
 impl OperatorPool {
     pub(crate) fn new(limit: usize) -> OperatorPool {
-        OperatorPool { limit, shares: Mutex::default() }
+        OperatorPool { limit, usage: Mutex::default() }
     }
 
-    fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.shares.lock()
+    fn usage(&self) -> MutexGuard<'_, PoolUsage> {
+        self.usage.lock()
     }
 }
 
-impl Shares {
+impl PoolUsage {
     /// The maximum reservation of one spillable operator.
     fn spiller_max(&self, limit: usize) -> usize {
-        limit.saturating_sub(self.fixed.max(limit / 4)) / self.spillers.max(1)
+        limit.saturating_sub(self.unspillable.max(limit / 4)) / self.spillers.max(1)
     }
 }
 
@@ -53,34 +53,34 @@ impl MemoryPool for OperatorPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.shares().spillers += usize::from(consumer.can_spill());
+        self.usage().spillers += usize::from(consumer.can_spill());
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        let mut shares = self.shares();
-        shares.spillers = shares.spillers.saturating_sub(usize::from(consumer.can_spill()));
+        let mut usage = self.usage();
+        usage.spillers = usage.spillers.saturating_sub(usize::from(consumer.can_spill()));
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        let mut shares = self.shares();
-        let held = if reservation.consumer().can_spill() { &mut shares.spillable } else { &mut shares.fixed };
+        let mut usage = self.usage();
+        let held = if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
         *held += additional;
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
-        let mut shares = self.shares();
-        let held = if reservation.consumer().can_spill() { &mut shares.spillable } else { &mut shares.fixed };
+        let mut usage = self.usage();
+        let held = if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
         *held = held.saturating_sub(shrink);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        let mut shares = self.shares();
-        let free = self.limit.saturating_sub(shares.spillable + shares.fixed);
+        let mut usage = self.usage();
+        let free = self.limit.saturating_sub(usage.spillable + usage.unspillable);
         let (held, available) = if reservation.consumer().can_spill() {
-            let available = shares.spiller_max(self.limit).saturating_sub(reservation.size()).min(free);
-            (&mut shares.spillable, available)
+            let available = usage.spiller_max(self.limit).saturating_sub(reservation.size()).min(free);
+            (&mut usage.spillable, available)
         } else {
-            (&mut shares.fixed, free)
+            (&mut usage.unspillable, free)
         };
         if additional > available {
             return Err(DataFusionError::ResourcesExhausted(format!(
@@ -97,8 +97,8 @@ impl MemoryPool for OperatorPool {
     }
 
     fn reserved(&self) -> usize {
-        let shares = self.shares();
-        shares.spillable + shares.fixed
+        let usage = self.usage();
+        usage.spillable + usage.unspillable
     }
 
     fn memory_limit(&self) -> MemoryLimit {

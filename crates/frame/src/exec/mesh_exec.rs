@@ -31,21 +31,21 @@ use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinHandle;
 
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
-use super::failure::failed;
+use super::failure::from_client_error;
 use super::metrics::StageMetrics;
-use super::slice::{leaves, slice_leaf};
+use super::slice::{for_each_leaf, slice_leaf};
 use super::stage::{ExchangeInputs, StageCall, stage};
-use crate::codec::file_scan::config_of;
+use crate::codec::file_scan::file_scan_config;
 use crate::files::MeshFiles;
 use crate::functions::node_context;
 use crate::plan::explain::{self, QueryMetrics};
-use crate::plan::labels::{QueryTitle, label_of};
-use crate::plan::node_macros::unchanging;
-use crate::plan::stages::cut;
+use crate::plan::labels::{QueryTitle, stage_label};
+use crate::plan::node_macros::fixed_node_methods;
+use crate::plan::stages::split_into_stages;
 use crate::plan::statement::{PlanStages, QueryStage, StageOutputs, Statement};
 use crate::progress::{QueryProgress, StageProgress};
 use crate::read::csv::CsvScanExec;
-use crate::read::json::JsonRows;
+use crate::read::json::JsonFileSource;
 use crate::read::skipped_rows::SkippedRows;
 use crate::write::WriteTask;
 use starling_frame_common::batches::Batches;
@@ -80,7 +80,7 @@ pub(crate) struct MeshExec {
     stages: Arc<PlanStages>,
     properties: Arc<PlanProperties>,
     /// The plan that `EXPLAIN` shows below this node.
-    shown: Arc<dyn ExecutionPlan>,
+    explained: Arc<dyn ExecutionPlan>,
     run: Mutex<Arc<MeshRun>>,
 }
 
@@ -108,7 +108,7 @@ impl SubmittedStages {
     async fn collect_metrics(&self, all: &QueryMetrics) -> Result<SkippedRows> {
         let mut skipped = SkippedRows::default();
         for (stage, metrics) in &self.metrics {
-            let metrics = metrics.result().await.map_err(failed)?;
+            let metrics = metrics.result().await.map_err(from_client_error)?;
             skipped.add(&metrics);
             all.set(*stage, metrics);
         }
@@ -129,17 +129,17 @@ async fn watch_stages(progress: Arc<watch::Sender<QueryProgress>>, stages: Stage
     let count = |(stage, tasks): (&u32, &Vec<_>)| StageProgress { stage: *stage as usize, tasks: tasks.len(), done: 0 };
     progress.send_replace(QueryProgress { stages: stages.iter().map(count).collect() });
     let tasks = stages.into_values().enumerate();
-    let tasks = tasks.flat_map(|(place, tasks)| tasks.into_iter().map(move |task| (place, task)));
+    let tasks = tasks.flat_map(|(index, tasks)| tasks.into_iter().map(move |task| (index, task)));
     let mut waiting: FuturesUnordered<_> = tasks
-        .map(|(place, task)| async move {
+        .map(|(index, task)| async move {
             // The query itself reports a failure.
             let _ = task.wait().await;
-            place
+            index
         })
         .collect();
-    while let Some(place) = waiting.next().await {
+    while let Some(index) = waiting.next().await {
         progress.send_modify(|progress| {
-            if let Some(stage) = progress.stages.get_mut(place) {
+            if let Some(stage) = progress.stages.get_mut(index) {
                 stage.done += 1;
             }
         });
@@ -165,10 +165,10 @@ impl MeshExec {
     ) -> Result<MeshExec> {
         let plan = &session.files.regroup(Arc::clone(plan))?;
         let context = node_context(SessionConfig::from(options.clone()), Arc::clone(&session.runtime))?;
-        let last = cut(plan, |stage| statement.add(stage, &context))?;
+        let last = split_into_stages(plan, |stage| statement.add(stage, &context))?;
         let stages = statement.plan(last);
         if skips_bad_rows(plan) {
-            statement.measure();
+            statement.enable_metrics();
         }
         let properties = (**plan.properties()).clone();
         let partitions = plan.output_partitioning().partition_count();
@@ -179,7 +179,7 @@ impl MeshExec {
         Ok(MeshExec {
             session: session.clone(),
             whole: Arc::clone(plan),
-            shown: explain::show(&stages, &statement.metrics)?,
+            explained: explain::explain_stages(&stages, &statement.metrics)?,
             statement: Arc::clone(statement),
             stages: Arc::new(stages),
             properties: Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative)),
@@ -205,11 +205,11 @@ impl MeshExec {
         query: Option<Arc<QueryTitle>>,
     ) -> Result<(Vec<Future<Parts>>, BoxFuture<'static, Result<()>>)> {
         let submitted = Submission { query, ..self.submission(options) }.submit().await?;
-        let outputs = submitted.outputs.iter().filter_map(take).collect();
+        let outputs = submitted.outputs.iter().filter_map(take_output).collect();
         let metrics = Arc::clone(&self.statement.metrics);
         let logging = async move {
             let skipped = submitted.collect_metrics(&metrics).await?;
-            if !skipped.is_nothing() {
+            if !skipped.is_empty() {
                 skipped.log();
             }
             Ok(())
@@ -222,7 +222,7 @@ impl MeshExec {
             session: self.session.clone(),
             statement: Arc::clone(&self.statement),
             stages: Arc::clone(&self.stages),
-            settings: Arc::new(settings_of(options)),
+            settings: Arc::new(changed_settings(options)),
             wants_metrics: self.statement.is_measured(),
             write: None,
             query: None,
@@ -251,7 +251,7 @@ impl MeshExec {
     }
 }
 
-fn take(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
+fn take_output(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
     output.lock().take()
 }
 
@@ -274,7 +274,7 @@ impl Submission {
         let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
         let cluster = self.session.cluster.upgrade().ok_or_else(gone)?;
         let mut kept = self.statement.kept.lock().await;
-        let (mut outputs, missing) = self.stages.begin(&mut kept);
+        let (mut outputs, missing) = self.stages.claim_shared_outputs(&mut kept);
         let mut metrics = Vec::new();
         for stage in missing {
             let tasks = match &stage.stored {
@@ -315,15 +315,15 @@ impl Submission {
         } else if nbytes <= PLAN_BYTES_HELD_MAX {
             (None, Some(cluster.submit(hold_plan::task(plan))))
         } else {
-            (None, Some(cluster.scatter(plan).await.map_err(failed)?))
+            (None, Some(cluster.scatter(plan).await.map_err(from_client_error)?))
         };
         let last = self.stages.last().map_or(0, |last| last.number);
-        let label = label_of(self.query.as_deref(), stage, last);
+        let label = stage_label(self.query.as_deref(), stage, last);
         let mut tasks = Vec::with_capacity(stage.tasks);
         let files = &self.session.files;
         let mut is_placed = false;
-        leaves(stage.body(), None, &mut |leaf, _| {
-            is_placed |= !matches!(placement(files, leaf), Ok(None));
+        for_each_leaf(stage.body(), None, &mut |leaf, _| {
+            is_placed |= !matches!(leaf_placement(files, leaf), Ok(None));
             Ok(())
         })?;
         for partition in 0..stage.tasks {
@@ -346,13 +346,13 @@ impl Submission {
             }
             if is_placed {
                 let mut nodes: Option<Vec<NodeId>> = None;
-                leaves(stage.body(), Some(partition), &mut |leaf, partition| {
+                for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
                     let leaf =
                         partition.map_or_else(|| Ok(Arc::clone(leaf)), |partition| slice_leaf(leaf, partition))?;
-                    if let Some(having) = placement(files, &leaf)? {
+                    if let Some(holders) = leaf_placement(files, &leaf)? {
                         nodes = Some(match nodes.take() {
-                            None => having,
-                            Some(nodes) => nodes.into_iter().filter(|node| having.contains(node)).collect(),
+                            None => holders,
+                            Some(nodes) => nodes.into_iter().filter(|node| holders.contains(node)).collect(),
                         });
                     }
                     Ok(())
@@ -379,7 +379,7 @@ impl Submission {
     fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
         let mut inputs = StageInputs::default();
         let mut parted = Vec::new();
-        leaves(stage.body(), Some(partition), &mut |leaf, partition| {
+        for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
             let Some(source) = leaf.downcast_ref::<ExchangeSourceExec>() else { return Ok(()) };
             let producer = source.exchange;
             let missing = || DataFusionError::Internal(format!("stage {producer} was not submitted"));
@@ -389,8 +389,8 @@ impl Submission {
             }
             let of = self.stages.get(producer).map_or(1, |stage| stage.parts()) + usize::from(self.wants_metrics);
             let wanted = partition.or_else(|| (leaf.output_partitioning().partition_count() == 1).then_some(0));
-            let part = wanted.filter(|_| source.read.is_parted()).unwrap_or_default();
-            let can_be_parted = source.read.is_parted()
+            let part = wanted.filter(|_| source.read.reads_one_part()).unwrap_or_default();
+            let can_be_parted = source.read.reads_one_part()
                 && wanted.is_some()
                 && of > 1
                 && inputs.part.is_none_or(|known| known == (part, of));
@@ -427,7 +427,7 @@ struct StageInputs {
 }
 
 /// The nodes that have all files of a leaf; `None` if any node can read it.
-fn placement(files: &MeshFiles, leaf: &Arc<dyn ExecutionPlan>) -> Result<Option<Vec<NodeId>>> {
+fn leaf_placement(files: &MeshFiles, leaf: &Arc<dyn ExecutionPlan>) -> Result<Option<Vec<NodeId>>> {
     let Some(scan) = leaf.downcast_ref::<CsvScanExec>() else { return files.placement_of(leaf) };
     let partitions = 0..scan.properties().partitioning.partition_count();
     let paths: Vec<String> = partitions.flat_map(|partition| scan.paths(partition)).collect();
@@ -437,7 +437,7 @@ fn placement(files: &MeshFiles, leaf: &Arc<dyn ExecutionPlan>) -> Result<Option<
 /// True if a scan of the plan skips bad rows. Their number must be reported.
 fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.downcast_ref::<CsvScanExec>().is_some_and(CsvScanExec::skips_bad_rows)
-        || config_of(plan).is_some_and(|scan| JsonRows::skips_bad_rows(&*scan.file_source))
+        || file_scan_config(plan).is_some_and(|scan| JsonFileSource::skips_bad_rows(&*scan.file_source))
         || plan.children().into_iter().any(skips_bad_rows)
 }
 
@@ -462,7 +462,7 @@ fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
 }
 
 /// The settings that differ from the defaults, as strings. The sessions of tasks get them.
-fn settings_of(options: &ConfigOptions) -> Vec<(String, String)> {
+fn changed_settings(options: &ConfigOptions) -> Vec<(String, String)> {
     let defaults = ConfigOptions::new().entries();
     let defaults: std::collections::HashMap<_, _> =
         defaults.into_iter().map(|entry| (entry.key, entry.value)).collect();
@@ -477,11 +477,11 @@ impl MeshRun {
     async fn read(&self, submission: Submission, partition: usize) -> Result<Arc<Batches>> {
         let submitted = self.submitted.get_or_try_init(|| submission.submit()).await?;
         let output = submitted.outputs.get(partition);
-        let output = output.and_then(take);
+        let output = output.and_then(take_output);
         let output = output.ok_or_else(|| DataFusionError::Internal("a partition was read twice".to_owned()))?;
-        let parts = output.result().await.map_err(failed)?;
+        let parts = output.result().await.map_err(from_client_error)?;
         let skipped = submitted.collect_metrics(&submission.statement.metrics).await?;
-        if !skipped.is_nothing() && !self.is_skipping_logged.swap(true, Ordering::Relaxed) {
+        if !skipped.is_empty() && !self.is_skipping_logged.swap(true, Ordering::Relaxed) {
             skipped.log();
         }
         let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
@@ -506,10 +506,10 @@ impl ExecutionPlan for MeshExec {
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.shown]
+        vec![&self.explained]
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let run = self.run_of(partition);

@@ -9,14 +9,14 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::{Count, Gauge, Metric, MetricValue, MetricsSet, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::read::skipped_rows::is_of_file;
+use crate::read::skipped_rows::is_file_metric;
 use starling_frame_common::batches::Batches;
 
 /// The metrics of one task, or the sum of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StageMetrics {
     /// The key is the operator's index in the pre-order of the stage's plan, and the metric's name.
-    operators: BTreeMap<(u32, String), (FigureKind, u64)>,
+    operators: BTreeMap<(u32, String), (MetricKind, u64)>,
     /// The number of tasks that reported.
     pub(crate) tasks: u64,
     /// The number of rows and bytes in their outputs.
@@ -26,7 +26,7 @@ pub(crate) struct StageMetrics {
 
 /// The kind of a metric, which determines how it is aggregated and displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum FigureKind {
+enum MetricKind {
     OutputRows,
     ElapsedCompute,
     SpillCount,
@@ -52,10 +52,10 @@ impl StageMetrics {
     }
 
     fn add_node(&mut self, plan: &Arc<dyn ExecutionPlan>, origins: &mut std::slice::Iter<'_, u32>) {
-        let Some(&place) = origins.next() else { return };
+        let Some(&index) = origins.next() else { return };
         for metric in plan.metrics().iter().flat_map(MetricsSet::iter) {
-            if let Some((name, kind, value)) = figure(metric.value()) {
-                self.add(place, name, kind, value);
+            if let Some((name, kind, value)) = flatten_metric(metric.value()) {
+                self.add(index, name, kind, value);
             }
         }
         for child in plan.children() {
@@ -63,15 +63,15 @@ impl StageMetrics {
         }
     }
 
-    fn add(&mut self, place: u32, name: String, kind: FigureKind, value: u64) {
-        let sum = &mut self.operators.entry((place, name)).or_insert((kind, 0)).1;
-        *sum = if kind == FigureKind::Gauge { value.max(*sum) } else { value.saturating_add(*sum) };
+    fn add(&mut self, index: u32, name: String, kind: MetricKind, value: u64) {
+        let sum = &mut self.operators.entry((index, name)).or_insert((kind, 0)).1;
+        *sum = if kind == MetricKind::Gauge { value.max(*sum) } else { value.saturating_add(*sum) };
     }
 
     /// Adds the metrics of another task.
     pub(crate) fn merge(&mut self, other: StageMetrics) {
-        for ((place, name), (kind, value)) in other.operators {
-            self.add(place, name, kind, value);
+        for ((index, name), (kind, value)) in other.operators {
+            self.add(index, name, kind, value);
         }
         self.tasks += other.tasks;
         self.rows += other.rows;
@@ -80,19 +80,23 @@ impl StageMetrics {
 
     /// The sum of a metric over all operators.
     pub(crate) fn total(&self, name: &str) -> u64 {
-        self.operators.iter().filter(|((_, figure), _)| figure == name).map(|(_, (_, value))| value).sum()
+        self.operators
+            .iter()
+            .filter(|((_, flatten_metric), _)| flatten_metric == name)
+            .map(|(_, (_, value))| value)
+            .sum()
     }
 
     /// All metrics: the operator's index, the name and the value.
-    pub(crate) fn figures(&self) -> impl Iterator<Item = (u32, &str, u64)> {
-        self.operators.iter().map(|((place, name), (_, value))| (*place, name.as_str(), *value))
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (u32, &str, u64)> {
+        self.operators.iter().map(|((index, name), (_, value))| (*index, name.as_str(), *value))
     }
 
     /// The metrics of the operator with this index.
-    pub(crate) fn operator(&self, place: u32) -> MetricsSet {
+    pub(crate) fn operator(&self, index: u32) -> MetricsSet {
         let mut set = MetricsSet::new();
-        let figures = self.operators.range((place, String::new())..(place + 1, String::new()));
-        for ((_, name), (kind, value)) in figures.filter(|((_, name), _)| !is_of_file(name)) {
+        let entries = self.operators.range((index, String::new())..(index + 1, String::new()));
+        for ((_, name), (kind, value)) in entries.filter(|((_, name), _)| !is_file_metric(name)) {
             set.push(Arc::new(Metric::new(value_of(name, *kind, *value), None)));
         }
         set
@@ -100,22 +104,22 @@ impl StageMetrics {
 }
 
 /// Converts a metric to a number that can be aggregated; `None` for timestamps and non-numeric metrics.
-fn figure(value: &MetricValue) -> Option<(String, FigureKind, u64)> {
+fn flatten_metric(value: &MetricValue) -> Option<(String, MetricKind, u64)> {
     let kind = match value {
-        MetricValue::OutputRows(_) => FigureKind::OutputRows,
-        MetricValue::ElapsedCompute(_) => FigureKind::ElapsedCompute,
-        MetricValue::SpillCount(_) => FigureKind::SpillCount,
-        MetricValue::SpilledBytes(_) => FigureKind::SpilledBytes,
-        MetricValue::SpilledRows(_) => FigureKind::SpilledRows,
-        MetricValue::Count { .. } => FigureKind::Count,
-        MetricValue::Gauge { .. } | MetricValue::CurrentMemoryUsage(_) => FigureKind::Gauge,
-        MetricValue::Time { .. } => FigureKind::Nanoseconds,
+        MetricValue::OutputRows(_) => MetricKind::OutputRows,
+        MetricValue::ElapsedCompute(_) => MetricKind::ElapsedCompute,
+        MetricValue::SpillCount(_) => MetricKind::SpillCount,
+        MetricValue::SpilledBytes(_) => MetricKind::SpilledBytes,
+        MetricValue::SpilledRows(_) => MetricKind::SpilledRows,
+        MetricValue::Count { .. } => MetricKind::Count,
+        MetricValue::Gauge { .. } | MetricValue::CurrentMemoryUsage(_) => MetricKind::Gauge,
+        MetricValue::Time { .. } => MetricKind::Nanoseconds,
         _ => return None,
     };
     Some((value.name().to_owned(), kind, value.as_usize() as u64))
 }
 
-fn value_of(name: &str, kind: FigureKind, value: u64) -> MetricValue {
+fn value_of(name: &str, kind: MetricKind, value: u64) -> MetricValue {
     let count = || {
         let count = Count::new();
         count.add(value as usize);
@@ -128,14 +132,14 @@ fn value_of(name: &str, kind: FigureKind, value: u64) -> MetricValue {
     };
     let name = || Cow::Owned(name.to_owned());
     match kind {
-        FigureKind::OutputRows => MetricValue::OutputRows(count()),
-        FigureKind::ElapsedCompute => MetricValue::ElapsedCompute(time()),
-        FigureKind::SpillCount => MetricValue::SpillCount(count()),
-        FigureKind::SpilledBytes => MetricValue::SpilledBytes(count()),
-        FigureKind::SpilledRows => MetricValue::SpilledRows(count()),
-        FigureKind::Count => MetricValue::Count { name: name(), count: count() },
-        FigureKind::Nanoseconds => MetricValue::Time { name: name(), time: time() },
-        FigureKind::Gauge => {
+        MetricKind::OutputRows => MetricValue::OutputRows(count()),
+        MetricKind::ElapsedCompute => MetricValue::ElapsedCompute(time()),
+        MetricKind::SpillCount => MetricValue::SpillCount(count()),
+        MetricKind::SpilledBytes => MetricValue::SpilledBytes(count()),
+        MetricKind::SpilledRows => MetricValue::SpilledRows(count()),
+        MetricKind::Count => MetricValue::Count { name: name(), count: count() },
+        MetricKind::Nanoseconds => MetricValue::Time { name: name(), time: time() },
+        MetricKind::Gauge => {
             let gauge = Gauge::new();
             gauge.set(value as usize);
             MetricValue::Gauge { name: name(), gauge }

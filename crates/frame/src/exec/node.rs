@@ -10,16 +10,16 @@ use starling_client::CurrentNode;
 use super::memory::FrameNode;
 
 /// Calls `read` with the shared state of the node on which the current task runs.
-pub(crate) fn with_shared<T>(take: impl FnOnce(&FrameNode) -> Result<T>) -> Result<T> {
+pub(crate) fn with_node_state<T>(read: impl FnOnce(&FrameNode) -> Result<T>) -> Result<T> {
     let node =
         CurrentNode::get().ok_or_else(|| DataFusionError::Internal("a stage runs outside of a node".to_owned()))?;
     let shared = node.extension(|| FrameNode::new(node.memory(), node.store()));
-    take(Result::as_ref(&shared).map_err(|error| DataFusionError::Execution(error.to_string()))?)
+    read(Result::as_ref(&shared).map_err(|error| DataFusionError::Execution(error.to_string()))?)
 }
 
 /// The runtime environment of the current task's node, with its stores of files.
-pub(crate) fn environment() -> Result<Arc<RuntimeEnv>> {
-    with_shared(|shared| Ok(Arc::clone(&shared.runtime)))
+pub(crate) fn node_runtime_env() -> Result<Arc<RuntimeEnv>> {
+    with_node_state(|shared| Ok(Arc::clone(&shared.runtime)))
 }
 
 thread_local! {

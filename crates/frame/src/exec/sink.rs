@@ -11,8 +11,8 @@ use datafusion::physical_plan::metrics::Time;
 use datafusion::physical_plan::repartition::BatchPartitioner;
 use starling_runtime::store::ScratchFile;
 
-use super::memory::OutputRoom;
-use crate::plan::low_memory::compact::is_owned;
+use super::memory::OutputBudget;
+use crate::plan::low_memory::compact::is_compact;
 use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
 
 /// Coalesces the rows of each part into full batches. This also copies strings out of large buffers, which every part
@@ -22,7 +22,7 @@ pub(crate) struct OutputSink {
     partitioner: Option<BatchPartitioner>,
     parts: Vec<OutputPart>,
     /// `None` if there is no memory limit.
-    room: Option<OutputRoom>,
+    budget: Option<OutputBudget>,
 }
 
 struct OutputPart {
@@ -50,7 +50,7 @@ impl OutputPart {
     fn push_whole(&mut self, batch: RecordBatch) -> Result<()> {
         let is_large = (self.batch_size / 2..=self.batch_size).contains(&batch.num_rows());
         // Rows that wait in the coalescer come first.
-        if is_large && self.coalescer.is_empty() && *batch.schema_ref() == self.schema && is_owned(&batch) {
+        if is_large && self.coalescer.is_empty() && *batch.schema_ref() == self.schema && is_compact(&batch) {
             self.batches.push(OutputBatch::InMemory(batch));
             return Ok(());
         }
@@ -64,7 +64,7 @@ impl OutputPart {
     }
 
     /// Flushes the buffered rows as a final batch.
-    fn take_rest(&mut self) -> Result<()> {
+    fn flush(&mut self) -> Result<()> {
         self.coalescer.finish_buffered_batch()?;
         self.take_completed();
         Ok(())
@@ -72,7 +72,7 @@ impl OutputPart {
 
     /// Moves all rows to disk.
     fn spill(&mut self, file: &Arc<ScratchFile>) -> Result<()> {
-        self.take_rest()?;
+        self.flush()?;
         for entry in &mut self.batches[self.spilled..] {
             if let OutputBatch::InMemory(batch) = entry {
                 *entry = OutputBatch::Spilled(SpilledBatch::write(file, batch)?);
@@ -94,18 +94,18 @@ impl OutputSink {
         batch_size: usize,
         task: usize,
         tasks: usize,
-        room: Option<OutputRoom>,
+        budget: Option<OutputBudget>,
     ) -> Result<OutputSink> {
         let count = partitioning.map_or(1, Partitioning::partition_count);
         let partitioner = partitioning.filter(|_| count > 1).cloned();
         let partitioner =
             partitioner.map(|partitioning| BatchPartitioner::try_new(partitioning, Time::new(), task, tasks));
         let parts = (0..count).map(|_| OutputPart::new(schema, batch_size)).collect();
-        Ok(OutputSink { partitioner: partitioner.transpose()?, parts, room })
+        Ok(OutputSink { partitioner: partitioner.transpose()?, parts, budget })
     }
 
     pub(crate) fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        let is_full = self.room.as_mut().is_some_and(|room| !room.takes(nbytes_of(&batch)));
+        let is_full = self.budget.as_mut().is_some_and(|budget| !budget.record_bytes(nbytes_of(&batch)));
         let parts = &mut self.parts;
         match &mut self.partitioner {
             None => parts[0].push_whole(batch)?,
@@ -116,16 +116,16 @@ impl OutputSink {
 
     /// Moves all rows to disk, if the node may write to it.
     fn spill(&mut self) -> Result<()> {
-        let Some(file) = self.room.as_mut().map(OutputRoom::file).transpose()?.flatten() else { return Ok(()) };
+        let Some(file) = self.budget.as_mut().map(OutputBudget::file).transpose()?.flatten() else { return Ok(()) };
         self.parts.iter_mut().try_for_each(|part| part.spill(&file))?;
-        self.room.iter_mut().for_each(OutputRoom::clear);
+        self.budget.iter_mut().for_each(OutputBudget::clear);
         Ok(())
     }
 
     /// The parts. If some batches are on disk, all are, so that the store never has to spill the output again.
     pub(crate) fn finish(mut self) -> Result<Vec<Batches>> {
-        self.parts.iter_mut().try_for_each(OutputPart::take_rest)?;
-        if self.room.as_ref().is_some_and(OutputRoom::is_used_up) {
+        self.parts.iter_mut().try_for_each(OutputPart::flush)?;
+        if self.budget.as_ref().is_some_and(OutputBudget::has_spilled) {
             self.spill()?;
         }
         Ok(self.parts.into_iter().map(|part| Batches::with_spilled(part.batches)).collect())
@@ -152,20 +152,20 @@ mod tests {
         sink.finish().unwrap()[0].iter().collect::<Result<_, _>>().unwrap()
     }
 
-    fn place(batch: &RecordBatch) -> *const u8 {
+    fn buffer_address(batch: &RecordBatch) -> *const u8 {
         batch.column(0).to_data().buffers()[0].as_ptr()
     }
 
     #[test]
     fn a_large_batch_of_an_output_with_one_part_is_not_copied() {
         let batch = numbers(0..900);
-        assert_eq!(place(&collected(std::slice::from_ref(&batch))[0]), place(&batch));
+        assert_eq!(buffer_address(&collected(std::slice::from_ref(&batch))[0]), buffer_address(&batch));
     }
 
     #[test]
     fn a_slice_of_a_much_larger_batch_is_copied() {
         let slice = numbers(0..100_000).slice(0, 900);
-        assert_ne!(place(&collected(std::slice::from_ref(&slice))[0]), place(&slice));
+        assert_ne!(buffer_address(&collected(std::slice::from_ref(&slice))[0]), buffer_address(&slice));
     }
 
     #[test]
@@ -186,14 +186,14 @@ mod tests {
         };
         let schema = batch(0).schema();
         let partitioning = Partitioning::Hash(vec![col("n", &schema).unwrap()], 3);
-        let filled = |room| {
-            let mut sink = OutputSink::new(&schema, Some(&partitioning), 100, 0, 1, room).unwrap();
+        let filled = |budget| {
+            let mut sink = OutputSink::new(&schema, Some(&partitioning), 100, 0, 1, budget).unwrap();
             (0..100).for_each(|number| sink.push(batch(1000 * number)).unwrap());
             sink.finish().unwrap()
         };
         let here = filled(None);
         assert_eq!(store.disk_bytes(), 0);
-        let spilled = filled(Some(OutputRoom::new(100_000, &store)));
+        let spilled = filled(Some(OutputBudget::new(100_000, &store)));
         assert!(store.disk_bytes() > 800_000, "{}", store.disk_bytes());
         for (spilled, here) in spilled.iter().zip(&here) {
             let rows = |batches: &Batches| {
@@ -202,7 +202,7 @@ mod tests {
             assert!(here.rows() > 30_000 && rows(spilled) == rows(here));
         }
         drop(spilled);
-        let filled = filled(Some(OutputRoom::new(1_000_000, &store)));
+        let filled = filled(Some(OutputBudget::new(1_000_000, &store)));
         assert!(filled.iter().flat_map(Batches::iter).count() > 900);
     }
 }

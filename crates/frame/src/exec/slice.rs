@@ -21,7 +21,7 @@ use super::exchange::ExchangeSourceExec;
 use crate::read::csv::CsvScanExec;
 
 /// The inputs that one output partition of a node needs.
-enum Route {
+enum PartitionRoute {
     /// This partition of a leaf.
     Leaf,
     /// For each child the partition that is needed, or `None` for the whole child.
@@ -30,7 +30,7 @@ enum Route {
     Only { child: usize, partition: usize },
 }
 
-fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<Route> {
+fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<PartitionRoute> {
     let children = plan.children();
     let partitions = plan.output_partitioning().partition_count();
     if partition >= partitions {
@@ -38,14 +38,14 @@ fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<Route> {
         return Err(DataFusionError::Internal(what));
     }
     if children.is_empty() {
-        return Ok(Route::Leaf);
+        return Ok(PartitionRoute::Leaf);
     }
     if plan.is::<UnionExec>() {
         let mut partition = partition;
         for (child, plan) in children.iter().enumerate() {
             let here = plan.output_partitioning().partition_count();
             if partition < here {
-                return Ok(Route::Only { child, partition });
+                return Ok(PartitionRoute::Only { child, partition });
             }
             partition -= here;
         }
@@ -61,7 +61,7 @@ fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<Route> {
             Err(DataFusionError::NotImplemented(what))
         }
     });
-    routes.collect::<Result<_>>().map(Route::Children)
+    routes.collect::<Result<_>>().map(PartitionRoute::Children)
 }
 
 /// Receives a leaf, and the partition that is needed of it.
@@ -69,36 +69,40 @@ type OnLeaf<'a> = dyn FnMut(&Arc<dyn ExecutionPlan>, Option<usize>) -> Result<()
 
 /// Calls `found` with the leaves that a partition of the plan needs, and the partition of each; `None` stands for all
 /// partitions.
-pub(crate) fn leaves(plan: &Arc<dyn ExecutionPlan>, partition: Option<usize>, found: &mut OnLeaf<'_>) -> Result<()> {
+pub(crate) fn for_each_leaf(
+    plan: &Arc<dyn ExecutionPlan>,
+    partition: Option<usize>,
+    found: &mut OnLeaf<'_>,
+) -> Result<()> {
     let children = plan.children();
     let Some(partition) = partition else {
         if children.is_empty() {
             return found(plan, None);
         }
-        return children.into_iter().try_for_each(|child| leaves(child, None, found));
+        return children.into_iter().try_for_each(|child| for_each_leaf(child, None, found));
     };
     match route(plan, partition)? {
-        Route::Leaf => found(plan, Some(partition)),
-        Route::Only { child, partition } => leaves(children[child], Some(partition), found),
-        Route::Children(routes) => {
-            children.into_iter().zip(routes).try_for_each(|(child, partition)| leaves(child, partition, found))
+        PartitionRoute::Leaf => found(plan, Some(partition)),
+        PartitionRoute::Only { child, partition } => for_each_leaf(children[child], Some(partition), found),
+        PartitionRoute::Children(routes) => {
+            children.into_iter().zip(routes).try_for_each(|(child, partition)| for_each_leaf(child, partition, found))
         }
     }
 }
 
 /// A plan that is reduced to one partition.
-pub(crate) struct Slice {
+pub(crate) struct PlanSlice {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     /// For each node of `plan` in pre-order its index in the pre-order of the whole plan.
     pub(crate) origins: Vec<u32>,
 }
 
 /// Reduces `plan` to one partition.
-pub(crate) fn slice(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<Slice> {
+pub(crate) fn slice(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<PlanSlice> {
     let mut origins = Vec::new();
     let mut next = 0;
     let plan = slice_node(plan, Some(partition), &mut next, Some(&mut origins))?;
-    Ok(Slice { plan, origins })
+    Ok(PlanSlice { plan, origins })
 }
 
 /// `next` is the pre-order index of `plan` in the whole plan. On return it is the first index after the subtree.
@@ -111,13 +115,13 @@ fn slice_node(
     let here = *next;
     *next += 1;
     let route = partition.map(|partition| route(plan, partition)).transpose()?;
-    if let (Some(origins), false) = (origins.as_deref_mut(), matches!(route, Some(Route::Only { .. }))) {
+    if let (Some(origins), false) = (origins.as_deref_mut(), matches!(route, Some(PartitionRoute::Only { .. }))) {
         origins.push(here);
     }
     let children = plan.children();
     match route {
-        Some(Route::Leaf) => slice_leaf(plan, partition.unwrap_or_default()),
-        Some(Route::Only { child: only, partition }) => {
+        Some(PartitionRoute::Leaf) => slice_leaf(plan, partition.unwrap_or_default()),
+        Some(PartitionRoute::Only { child: only, partition }) => {
             let mut only_child = None;
             for (number, child) in children.into_iter().enumerate() {
                 let is_only = number == only;
@@ -135,7 +139,7 @@ fn slice_node(
             }
             Ok(Arc::clone(plan))
         }
-        Some(Route::Children(routes)) => {
+        Some(PartitionRoute::Children(routes)) => {
             let mut sliced = Vec::with_capacity(routes.len());
             for (child, partition) in children.into_iter().zip(routes) {
                 sliced.push(slice_node(child, partition, next, origins.as_deref_mut())?);

@@ -14,19 +14,18 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::value::{Buffer, Value};
 
-use super::cancellation::{unless_cancelled, watched};
+use super::cancellation::{unless_cancelled, with_cancellation};
 use super::exchange::TaskInputs;
-use super::memory::{FrameNode, OutputRoom, with_remedy};
+use super::memory::{FrameNode, OutputBudget, with_memory_advice};
 use super::metrics::StageMetrics;
-use super::node::with_shared;
-pub(crate) use super::node::{environment, with_runtime};
+use super::node::{with_node_state, with_runtime};
 use super::sink::OutputSink;
-use super::slice::{Slice, slice};
+use super::slice::{PlanSlice, slice};
 use crate::codec;
 use crate::files;
 use crate::functions::node_context;
-use crate::plan::low_memory::merge_join::{is_exhausted, with_merge_joins};
-use crate::plan::stages::body;
+use crate::plan::low_memory::merge_join::{is_out_of_memory, with_merge_joins};
+use crate::plan::stages::stage_body;
 use crate::read::named_casts::with_named_casts;
 use crate::read::parquet_adapter::with_row_selections;
 use crate::read::parquet_scan::with_filtered_scans;
@@ -65,13 +64,13 @@ pub(crate) struct ExchangeInputs {
 }
 
 impl FrameNode {
-    fn context(&self, call: &StageCall, inputs: TaskInputs, thrift: Thrift) -> Result<Arc<TaskContext>> {
+    fn context(&self, call: &StageCall, inputs: TaskInputs, mode: MemoryMode) -> Result<Arc<TaskContext>> {
         let mut config = self.config.clone();
         for (key, value) in call.settings.iter() {
             config.options_mut().set(key, value)?;
         }
-        if let (Thrift::Careful, MemoryLimit::Finite(bytes)) = (thrift, self.runtime.memory_pool.memory_limit()) {
-            config.options_mut().execution.sort_spill_reservation_bytes = bytes / CAREFUL_SORT_SHARE;
+        if let (MemoryMode::LowMemory, MemoryLimit::Finite(bytes)) = (mode, self.runtime.memory_pool.memory_limit()) {
+            config.options_mut().execution.sort_spill_reservation_bytes = bytes / LOW_MEMORY_SORT_DIVISOR;
         }
         let mut config = config.with_extension(Arc::new(inputs));
         if let Some(write) = call.write {
@@ -96,30 +95,30 @@ pub(crate) fn stage(
     let plan = plan.first().map(|plan| &**plan).or(call.plan.as_ref());
     let plan = plan.ok_or_else(|| DataFusionError::Internal("a stage's task has no plan".to_owned()))?;
     let inputs = inputs_of(call, wholes, parted)?;
-    let run = |thrift| {
-        let context = with_shared(|shared| shared.context(call, inputs.clone(), thrift))?;
-        recursion::task(plan.len(), || run(plan, call, &context, thrift))
+    let run = |mode| {
+        let context = with_node_state(|shared| shared.context(call, inputs.clone(), mode))?;
+        recursion::with_task_stack(plan.len(), || run(plan, call, &context, mode))
     };
-    let outcome = match run(Thrift::Usual) {
-        Err(error) if is_exhausted(&error) => run(Thrift::Careful),
+    let outcome = match run(MemoryMode::Normal) {
+        Err(error) if is_out_of_memory(&error) => run(MemoryMode::LowMemory),
         outcome => outcome,
     };
     outcome.map_err(|error| match CurrentNode::get() {
-        Some(node) => with_remedy(error, node.memory()),
+        Some(node) => with_memory_advice(error, node.memory()),
         None => error,
     })
 }
 
 /// In low-memory mode, a sort reserves the operators' memory divided by this for merging.
-const CAREFUL_SORT_SHARE: usize = 6;
+const LOW_MEMORY_SORT_DIVISOR: usize = 6;
 
 /// How a partition trades speed for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Thrift {
+enum MemoryMode {
     /// As planned, which is fastest.
-    Usual,
+    Normal,
     /// The retry after memory was exhausted: with sort-merge joins, and with sorts that spill earlier.
-    Careful,
+    LowMemory,
 }
 
 /// Assigns the inputs to their exchanges.
@@ -137,26 +136,26 @@ fn inputs_of(call: &StageCall, wholes: Vec<Arc<Parts>>, parted: Vec<Arc<Parts>>)
     Ok(TaskInputs { exchanges })
 }
 
-fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, thrift: Thrift) -> Result<Parts> {
+fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, mode: MemoryMode) -> Result<Parts> {
     let plan = &codec::decode(plan, context)?;
     let partitioning = plan.downcast_ref::<RepartitionExec>().map(RepartitionExec::partitioning);
     let partition = call.partition as usize;
-    let sliced = slice(body(plan), partition)?;
-    let merged = if thrift == Thrift::Careful { with_merge_joins(&sliced)? } else { None };
-    let Slice { plan, origins } = merged.unwrap_or(sliced);
+    let sliced = slice(stage_body(plan), partition)?;
+    let merged = if mode == MemoryMode::LowMemory { with_merge_joins(&sliced)? } else { None };
+    let PlanSlice { plan, origins } = merged.unwrap_or(sliced);
     if plan.output_partitioning().partition_count() != 1 {
         return Err(DataFusionError::Internal("a slice has more than one partition".to_owned()));
     }
     let batch_size = context.session_config().batch_size();
-    let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
-    let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, room)?;
-    let seen = files::check(&plan, &context.runtime_env())?;
-    let plan = watched(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
+    let budget = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
+    let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, budget)?;
+    let checked_files = files::check(&plan, &context.runtime_env())?;
+    let plan = with_cancellation(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
     with_runtime(|runtime| {
         runtime.block_on(unless_cancelled(async {
-            let outcome = fill(&mut sink, &plan, context).await;
+            let outcome = drain_into_sink(&mut sink, &plan, context).await;
             // A file that changed during the run may have caused any other error.
-            seen.again().await.and(outcome)
+            checked_files.again().await.and(outcome)
         }))
     })??;
     let parts = sink.finish()?;
@@ -164,7 +163,11 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, thrift: Thri
     Ok(Parts::new(parts.into_iter().map(Value::live).chain(metrics.map(Value::live)).collect()))
 }
 
-async fn fill(sink: &mut OutputSink, plan: &Arc<dyn ExecutionPlan>, context: &Arc<TaskContext>) -> Result<()> {
+async fn drain_into_sink(
+    sink: &mut OutputSink,
+    plan: &Arc<dyn ExecutionPlan>,
+    context: &Arc<TaskContext>,
+) -> Result<()> {
     let mut batches = plan.execute(0, Arc::clone(context))?;
     while let Some(batch) = batches.next().await {
         sink.push(batch?)?;

@@ -21,8 +21,8 @@ use futures::{TryStreamExt, stream};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::failure::failed;
-use crate::plan::node_macros::unchanging;
+use super::failure::from_client_error;
+use crate::plan::node_macros::fixed_node_methods;
 use starling_frame_common::batches::Batches;
 
 /// A table with one output for each partition. The outputs are released when the last user drops the table.
@@ -130,7 +130,7 @@ impl ExecutionPlan for StoredExec {
         Vec::new()
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
         let known = self.statistics.clone().filter(|_| args.partition().is_none());
@@ -143,7 +143,7 @@ impl ExecutionPlan for StoredExec {
             move || DataFusionError::Internal(format!("partition {partition} of a persisted table is missing"));
         let output = self.outputs.get(partition).cloned().ok_or_else(missing)?;
         let read = async move {
-            let parts = output.result().await.map_err(failed)?;
+            let parts = output.result().await.map_err(from_client_error)?;
             let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
             let batches = batches.ok_or_else(missing)?;
             Ok::<_, DataFusionError>(stream::iter(

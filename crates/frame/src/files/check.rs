@@ -46,7 +46,7 @@ struct FileState {
 impl FileState {
     fn of(path: PathBuf) -> Result<FileState> {
         let metadata = fs::metadata(&path).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => gone(path.display().to_string()),
+            io::ErrorKind::NotFound => gone_error(path.display().to_string()),
             _ => DataFusionError::Context(path.display().to_string(), Box::new(source.into())),
         })?;
         Ok(FileState { size: metadata.len(), modified: modified(&metadata), inode: metadata.ino(), path })
@@ -74,9 +74,9 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
         metas.dedup_by(|a, b| a.location == b.location);
         for meta in metas {
             if is_local {
-                let seen = FileState::of(files.path_to_filesystem(&meta.location)?)?;
-                compare(&seen, meta)?;
-                checked.local.push(seen);
+                let state = FileState::of(files.path_to_filesystem(&meta.location)?)?;
+                compare(&state, meta)?;
+                checked.local.push(state);
             } else if !is_lake {
                 checked.remote.push((runtime.object_store(&scan.object_store_url)?, meta.clone()));
             }
@@ -93,18 +93,18 @@ impl Checked {
     /// # Errors
     /// As [`check`], and errors of a remote store.
     pub async fn again(&self) -> Result<()> {
-        for seen in &self.local {
-            let now = FileState::of(seen.path.clone())?;
-            if now != *seen {
-                let what = difference(seen.size, now.size, "it was written to or replaced");
-                return Err(changed(seen.path.display().to_string(), what));
+        for state in &self.local {
+            let now = FileState::of(state.path.clone())?;
+            if now != *state {
+                let what = describe_change(state.size, now.size, "it was written to or replaced");
+                return Err(changed_error(state.path.display().to_string(), what));
             }
         }
         for (store, meta) in &self.remote {
             let path = || format!("{} of {store}", meta.location);
             let now = match store.head(&meta.location).await {
                 Ok(now) => now,
-                Err(Error::NotFound { .. }) => return Err(gone(path())),
+                Err(Error::NotFound { .. }) => return Err(gone_error(path())),
                 Err(error) => return Err(error.into()),
             };
             let is_same_tag = match (&meta.e_tag, &now.e_tag) {
@@ -112,35 +112,38 @@ impl Checked {
                 _ => true,
             };
             // The sub-millisecond part is a hash of the ETag, which a listing may lack.
-            let whole_millis = |meta: &ObjectMeta| nanos(meta) - nanos(meta) % NANOS_PER_MILLI;
+            let whole_millis = |meta: &ObjectMeta| modified_nanos(meta) - modified_nanos(meta) % NANOS_PER_MILLI;
             if now.size != meta.size || !is_same_tag || !same_time(whole_millis(&now), whole_millis(meta)) {
-                return Err(changed(path(), difference(meta.size, now.size, "it was written to or replaced")));
+                return Err(changed_error(
+                    path(),
+                    describe_change(meta.size, now.size, "it was written to or replaced"),
+                ));
             }
         }
         Ok(())
     }
 }
 
-fn compare(seen: &FileState, meta: &ObjectMeta) -> Result<()> {
-    let planned = nanos(meta);
-    let is_newer = planned != 0 && seen.modified > planned && !same_time(seen.modified, planned);
-    if seen.size == meta.size && !is_newer {
+fn compare(state: &FileState, meta: &ObjectMeta) -> Result<()> {
+    let planned = modified_nanos(meta);
+    let is_newer = planned != 0 && state.modified > planned && !same_time(state.modified, planned);
+    if state.size == meta.size && !is_newer {
         return Ok(());
     }
-    let what = difference(meta.size, seen.size, "it was written to after the query was planned");
-    Err(changed(seen.path.display().to_string(), what))
+    let what = describe_change(meta.size, state.size, "it was written to after the query was planned");
+    Err(changed_error(state.path.display().to_string(), what))
 }
 
-fn difference(then: u64, now: u64, otherwise: &str) -> String {
+fn describe_change(then: u64, now: u64, otherwise: &str) -> String {
     if then == now { otherwise.to_owned() } else { format!("it had {then} bytes, and has {now}") }
 }
 
 /// The time of the last change in nanoseconds, or 0 if the store does not report it.
-fn nanos(meta: &ObjectMeta) -> u64 {
+fn modified_nanos(meta: &ObjectMeta) -> u64 {
     meta.last_modified.timestamp_nanos_opt().and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0)
 }
 
-fn here() -> String {
+fn current_node_name() -> String {
     match CurrentNode::get() {
         Some(node) if !node.name().is_empty() => format!("{} ({})", node.name(), node.node()),
         Some(node) => node.node().to_string(),
@@ -148,22 +151,22 @@ fn here() -> String {
     }
 }
 
-fn changed(path: String, what: String) -> DataFusionError {
-    StoreError::Changed { path, node: here(), what }.into()
+fn changed_error(path: String, what: String) -> DataFusionError {
+    StoreError::Changed { path, node: current_node_name(), what }.into()
 }
 
-fn gone(path: String) -> DataFusionError {
-    StoreError::Gone { path, node: here() }.into()
+fn gone_error(path: String) -> DataFusionError {
+    StoreError::Gone { path, node: current_node_name() }.into()
 }
 
 /// Calls `visit` with each file scan in a plan.
 pub(super) fn for_each_scan(
     plan: &Arc<dyn ExecutionPlan>,
-    mut look: impl FnMut(&FileScanConfig) -> Result<()>,
+    mut visit: impl FnMut(&FileScanConfig) -> Result<()>,
 ) -> Result<()> {
     plan.apply(|node| {
         if let Some(scan) = scan_of(node) {
-            look(scan)?;
+            visit(scan)?;
         }
         Ok(TreeNodeRecursion::Continue)
     })

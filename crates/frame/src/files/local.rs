@@ -44,7 +44,7 @@ impl LocalStore {
     }
 
     fn open(&self, location: &Path) -> Result<File> {
-        File::open(self.files.path_to_filesystem(location)?).map_err(|source| failed(location, source))
+        File::open(self.files.path_to_filesystem(location)?).map_err(|source| read_error(location, source))
     }
 }
 
@@ -55,7 +55,7 @@ impl fmt::Display for LocalStore {
 }
 
 /// Converts the error of a read.
-pub(super) fn failed(location: &Path, source: io::Error) -> Error {
+pub(super) fn read_error(location: &Path, source: io::Error) -> Error {
     let path = format!("/{location}");
     match source.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
@@ -68,9 +68,9 @@ pub(super) fn failed(location: &Path, source: io::Error) -> Error {
 
 fn meta_of(location: &Path, metadata: &Metadata) -> Result<ObjectMeta> {
     if metadata.is_dir() {
-        return Err(failed(location, io::ErrorKind::IsADirectory.into()));
+        return Err(read_error(location, io::ErrorKind::IsADirectory.into()));
     }
-    let modified = metadata.modified().map_err(|source| failed(location, source))?;
+    let modified = metadata.modified().map_err(|source| read_error(location, source))?;
     let last_modified = DateTime::<Utc>::from(modified);
     // The same tag as in the local store of `object_store`.
     let e_tag = format!("{:x}-{:x}-{:x}", metadata.ino(), last_modified.timestamp_micros(), metadata.len());
@@ -91,7 +91,7 @@ fn read_range(file: &File, location: &Path, range: &Range<u64>) -> Result<Bytes>
             let text = format!("/{location} ends before byte {}: it has become shorter", range.end);
             Error::Generic { store: "local files", source: text.into() }
         }
-        _ => failed(location, source),
+        _ => read_error(location, source),
     })?;
     Ok(bytes.into())
 }
@@ -124,19 +124,19 @@ impl LocalUpload {
             }
             _ => Err(error),
         });
-        let file = made.map_err(|source| failed_write(&location, source))?;
+        let file = made.map_err(|source| write_error(&location, source))?;
         Ok(LocalUpload { location, file: Some(Arc::new(file)), at: 0 })
     }
 
-    fn ended(&self) -> Error {
-        failed_write(&self.location, io::Error::other("the upload has already ended"))
+    fn ended_error(&self) -> Error {
+        write_error(&self.location, io::Error::other("the upload has already ended"))
     }
 }
 
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let Some(file) = self.file.clone() else { return Box::pin(std::future::ready(Err(self.ended()))) };
+        let Some(file) = self.file.clone() else { return Box::pin(std::future::ready(Err(self.ended_error()))) };
         let (mut at, location) = (self.at, self.location.clone());
         self.at += data.content_length() as u64;
         let write = move || {
@@ -146,12 +146,12 @@ impl MultipartUpload for LocalUpload {
             }
             Ok(())
         };
-        Box::pin(async move { in_place(write).await.map_err(|source| failed_write(&location, source)) })
+        Box::pin(async move { run_blocking(write).await.map_err(|source| write_error(&location, source)) })
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let file = self.file.take().and_then(Arc::into_inner).ok_or_else(|| self.ended())?;
-        in_place(|| file.put_in_place()).await.map_err(|source| failed_write(&self.location, source))?;
+        let file = self.file.take().and_then(Arc::into_inner).ok_or_else(|| self.ended_error())?;
+        run_blocking(|| file.put_in_place()).await.map_err(|source| write_error(&self.location, source))?;
         Ok(PutResult { e_tag: None, version: None })
     }
 
@@ -161,12 +161,12 @@ impl MultipartUpload for LocalUpload {
     }
 }
 
-fn failed_write(location: &Path, source: io::Error) -> Error {
+fn write_error(location: &Path, source: io::Error) -> Error {
     Error::Generic { store: "local files", source: format!("/{location}: {source}").into() }
 }
 
 /// Runs blocking work: on this thread if it is a task's own, otherwise on a thread for blocking work.
-async fn in_place<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
             runtime.spawn_blocking(work).await.map_err(io::Error::other)?
@@ -196,14 +196,14 @@ impl ObjectStore for LocalStore {
         let result =
             |payload, meta: ObjectMeta, range| GetResult { payload, meta, range, attributes: Attributes::default() };
         if options.head {
-            let metadata = fs::metadata(&path).map_err(|source| failed(location, source))?;
+            let metadata = fs::metadata(&path).map_err(|source| read_error(location, source))?;
             let meta = meta_of(location, &metadata)?;
             options.check_preconditions(&meta)?;
             let range = 0..meta.size;
             return Ok(result(GetResultPayload::Stream(stream::empty().boxed()), meta, range));
         }
         let file = self.open(location)?;
-        let meta = meta_of(location, &file.metadata().map_err(|source| failed(location, source))?)?;
+        let meta = meta_of(location, &file.metadata().map_err(|source| read_error(location, source))?)?;
         options.check_preconditions(&meta)?;
         match &options.range {
             None => {

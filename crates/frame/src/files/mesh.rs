@@ -30,7 +30,7 @@ use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 
 use super::local::LocalStore;
-use super::registry::{RegisteredStores, Stores, environment};
+use super::registry::{RegisteredStores, StoreRegistry, environment};
 use super::versions::file_version;
 use starling_files::stamp::{modified, same_time};
 use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
@@ -107,7 +107,7 @@ impl MeshFiles {
     /// The stores for the client's session: those of [`registry`](super::registry()), but with the workers' disks under
     /// `file://`.
     pub fn registry(&self) -> Arc<dyn ObjectStoreRegistry> {
-        Arc::new(Stores::new(Arc::new(self.clone()), environment()).reporting_to(self.shared.registered.clone()))
+        Arc::new(StoreRegistry::new(Arc::new(self.clone()), environment()).reporting_to(self.shared.registered.clone()))
     }
 
     /// True if the program has given the session its own store for this URL, which workers do not have.
@@ -191,7 +191,7 @@ impl MeshFiles {
         let path = self.shared.paths.path_to_filesystem(location)?;
         path.into_os_string().into_string().map_err(|path| {
             let path = std::path::PathBuf::from(path).display().to_string();
-            of_files(FilesError::NotUtf8 { path })
+            to_store_error(FilesError::NotUtf8 { path })
         })
     }
 
@@ -209,7 +209,7 @@ impl MeshFiles {
                 known.absent.insert(path.clone());
                 absent(error.to_string())
             }
-            error => of_files(error),
+            error => to_store_error(error),
         })?;
         if listing.is_directory {
             return Err(absent(format!("{path} is a directory")));
@@ -220,16 +220,17 @@ impl MeshFiles {
     /// Looks up the file at each location, with one request to each worker.
     pub(crate) async fn find_each(&self, locations: Vec<Path>) -> Result<Vec<(ObjectMeta, MeshFile)>> {
         let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
-        let cluster = self.cluster().map_err(of_files)?;
-        let listing = starling_files::list_files(&cluster, &paths).await.map_err(of_files)?;
+        let cluster = self.cluster().map_err(to_store_error)?;
+        let listing = starling_files::list_files(&cluster, &paths).await.map_err(to_store_error)?;
         let found = locations.into_iter().zip(paths).map(|(location, path)| {
             let index = listing.files.binary_search_by(|file| file.path.cmp(&path));
             let asked = || listing.name_of(listing.asked.keys().copied());
-            let file = &listing.files[index.map_err(|_| of_files(FilesError::Nowhere { path, asked: asked() }))?];
+            let file =
+                &listing.files[index.map_err(|_| to_store_error(FilesError::Nowhere { path, asked: asked() }))?];
             Ok((meta_of(location, file), file.clone()))
         });
         let found = found.collect::<Result<Vec<_>>>()?;
-        listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(of_files)?;
+        listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(to_store_error)?;
         self.remember(&listing);
         Ok(found)
     }
@@ -245,9 +246,9 @@ impl MeshFiles {
     }
 
     async fn read(&self, file: &MeshFile, range: Range<u64>) -> Result<Bytes> {
-        let cluster = self.cluster().map_err(of_files)?;
+        let cluster = self.cluster().map_err(to_store_error)?;
         let wanted = range.end.min(file.size()).saturating_sub(range.start);
-        let bytes = starling_files::read(&cluster, file, range).await.map_err(of_files)?;
+        let bytes = starling_files::read(&cluster, file, range).await.map_err(to_store_error)?;
         if bytes.len() as u64 == wanted {
             return Ok(bytes);
         }
@@ -276,7 +277,7 @@ impl MeshFiles {
     }
 }
 
-fn of_files(error: FilesError) -> Error {
+fn to_store_error(error: FilesError) -> Error {
     Error::Generic { store: STORE, source: Box::new(error) }
 }
 
@@ -358,9 +359,9 @@ impl ObjectStore for MeshFiles {
                     // A prefix that no worker has is empty, as in any store. But if the path was just looked up as a
                     // file, and has an extension, a file is missing.
                     let was_file = files.lock().absent.remove(&path) && prefix.extension().is_some();
-                    return if was_file { Err(of_files(error)) } else { Ok(stream::iter(Vec::new())) };
+                    return if was_file { Err(to_store_error(error)) } else { Ok(stream::iter(Vec::new())) };
                 }
-                Err(error) => return Err(of_files(error)),
+                Err(error) => return Err(to_store_error(error)),
             };
             // The path of a file is not a prefix.
             let found = if listing.is_directory { listing.files } else { Vec::new() };

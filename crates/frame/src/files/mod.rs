@@ -37,5 +37,5 @@ mod tests;
 pub use check::{Checked, check};
 pub use error::StoreError;
 pub use mesh::MeshFiles;
-pub(crate) use placement::together;
+pub(crate) use placement::group_by_placement;
 pub use registry::{registry, runtime_env};

@@ -46,10 +46,10 @@ impl MeshFiles {
         let mut nodes: Option<Vec<NodeId>> = None;
         let mut first = None;
         for path in paths {
-            let Some(having) = self.placement(path) else { continue };
+            let Some(holders) = self.placement(path) else { continue };
             let both = match &nodes {
-                None => having,
-                Some(nodes) => nodes.iter().copied().filter(|node| having.contains(node)).collect(),
+                None => holders,
+                Some(nodes) => nodes.iter().copied().filter(|node| holders.contains(node)).collect(),
             };
             if both.is_empty() {
                 let one = first.unwrap_or(path).to_owned();
@@ -94,7 +94,7 @@ impl MeshFiles {
     /// Splits a group so that one node has all files of each new group.
     fn split(&self, group: &FileGroup) -> Result<Vec<FileGroup>> {
         let placed = |file: &PartitionedFile| Ok((self.placement(&path_of(&file.object_meta.location)?), file.clone()));
-        let split = together(group.files().iter().map(placed).collect::<Result<Vec<_>>>()?);
+        let split = group_by_placement(group.files().iter().map(placed).collect::<Result<Vec<_>>>()?);
         if split.len() <= 1 {
             return Ok(vec![group.clone()]);
         }
@@ -104,24 +104,24 @@ impl MeshFiles {
 
 /// Groups items so that one node has all items of a group. Each item comes with the nodes that have it, and goes to the
 /// first group that shares one of them.
-pub(crate) fn together<T>(things: impl IntoIterator<Item = (Option<Vec<NodeId>>, T)>) -> Vec<Vec<T>> {
+pub(crate) fn group_by_placement<T>(items: impl IntoIterator<Item = (Option<Vec<NodeId>>, T)>) -> Vec<Vec<T>> {
     let mut groups: Vec<(Option<Vec<NodeId>>, Vec<T>)> = Vec::new();
-    for (having, thing) in things {
-        let common = |nodes: &Option<Vec<NodeId>>| match (nodes, &having) {
-            (None, having) => Some(having.clone()),
+    for (holders, item) in items {
+        let common = |nodes: &Option<Vec<NodeId>>| match (nodes, &holders) {
+            (None, holders) => Some(holders.clone()),
             (nodes, None) => Some(nodes.clone()),
-            (Some(nodes), Some(having)) => {
-                let both: Vec<NodeId> = nodes.iter().copied().filter(|node| having.contains(node)).collect();
+            (Some(nodes), Some(holders)) => {
+                let both: Vec<NodeId> = nodes.iter().copied().filter(|node| holders.contains(node)).collect();
                 (!both.is_empty()).then_some(Some(both))
             }
         };
-        match groups.iter_mut().find_map(|(nodes, things)| common(nodes).map(|common| (common, nodes, things))) {
-            Some((common, nodes, things)) => {
+        match groups.iter_mut().find_map(|(nodes, items)| common(nodes).map(|common| (common, nodes, items))) {
+            Some((common, nodes, items)) => {
                 *nodes = common;
-                things.push(thing);
+                items.push(item);
             }
-            None => groups.push((having, vec![thing])),
+            None => groups.push((holders, vec![item])),
         }
     }
-    groups.into_iter().map(|(_, things)| things).collect()
+    groups.into_iter().map(|(_, items)| items).collect()
 }

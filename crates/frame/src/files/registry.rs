@@ -35,7 +35,7 @@ use starling_files::stores::{self, MakeError, Remote};
 ///
 /// A store that you register under a URL takes precedence.
 pub fn registry() -> Arc<dyn ObjectStoreRegistry> {
-    Arc::new(Stores::new(Arc::new(LocalStore::new()), environment()))
+    Arc::new(StoreRegistry::new(Arc::new(LocalStore::new()), environment()))
 }
 
 /// Makes a builder of `RuntimeEnv`s with these stores. Listings are not cached beyond a query, so the next query sees
@@ -45,7 +45,7 @@ pub fn runtime_env(registry: Arc<dyn ObjectStoreRegistry>) -> RuntimeEnvBuilder 
 }
 
 /// The stores that were made or registered, by scheme, host and port.
-pub(super) struct Stores {
+pub(super) struct StoreRegistry {
     local: Arc<dyn ObjectStore>,
     environment: Vec<(String, String)>,
     stores: Mutex<HashMap<String, Arc<dyn ObjectStore>>>,
@@ -66,27 +66,27 @@ impl RegisteredStores {
     }
 }
 
-impl std::fmt::Debug for Stores {
+impl std::fmt::Debug for StoreRegistry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The environment is left out, since it holds secrets.
         f.debug_list().entries(self.lock().keys()).finish()
     }
 }
 
-impl Stores {
-    pub(super) fn new(local: Arc<dyn ObjectStore>, environment: Vec<(String, String)>) -> Stores {
-        Stores { local, environment, stores: Mutex::default(), registered: RegisteredStores::default() }
+impl StoreRegistry {
+    pub(super) fn new(local: Arc<dyn ObjectStore>, environment: Vec<(String, String)>) -> StoreRegistry {
+        StoreRegistry { local, environment, stores: Mutex::default(), registered: RegisteredStores::default() }
     }
 
-    pub(super) fn reporting_to(self, registered: RegisteredStores) -> Stores {
-        Stores { registered, ..self }
+    pub(super) fn reporting_to(self, registered: RegisteredStores) -> StoreRegistry {
+        StoreRegistry { registered, ..self }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<dyn ObjectStore>>> {
         self.stores.lock()
     }
 
-    fn make(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
+    fn create_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
         if url.scheme() == "file" {
             return Ok(Arc::clone(&self.local));
         }
@@ -122,7 +122,7 @@ fn without_secrets(url: &Url) -> String {
     format!("{}{}", key_of(url), url.path())
 }
 
-impl ObjectStoreRegistry for Stores {
+impl ObjectStoreRegistry for StoreRegistry {
     fn register_store(&self, url: &Url, store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
         self.registered.lock().insert(key_of(url));
         self.lock().insert(key_of(url), store)
@@ -146,7 +146,7 @@ impl ObjectStoreRegistry for Stores {
             return Ok(store);
         }
         // Two threads may make the same store at a time. The first one that is inserted stays.
-        let made = self.make(url)?;
+        let made = self.create_store(url)?;
         Ok(Arc::clone(self.lock().entry(key).or_insert(made)))
     }
 }

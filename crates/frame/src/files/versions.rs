@@ -27,8 +27,8 @@ pub(super) fn file_version(modified: DateTime<Utc>, own_copy: Option<&Metadata>)
 
 /// Adds the entity tag of a remote object to its time.
 pub(super) fn with_object_version(mut object: ObjectMeta) -> ObjectMeta {
-    let has_room = u64::from(object.last_modified.timestamp_subsec_nanos()).is_multiple_of(NANOS_PER_MILLI);
-    if let Some(tag) = object.e_tag.as_deref().filter(|_| has_room) {
+    let is_whole_millis = u64::from(object.last_modified.timestamp_subsec_nanos()).is_multiple_of(NANOS_PER_MILLI);
+    if let Some(tag) = object.e_tag.as_deref().filter(|_| is_whole_millis) {
         // Some stores quote the tag in a header, but not in a listing.
         object.last_modified = with_version(object.last_modified, tag.trim_matches('"'));
     }

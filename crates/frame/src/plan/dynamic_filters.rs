@@ -20,16 +20,16 @@ use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder};
 use crate::recursion;
 
 /// Keeps only the dynamic filters that are both produced and consumed within this stage.
-pub(crate) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let mut filled = BTreeSet::new();
+pub(crate) fn remove_unused_dynamic_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut produced = BTreeSet::new();
     plan.apply(|node| {
-        filled.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
+        produced.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
         Ok(TreeNodeRecursion::Continue)
     })?;
     let plan = plan.transform_up(|node| {
-        let changed = match scan_without(&node, &filled)? {
+        let changed = match prune_scan_filters(&node, &produced)? {
             Some(scan) => Some(scan),
-            None => join_without(&node)?,
+            None => prune_join_filter(&node)?,
         };
         Ok(changed.map_or_else(|| Transformed::no(node), Transformed::yes))
     });
@@ -37,12 +37,15 @@ pub(crate) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<d
 }
 
 /// Removes the dynamic filters that are not in `produced` from a scan; `None` if there is nothing to remove.
-fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+fn prune_scan_filters(
+    plan: &Arc<dyn ExecutionPlan>,
+    produced: &BTreeSet<u64>,
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
     let Some((config, source)) = scan else { return Ok(None) };
     let Some(predicate) = source.filter() else { return Ok(None) };
-    let source: Arc<dyn FileSource> = match without(&predicate, filled) {
+    let source: Arc<dyn FileSource> = match prune_conjuncts(&predicate, produced) {
         Some(rest) if Arc::ptr_eq(&rest, &predicate) => return Ok(None),
         Some(rest) => Arc::new(source.with_predicate(rest)),
         None => match without_predicate(source)? {
@@ -55,11 +58,11 @@ fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result
 }
 
 /// Removes the dynamic filter of a join if no scan of the stage consumes it; `None` if there is nothing to remove.
-fn join_without(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+fn prune_join_filter(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(None) };
     let filters = join.dynamic_expressions_produced();
     let Some(filter) = filters.iter().find_map(|filter| filter.expression_id()) else { return Ok(None) };
-    if reads(join.right(), filter)? {
+    if consumes_filter(join.right(), filter)? {
         return Ok(None);
     }
     let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
@@ -74,7 +77,7 @@ fn join_without(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executio
 }
 
 /// True if an operator of the plan has the dynamic filter with this id.
-fn reads(plan: &Arc<dyn ExecutionPlan>, filter: u64) -> Result<bool> {
+fn consumes_filter(plan: &Arc<dyn ExecutionPlan>, filter: u64) -> Result<bool> {
     plan.exists(|node| {
         let mut is_read = false;
         node.apply_expressions(&mut |expr| {
@@ -86,15 +89,15 @@ fn reads(plan: &Arc<dyn ExecutionPlan>, filter: u64) -> Result<bool> {
 }
 
 /// Removes the dynamic filters that are not in `produced` from a conjunction; `None` if no term remains.
-fn without(expr: &Arc<dyn PhysicalExpr>, filled: &BTreeSet<u64>) -> Option<Arc<dyn PhysicalExpr>> {
+fn prune_conjuncts(expr: &Arc<dyn PhysicalExpr>, produced: &BTreeSet<u64>) -> Option<Arc<dyn PhysicalExpr>> {
     if expr.is::<DynamicFilterPhysicalExpr>() {
-        let is_filled = expr.expression_id().is_some_and(|id| filled.contains(&id));
-        return is_filled.then(|| Arc::clone(expr));
+        let is_produced = expr.expression_id().is_some_and(|id| produced.contains(&id));
+        return is_produced.then(|| Arc::clone(expr));
     }
     let Some(both) = expr.downcast_ref::<BinaryExpr>().filter(|both| *both.op() == Operator::And) else {
         return Some(Arc::clone(expr));
     };
-    match recursion::step(|| (without(both.left(), filled), without(both.right(), filled))) {
+    match recursion::grow_stack(|| (prune_conjuncts(both.left(), produced), prune_conjuncts(both.right(), produced))) {
         (Some(left), Some(right)) if Arc::ptr_eq(&left, both.left()) && Arc::ptr_eq(&right, both.right()) => {
             Some(Arc::clone(expr))
         }
@@ -162,7 +165,7 @@ mod tests {
     async fn a_scan_keeps_the_filter_of_a_sort_in_its_stage() {
         let (context, _folder) = session().await;
         let sorted = plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await;
-        let kept = without_idle_filters(Arc::clone(&sorted)).unwrap();
+        let kept = remove_unused_dynamic_filters(Arc::clone(&sorted)).unwrap();
         assert!(predicate(&sorted).is_some() && predicate(&kept) == predicate(&sorted), "{:?}", predicate(&kept));
     }
 
@@ -170,7 +173,7 @@ mod tests {
     async fn a_scan_loses_the_filter_of_a_sort_in_another_stage() {
         let (context, _folder) = session().await;
         let below = scan(&plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await);
-        assert_eq!(predicate(&without_idle_filters(below).unwrap()), None);
+        assert_eq!(predicate(&remove_unused_dynamic_filters(below).unwrap()), None);
     }
 
     #[tokio::test]
@@ -179,7 +182,7 @@ mod tests {
         let joined = plan(&context, "SELECT x.a FROM t x JOIN t y ON x.b = y.b").await;
         let filters = |plan: Arc<dyn ExecutionPlan>| {
             let mut count = 0;
-            let plan = without_idle_filters(plan).unwrap();
+            let plan = remove_unused_dynamic_filters(plan).unwrap();
             plan.apply(|node| {
                 count += node.dynamic_expressions_produced().len();
                 Ok(TreeNodeRecursion::Continue)
@@ -203,7 +206,7 @@ mod tests {
         let below = scan(&plan(&context, "SELECT a, b FROM t ORDER BY b LIMIT 3").await);
         let plain = scan(&plan(&context, "SELECT a, b FROM t").await);
         let encodings =
-            [without_idle_filters(below).unwrap(), plain].map(|plan| format!("{:?}", encode(&plan).unwrap()));
+            [remove_unused_dynamic_filters(below).unwrap(), plain].map(|plan| format!("{:?}", encode(&plan).unwrap()));
         assert_eq!(encodings[0], encodings[1]);
     }
 
@@ -215,6 +218,6 @@ mod tests {
         let own: Arc<dyn PhysicalExpr> =
             Arc::new(BinaryExpr::new(col("a", &schema).unwrap(), Operator::Gt, lit(5_i64)));
         let all: Arc<dyn PhysicalExpr> = Arc::new(BinaryExpr::new(Arc::clone(&own), Operator::And, filter));
-        assert!(without(&all, &BTreeSet::new()).is_some_and(|rest| Arc::ptr_eq(&rest, &own)));
+        assert!(prune_conjuncts(&all, &BTreeSet::new()).is_some_and(|rest| Arc::ptr_eq(&rest, &own)));
     }
 }

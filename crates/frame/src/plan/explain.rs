@@ -11,7 +11,7 @@ use datafusion::physical_plan::metrics::{Count, Metric, MetricValue, MetricsSet}
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use parking_lot::Mutex;
 
-use super::node_macros::unchanging;
+use super::node_macros::fixed_node_methods;
 use super::statement::{PlanStages, QueryStage};
 use crate::exec::exchange::ExchangeSourceExec;
 use crate::exec::metrics::StageMetrics;
@@ -27,59 +27,59 @@ impl QueryMetrics {
         self.stages.lock().insert(stage, metrics);
     }
 
-    fn of<T>(&self, stage: u32, take: impl FnOnce(&StageMetrics) -> T) -> Option<T> {
-        self.stages.lock().get(&stage).map(take)
+    fn of<T>(&self, stage: u32, read: impl FnOnce(&StageMetrics) -> T) -> Option<T> {
+        self.stages.lock().get(&stage).map(read)
     }
 }
 
 /// Builds the display tree of a plan, with its last stage at the root. A stage is expanded once, in the first plan
 /// that runs it. Other consumers show only its number.
-pub(crate) fn show(stages: &PlanStages, metrics: &Arc<QueryMetrics>) -> Result<Arc<dyn ExecutionPlan>> {
+pub(crate) fn explain_stages(stages: &PlanStages, metrics: &Arc<QueryMetrics>) -> Result<Arc<dyn ExecutionPlan>> {
     let last = stages.last().ok_or_else(|| DataFusionError::Internal("a plan has no stages".to_owned()))?;
-    let unshown = stages.own().map(|stage| stage.number).collect();
-    Ok(Showing { stages, unshown, metrics }.stage(last))
+    let unexpanded = stages.own().map(|stage| stage.number).collect();
+    Ok(ExplainBuilder { stages, unexpanded, metrics }.stage(last))
 }
 
-struct Showing<'a> {
+struct ExplainBuilder<'a> {
     stages: &'a PlanStages,
-    unshown: BTreeSet<u32>,
+    unexpanded: BTreeSet<u32>,
     metrics: &'a Arc<QueryMetrics>,
 }
 
-impl Showing<'_> {
+impl ExplainBuilder<'_> {
     fn stage(&mut self, stage: &Arc<QueryStage>) -> Arc<dyn ExecutionPlan> {
         let mut children = Vec::new();
-        if self.unshown.remove(&stage.number) {
+        if self.unexpanded.remove(&stage.number) {
             let body = self.node(stage.number, stage.body(), &mut 0);
             children.push(match Arc::ptr_eq(stage.body(), &stage.plan) {
                 true => body,
-                false => self.shown(&stage.plan, vec![body], ExplainedNode::Splitter),
+                false => self.wrap_node(&stage.plan, vec![body], ExplainedNode::Splitter),
             });
         }
-        self.shown(&stage.plan, children, ExplainedNode::Stage(Arc::clone(stage)))
+        self.wrap_node(&stage.plan, children, ExplainedNode::Stage(Arc::clone(stage)))
     }
 
-    fn node(&mut self, stage: u32, plan: &Arc<dyn ExecutionPlan>, place: &mut u32) -> Arc<dyn ExecutionPlan> {
-        let node = ExplainedNode::Operator { stage, place: *place };
-        *place += 1;
-        let mut children: Vec<_> = plan.children().into_iter().map(|child| self.node(stage, child, place)).collect();
+    fn node(&mut self, stage: u32, plan: &Arc<dyn ExecutionPlan>, index: &mut u32) -> Arc<dyn ExecutionPlan> {
+        let node = ExplainedNode::Operator { stage, index: *index };
+        *index += 1;
+        let mut children: Vec<_> = plan.children().into_iter().map(|child| self.node(stage, child, index)).collect();
         let stages = self.stages;
         if let Some(source) = plan.downcast_ref::<ExchangeSourceExec>()
-            && self.unshown.contains(&source.exchange)
+            && self.unexpanded.contains(&source.exchange)
             && let Some(read) = stages.get(source.exchange)
         {
             children.push(self.stage(read));
         }
-        self.shown(plan, children, node)
+        self.wrap_node(plan, children, node)
     }
 
-    fn shown(
+    fn wrap_node(
         &self,
         plan: &Arc<dyn ExecutionPlan>,
         children: Vec<Arc<dyn ExecutionPlan>>,
         node: ExplainedNode,
     ) -> Arc<dyn ExecutionPlan> {
-        Arc::new(ShownExec { plan: Arc::clone(plan), children, node, metrics: Arc::clone(self.metrics) })
+        Arc::new(ExplainedExec { plan: Arc::clone(plan), children, node, metrics: Arc::clone(self.metrics) })
     }
 }
 
@@ -89,21 +89,21 @@ enum ExplainedNode {
     Stage(Arc<QueryStage>),
     Operator {
         stage: u32,
-        place: u32,
+        index: u32,
     },
     /// The node that splits the outputs of a stage into parts.
     Splitter,
 }
 
 #[derive(Debug)]
-struct ShownExec {
+struct ExplainedExec {
     plan: Arc<dyn ExecutionPlan>,
     children: Vec<Arc<dyn ExecutionPlan>>,
     node: ExplainedNode,
     metrics: Arc<QueryMetrics>,
 }
 
-impl DisplayAs for ShownExec {
+impl DisplayAs for ExplainedExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ExplainedNode::Stage(stage) = &self.node else { return self.plan.fmt_as(format, f) };
         write!(f, "StageExec: stage={}, tasks={}, parts={}", stage.number, stage.tasks, stage.parts())?;
@@ -114,7 +114,7 @@ impl DisplayAs for ShownExec {
     }
 }
 
-impl ExecutionPlan for ShownExec {
+impl ExecutionPlan for ExplainedExec {
     fn name(&self) -> &str {
         match self.node {
             ExplainedNode::Stage(_) => "StageExec",
@@ -130,7 +130,7 @@ impl ExecutionPlan for ShownExec {
         self.children.iter().collect()
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         Err(DataFusionError::Internal("a plan that is only shown was run".to_owned()))
@@ -139,12 +139,12 @@ impl ExecutionPlan for ShownExec {
     fn metrics(&self) -> Option<MetricsSet> {
         match &self.node {
             ExplainedNode::Splitter => None,
-            ExplainedNode::Operator { stage, place } => self.metrics.of(*stage, |metrics| metrics.operator(*place)),
+            ExplainedNode::Operator { stage, index } => self.metrics.of(*stage, |metrics| metrics.operator(*index)),
             ExplainedNode::Stage(stage) => self.metrics.of(stage.number, |metrics| {
                 let mut set = MetricsSet::new();
-                let figures =
+                let counts =
                     [("output_rows", metrics.rows), ("output_bytes", metrics.nbytes), ("tasks_told", metrics.tasks)];
-                for (name, value) in figures {
+                for (name, value) in counts {
                     let count = Count::new();
                     count.add(value as usize);
                     set.push(Arc::new(Metric::new(MetricValue::Count { name: name.into(), count }, None)));

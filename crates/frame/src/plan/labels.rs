@@ -23,7 +23,7 @@ use datafusion::prelude::DataFrame;
 
 use super::key_filters::{KeyFilterExec, KeySetExec};
 use super::statement::QueryStage;
-use crate::codec::file_scan::config_of;
+use crate::codec::file_scan::file_scan_config;
 use crate::exec::exchange::ExchangeSourceExec;
 use crate::read::csv::CsvScanExec;
 use crate::write::WriteFilesExec;
@@ -47,17 +47,17 @@ impl QueryTitle {
 }
 
 /// Attaches the query text to a frame, for the labels of its tasks.
-pub(crate) fn titled(frame: DataFrame, query: &str) -> DataFrame {
+pub(crate) fn with_query_title(frame: DataFrame, query: &str) -> DataFrame {
     let (mut state, plan) = frame.into_parts();
     state.config_mut().set_extension(Arc::new(QueryTitle::of(query)));
     DataFrame::new(state, plan)
 }
 
 /// The label of the tasks of a stage. `last` is the largest number of a stage in the plan.
-pub(crate) fn label_of(query: Option<&QueryTitle>, stage: &QueryStage, last: u32) -> Arc<str> {
+pub(crate) fn stage_label(query: Option<&QueryTitle>, stage: &QueryStage, last: u32) -> Arc<str> {
     // Zero-padded, so that labels sort in stage order.
     let digits = last.to_string().len();
-    let (number, steps) = (stage.number, steps_of(stage.body()));
+    let (number, steps) = (stage.number, describe_plan(stage.body()));
     match query {
         Some(QueryTitle(query)) => format!("{query} :: {number:0digits$} {steps}").into(),
         None => format!("{number:0digits$} {steps}").into(),
@@ -65,7 +65,7 @@ pub(crate) fn label_of(query: Option<&QueryTitle>, stage: &QueryStage, last: u32
 }
 
 /// The main operations of a plan, in execution order.
-fn steps_of(plan: &Arc<dyn ExecutionPlan>) -> String {
+fn describe_plan(plan: &Arc<dyn ExecutionPlan>) -> String {
     let mut steps = Vec::new();
     add_steps(plan, &mut steps);
     steps.dedup();
@@ -81,15 +81,15 @@ fn add_steps(plan: &Arc<dyn ExecutionPlan>, steps: &mut Vec<String>) {
         return add_steps(filter.input(), steps);
     }
     plan.children().into_iter().for_each(|input| add_steps(input, steps));
-    steps.extend(step(plan));
+    steps.extend(describe_operator(plan));
 }
 
-fn step(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
+fn describe_operator(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
     if let Some(scan) = plan.downcast_ref::<CsvScanExec>() {
         let partitions = 0..scan.properties().partitioning.partition_count();
         return Some(format!("scan {}", name_of_files(partitions.flat_map(|partition| scan.paths(partition)))));
     }
-    if let Some(scan) = config_of(plan) {
+    if let Some(scan) = file_scan_config(plan) {
         let files = scan.file_groups.iter().flat_map(|group| group.files());
         return Some(format!("scan {}", name_of_files(files.map(|file| file.object_meta.location.to_string()))));
     }
@@ -160,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn one_file_goes_by_its_name_without_the_ending() {
+    fn one_file_is_named_by_its_stem() {
         assert_eq!(files(&["/data/posts.csv.gz", "/data/posts.csv.gz"]), "posts");
     }
 
     #[test]
-    fn several_files_go_by_what_their_paths_share() {
+    fn several_files_are_named_by_their_common_prefix() {
         assert_eq!(files(&["/data/posts-2020.csv", "/data/posts-2021.csv"]), "data/posts-202*");
     }
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_lines_the_first_is_the_title() {
+    fn the_first_line_is_the_title() {
         assert_eq!(QueryTitle::of("\nSELECT 1\nFROM posts"), QueryTitle("SELECT 1…".to_owned()));
     }
 
@@ -191,7 +191,7 @@ mod tests {
         for table in ["a", "b"] {
             context.sql(&format!("CREATE TABLE {table} AS VALUES (1, 2), (3, 4)")).await.unwrap();
         }
-        steps_of(&context.sql(query).await.unwrap().create_physical_plan().await.unwrap())
+        describe_plan(&context.sql(query).await.unwrap().create_physical_plan().await.unwrap())
     }
 
     #[tokio::test]
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_steps_are_in_the_order_of_the_rows() {
+    async fn steps_are_in_execution_order() {
         let steps = steps("SELECT column1, count(*) FROM a GROUP BY column1 ORDER BY 2").await;
         assert_eq!(steps, "scan a table, group by column1, sort");
     }

@@ -1,7 +1,7 @@
 //! Macros for the boilerplate `ExecutionPlan` methods of nodes without expressions.
 
 /// The methods of a node that optimizers cannot rewrite. Its children, if any, are only for display.
-macro_rules! unchanging {
+macro_rules! fixed_node_methods {
     () => {
         fn apply_expressions(
             &self,
@@ -31,7 +31,7 @@ macro_rules! unchanging {
 
 /// The methods of a node with one child, in the field `input`. The node must have a method `with_input` that rebuilds
 /// it over another child.
-macro_rules! one_input {
+macro_rules! unary_node_methods {
     () => {
         fn children(&self) -> Vec<&std::sync::Arc<dyn ExecutionPlan>> {
             vec![&self.input]
@@ -67,4 +67,4 @@ macro_rules! one_input {
     };
 }
 
-pub(crate) use {one_input, unchanging};
+pub(crate) use {fixed_node_methods, unary_node_methods};

@@ -10,7 +10,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::async_func::AsyncFuncExec;
 
-use crate::codec::converter::{function_of, window_exprs};
+use crate::codec::converter::{window_exprs, window_function_of};
 use crate::codec::round_trip::aggregate_of;
 use crate::recursion;
 use crate::write::WriteFilesExec;
@@ -30,7 +30,7 @@ pub(crate) fn is_repeatable(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
         return Ok(false);
     }
     for child in plan.children() {
-        if !recursion::step(|| is_repeatable(child))? {
+        if !recursion::grow_stack(|| is_repeatable(child))? {
             return Ok(false);
         }
     }
@@ -43,7 +43,7 @@ fn calls_volatile(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let aggregates = plan.downcast_ref::<AggregateExec>().map(AggregateExec::aggr_expr).unwrap_or_default();
     aggregates.iter().any(|aggregate| varies(aggregate.fun().signature()))
         || window_exprs(plan).iter().any(|expr| {
-            function_of(expr).is_some_and(|function| varies(function.fun().signature()))
+            window_function_of(expr).is_some_and(|function| varies(function.fun().signature()))
                 || aggregate_of(expr).is_some_and(|aggregate| varies(aggregate.fun().signature()))
         })
 }

@@ -8,7 +8,7 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::Distribution;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
-use super::node_macros::one_input;
+use super::node_macros::unary_node_methods;
 
 /// Passes its single input partition through.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl ExecutionPlan for SinglePartitionExec {
         vec![false]
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         self.input.execute(partition, context)

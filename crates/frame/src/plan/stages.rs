@@ -24,7 +24,7 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, replace_children_if_necessary};
 
-use super::key_filters::{KeySetExec, WantedKey, wanted_keys, with_key_filter};
+use super::key_filters::{FilterKey, KeySetExec, choose_filter_keys, with_key_filter};
 use super::single_partition::SinglePartitionExec;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
 use crate::exec::stored::StoredExec;
@@ -33,28 +33,28 @@ use crate::exec::stored::StoredExec;
 const UNION_INPUTS_MAX: usize = 128;
 
 /// The plan without a repartition at its root.
-pub(crate) fn body(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
+pub(crate) fn stage_body(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
     plan.downcast_ref::<RepartitionExec>().map_or(plan, RepartitionExec::input)
 }
 
 /// The number of tasks that run the plan of a stage.
-pub(crate) fn tasks_of(plan: &Arc<dyn ExecutionPlan>) -> usize {
-    body(plan).output_partitioning().partition_count()
+pub(crate) fn task_count(plan: &Arc<dyn ExecutionPlan>) -> usize {
+    stage_body(plan).output_partitioning().partition_count()
 }
 
 /// Splits a plan into stages. `add` is called with each stage in dependency order, and returns the stage's number, by
 /// which exchanges refer to it. Returns the number of the last stage, whose outputs are the plan's partitions.
-pub(crate) fn cut(
+pub(crate) fn split_into_stages(
     plan: &Arc<dyn ExecutionPlan>,
     add: impl FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>,
 ) -> Result<u32> {
-    let mut cutter = Cutter { add };
-    let last = cutter.cut(plan)?;
-    (cutter.add)(last)
+    let mut splitter = StageSplitter { add };
+    let last = splitter.split(plan)?;
+    (splitter.add)(last)
 }
 
 /// Adds a per-partition limit. In one process all partitions stop once a global limit is reached, but tasks cannot.
-pub(crate) fn limited(input: &Arc<dyn ExecutionPlan>, rows: Option<usize>) -> Arc<dyn ExecutionPlan> {
+pub(crate) fn with_local_limit(input: &Arc<dyn ExecutionPlan>, rows: Option<usize>) -> Arc<dyn ExecutionPlan> {
     match rows {
         Some(rows) if input.fetch().is_none_or(|fetch| fetch > rows) => {
             Arc::new(LocalLimitExec::new(Arc::clone(input), rows))
@@ -63,13 +63,13 @@ pub(crate) fn limited(input: &Arc<dyn ExecutionPlan>, rows: Option<usize>) -> Ar
     }
 }
 
-struct Cutter<A> {
+struct StageSplitter<A> {
     add: A,
 }
 
-impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
+impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> StageSplitter<A> {
     /// Returns the plan with its upstream stages replaced by exchanges.
-    fn cut(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn split(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         if plan.is::<RecursiveQueryExec>() {
             return Err(DataFusionError::NotImplemented("workers cannot run recursive queries".to_owned()));
         }
@@ -86,11 +86,11 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             return self.exchange(plan, Arc::clone(plan), ExchangeRead::Each, each);
         }
         let children = match plan.downcast_ref::<HashJoinExec>() {
-            Some(join) => self.cut_sides(join)?,
-            None => plan.children().into_iter().map(|child| self.cut(child)).collect::<Result<Vec<_>>>()?,
+            Some(join) => self.split_join_inputs(join)?,
+            None => plan.children().into_iter().map(|child| self.split(child)).collect::<Result<Vec<_>>>()?,
         };
-        if plan.is::<UnionExec>() && children.len() > UNION_INPUTS_MAX && tasks_of(plan) == children.len() {
-            return self.cut_union(&children);
+        if plan.is::<UnionExec>() && children.len() > UNION_INPUTS_MAX && task_count(plan) == children.len() {
+            return self.split_union(&children);
         }
         let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
         if let Some(single) = plan.downcast_ref::<SinglePartitionExec>() {
@@ -108,7 +108,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             && coalesce.input().output_partitioning().partition_count() > 1
         {
             let single = Partitioning::UnknownPartitioning(1);
-            let input = limited(coalesce.input(), coalesce.fetch());
+            let input = with_local_limit(coalesce.input(), coalesce.fetch());
             let gathered = self.exchange(&plan, input, ExchangeRead::Gather, single)?;
             return Ok(match coalesce.fetch() {
                 Some(fetch) => Arc::new(GlobalLimitExec::new(gathered, 0, Some(fetch))),
@@ -120,7 +120,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             && outputs > 1
         {
             let each = Partitioning::UnknownPartitioning(outputs);
-            let limited = limited(merge.input(), merge.fetch());
+            let limited = with_local_limit(merge.input(), merge.fetch());
             let input = self.exchange(merge.input(), limited, ExchangeRead::Each, each)?;
             return replace_children_if_necessary(plan, vec![input]);
         }
@@ -129,31 +129,32 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
 
     /// Groups a union's single-partition inputs into stages. Each task decodes its whole stage, so one stage would take
     /// quadratic time. For larger inputs, that is still cheaper than materializing their rows.
-    fn cut_union(&mut self, inputs: &[Arc<dyn ExecutionPlan>]) -> Result<Arc<dyn ExecutionPlan>> {
-        let groups =
-            inputs.chunks(inputs.len().isqrt() / 2).map(|group| self.apart(&UnionExec::try_new(group.to_vec())?));
+    fn split_union(&mut self, inputs: &[Arc<dyn ExecutionPlan>]) -> Result<Arc<dyn ExecutionPlan>> {
+        let groups = inputs
+            .chunks(inputs.len().isqrt() / 2)
+            .map(|group| self.isolate_stage(&UnionExec::try_new(group.to_vec())?));
         UnionExec::try_new(groups.collect::<Result<_>>()?)
     }
 
     /// Splits the inputs of a join. The build side comes first, so that probe-side scans can read its keys.
-    fn cut_sides(&mut self, join: &HashJoinExec) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
-        let wanted = wanted_keys(join)?;
-        let (mut left, mut right) = (self.cut(join.left())?, Arc::clone(join.right()));
+    fn split_join_inputs(&mut self, join: &HashJoinExec) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
+        let wanted = choose_filter_keys(join)?;
+        let (mut left, mut right) = (self.split(join.left())?, Arc::clone(join.right()));
         if !wanted.is_empty() && !left.is::<ExchangeSourceExec>() {
-            left = self.apart(&left)?;
+            left = self.isolate_stage(&left)?;
         }
         // A broadcast build side is small, so each task builds the key set itself.
         let is_gathered = left.downcast_ref().is_some_and(|of: &ExchangeSourceExec| of.read == ExchangeRead::Gather);
-        for WantedKey { left: column, right: filtered } in wanted {
+        for FilterKey { left: column, right: filtered } in wanted {
             let set: Arc<dyn ExecutionPlan> = Arc::new(KeySetExec::try_new(Arc::clone(&left), column)?);
-            let set = if is_gathered { set } else { self.apart(&set)? };
+            let set = if is_gathered { set } else { self.isolate_stage(&set)? };
             right = with_key_filter(&right, filtered, &set)?;
         }
-        Ok(vec![left, self.cut(&right)?])
+        Ok(vec![left, self.split(&right)?])
     }
 
     /// Makes `plan` a stage of its own, and returns an exchange with the same partitions.
-    fn apart(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn isolate_stage(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let (read, partitioning) = match plan.output_partitioning() {
             several if several.partition_count() > 1 => (ExchangeRead::Each, several.clone()),
             _ => (ExchangeRead::Gather, Partitioning::UnknownPartitioning(1)),
@@ -169,7 +170,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
         read: ExchangeRead,
         partitioning: Partitioning,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let outputs = tasks_of(&stage) as u32;
+        let outputs = task_count(&stage) as u32;
         let number = (self.add)(stage)?;
         let equivalence = replaced.equivalence_properties().clone();
         Ok(Arc::new(ExchangeSourceExec::new(number, outputs, read, equivalence, partitioning)))

@@ -31,10 +31,10 @@ use super::layout::export_partitions;
 use super::request::Destination;
 use super::stability::Stability;
 use super::with_deep_stack;
-use crate::exec::failure::failed;
+use crate::exec::failure::from_client_error;
 use crate::exec::mesh_exec::MeshExec;
 use crate::exec::stored::StoredExec;
-use crate::persist::{store, with_subqueries_run};
+use crate::persist::{compute_and_store, run_subqueries};
 
 /// With `Destination::BySize`, a result of up to this size goes to the client.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -77,16 +77,16 @@ pub(super) async fn run_plan(
     destination: Destination,
     partition_column: Option<String>,
 ) -> Result<QueryRows> {
-    let plan = with_subqueries_run(plan, &state).await?;
-    let (gather, outputs, stability) = if let Some(placed) = gathered_stages(&plan) {
-        let stability = Stability::of(placed.whole())?;
-        let (outputs, skipped_rows) = placed.start(state.config_options(), state.config().get_extension()).await?;
+    let plan = run_subqueries(plan, &state).await?;
+    let (gather, outputs, stability) = if let Some(distributed) = gathered_stages(&plan) {
+        let stability = Stability::of(distributed.whole())?;
+        let (outputs, skipped_rows) = distributed.start(state.config_options(), state.config().get_extension()).await?;
         let outputs = Arc::new(outputs);
-        let gather = reading_outputs(plan, &outputs)?;
+        let gather = replace_stages_with_outputs(plan, &outputs)?;
         skipped_rows.await?;
         (gather, outputs, stability)
     } else if destination == Destination::Workers {
-        let (outputs, plan) = store(plan, &state).await?;
+        let (outputs, plan) = compute_and_store(plan, &state).await?;
         let outputs = Arc::new(outputs);
         (scan_outputs(&plan, &outputs), outputs, Stability::of(&plan)?)
     } else {
@@ -114,7 +114,10 @@ fn gathered_stages(plan: &Arc<dyn ExecutionPlan>) -> Option<&MeshExec> {
 }
 
 /// The plan with these outputs in place of its stages.
-fn reading_outputs(plan: Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>) -> Result<Arc<dyn ExecutionPlan>> {
+fn replace_stages_with_outputs(
+    plan: Arc<dyn ExecutionPlan>,
+    outputs: &Arc<Vec<Future<Parts>>>,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let replaced = plan.transform_down(|node| {
         Ok(if node.is::<MeshExec>() { Transformed::yes(scan_outputs(&node, outputs)) } else { Transformed::no(node) })
     });
@@ -128,13 +131,13 @@ fn scan_outputs(plan: &Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>
 /// Waits until all tasks are done, or one has failed.
 pub(super) async fn wait_for_all<T>(tasks: &[Future<T>]) -> Result<()> {
     let ends: FuturesUnordered<_> = tasks.iter().map(Future::wait).collect();
-    ends.try_collect::<()>().await.map_err(failed)
+    ends.try_collect::<()>().await.map_err(from_client_error)
 }
 
 /// The size of each output in bytes. An output that was just lost is assumed to be as large as the largest.
 pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>]) -> Result<Vec<u64>> {
     wait_for_all(outputs).await?;
-    let held = cluster.who_has(outputs).await.map_err(failed)?;
+    let held = cluster.who_has(outputs).await.map_err(from_client_error)?;
     let sizes: HashMap<_, _> = held.into_iter().map(|(task, _, nbytes)| (task, nbytes)).collect();
     let largest = sizes.values().copied().max().unwrap_or(SMALL_BYTES_MAX + 1);
     Ok(outputs.iter().map(|output| sizes.get(&output.task()).copied().unwrap_or(largest)).collect())

@@ -24,9 +24,9 @@ use starling_runtime::value::Value;
 
 use super::convert::{import_call, schema_stream};
 use crate::exec::exchange::batches_of;
-use crate::exec::failure::failed;
+use crate::exec::failure::from_client_error;
 use crate::exec::stored::StoredExec;
-use crate::persist::no_cluster;
+use crate::persist::no_cluster_error;
 
 type Outputs = Vec<Future<Parts>>;
 
@@ -85,13 +85,13 @@ impl TableProvider for InputTable {
         if self.inputs.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let cluster = self.cluster.upgrade().ok_or_else(no_cluster)?;
+        let cluster = self.cluster.upgrade().ok_or_else(no_cluster_error)?;
         let scan = StoredExec::new(Arc::clone(&schema), self.import(&cluster, &schema)?, None);
         if state.config().get_extension::<MeasureInputs>().is_none() {
             return Ok(Arc::new(scan));
         }
         let tasks: Vec<_> = scan.outputs.iter().map(|output| cluster.submit(measure_partition::task(output))).collect();
-        let partitions = cluster.gather(&tasks).await.map_err(failed)?;
+        let partitions = cluster.gather(&tasks).await.map_err(from_client_error)?;
         Ok(Arc::new(scan.with_statistics(statistics_of(&schema, &partitions))))
     }
 }
@@ -137,8 +137,8 @@ fn statistics_of(schema: &Schema, partitions: &[PartitionStatistics]) -> Statist
             ScalarValue::from(number).cast_to(field.data_type()).map_or(Precision::Absent, Precision::Inexact)
         };
         let bounds = partitions.iter().filter_map(|partition| *partition.bounds.get(index)?);
-        if let Some((least, largest)) = bounds.reduce(merge_bounds) {
-            (column.min_value, column.max_value) = (bound(least), bound(largest));
+        if let Some((minimum, maximum)) = bounds.reduce(merge_bounds) {
+            (column.min_value, column.max_value) = (bound(minimum), bound(maximum));
         }
     }
     statistics

@@ -23,10 +23,10 @@ use super::execute::{StoredResult, wait_for_sizes};
 use super::ranges::merge_by_ranges;
 use super::request::read_schema;
 use crate::exec::exchange::batches_of;
-use crate::exec::memory::OutputRoom;
+use crate::exec::memory::OutputBudget;
 use crate::exec::sink::OutputSink;
 use crate::exec::stored::StoredExec;
-use crate::persist::store;
+use crate::persist::compute_and_store;
 
 /// Larger outputs are split. Workers with little memory get smaller partitions.
 const PARTITION_BYTES_MAX: u64 = 128 << 20;
@@ -70,7 +70,7 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
         });
     }
     let ranged = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
-    let (outputs, _) = store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
+    let (outputs, _) = compute_and_store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
     let sizes = wait_for_sizes(cluster, &outputs).await?;
     if is_prescribed {
         return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
@@ -85,7 +85,7 @@ async fn export_numbered(result: &StoredResult, column: &str, count: usize) -> R
     let points = (1..count as i64).map(|number| SplitPoint::new(vec![ScalarValue::from(number)])).collect();
     let ranges = Partitioning::Range(RangePartitioning::try_new(LexOrdering::from([key]), points)?);
     let plan = RepartitionExec::try_new(Arc::clone(&result.gather), ranges)?;
-    let (outputs, _) = store(Arc::new(plan), &result.state).await?;
+    let (outputs, _) = compute_and_store(Arc::new(plan), &result.state).await?;
     assert_eq_or_internal_err!(outputs.len(), count, "each partition must be one output");
     let schema = Buffer(result.schema.clone());
     Ok(outputs.chunks(1).map(|output| result.cluster.submit(export_call(&schema, output, 0, 1))).collect())
@@ -146,7 +146,7 @@ fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -
     }
     let schema = read_schema(schema)?;
     let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
-    let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
+    let room = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
     let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, room)?;
     batches.iter().try_for_each(|batch| sink.push(batch?))?;
     Ok(Parts::live(sink.finish()?))

@@ -38,7 +38,7 @@ use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
 use crate::{FrameExt, recursion};
 
-inventory::submit! { QueryAnswerer(rows) }
+inventory::submit! { QueryAnswerer(answer_query) }
 
 /// Held while a query's tables are registered and it is planned, so that a concurrent query cannot replace them.
 static PLANNING: Mutex<()> = Mutex::const_new(());
@@ -47,7 +47,11 @@ static PLANNING: Mutex<()> = Mutex::const_new(());
 static PLANNERS: Semaphore = Semaphore::const_new(8);
 
 /// Runs a query that the Python package has encoded as JSON.
-fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture<'static, Result<QueryRows, String>> {
+fn answer_query(
+    cluster: Cluster,
+    query: Bytes,
+    inputs: Vec<Future<Value>>,
+) -> BoxFuture<'static, Result<QueryRows, String>> {
     Box::pin(async move {
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
@@ -57,13 +61,13 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
         let logical = on_planner_thread(Box::pin(async move {
             let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
             drop(planning);
-            let awaited = if may_join(&plan).map_err(message)? { inputs } else { Vec::new() };
+            let awaited = if may_join(&plan).map_err(error_message)? { inputs } else { Vec::new() };
             Ok((Box::new(state), plan, awaited))
         }));
         let (mut state, plan, awaited) = logical.await?;
         // Join reordering needs the sizes of the inputs. Other queries read each partition as soon as it is ready.
         if !awaited.is_empty() {
-            wait_for_all(&awaited).await.map_err(message)?;
+            wait_for_all(&awaited).await.map_err(error_message)?;
             state.config_mut().set_extension(Arc::new(MeasureInputs));
         }
         drop(awaited);
@@ -71,7 +75,7 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
             scan_in_order(&mut state);
         }
         let physical = on_planner_thread(Box::pin(async move {
-            let plan = state.create_physical_plan(&plan).await.map_err(message)?;
+            let plan = state.create_physical_plan(&plan).await.map_err(error_message)?;
             Ok((state, plan))
         }));
         let (state, plan) = physical.await?;
@@ -99,7 +103,7 @@ async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T,
     let (_wanted, unwanted) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        Handle::current().block_on(recursion::statement(recursion::LEVELS_MAX, async {
+        Handle::current().block_on(recursion::with_statement_stack(recursion::LEVELS_MAX, async {
             tokio::select! {
                 outcome = work => outcome,
                 _ = unwanted => Err("the query was cancelled".to_owned()),
@@ -113,11 +117,11 @@ async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T,
 }
 
 async fn with_deep_stack<T>(work: BoxFuture<'_, Result<T>>) -> Result<T, String> {
-    recursion::statement(recursion::LEVELS_MAX, work).await.map_err(message)
+    recursion::with_statement_stack(recursion::LEVELS_MAX, work).await.map_err(error_message)
 }
 
 /// The message of the exception that the client raises.
-fn message(error: DataFusionError) -> String {
+fn error_message(error: DataFusionError) -> String {
     error.strip_backtrace()
 }
 
@@ -142,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_wrong_query_is_told() {
+    async fn an_invalid_query_is_an_error() {
         assert!(answer("SELEC 1").await.unwrap_err().contains("SELEC"));
     }
 }

@@ -22,8 +22,8 @@ use starling_runtime::parts::Parts;
 use super::convert::with_schema;
 use super::request::read_schema;
 use crate::exec::exchange::batches_of;
-use crate::exec::failure::failed;
-use crate::persist::store;
+use crate::exec::failure::from_client_error;
+use crate::persist::compute_and_store;
 
 /// A column whose dictionary exceeds this falls back to plain encoding. With the default of 1 MiB, most of the time goes
 /// into dictionaries that save nothing.
@@ -54,8 +54,8 @@ pub(super) async fn write_rows(
     plan: Arc<dyn ExecutionPlan>,
     file: PartitionFile,
 ) -> Result<()> {
-    let (outputs, _) = store(plan, &state).await?;
-    cluster.submit(write_partition::task(file, outputs)).wait().await.map_err(failed)
+    let (outputs, _) = compute_and_store(plan, &state).await?;
+    cluster.submit(write_partition::task(file, outputs)).wait().await.map_err(from_client_error)
 }
 
 #[task(crate = starling_runtime, json = false)]

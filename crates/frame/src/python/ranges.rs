@@ -20,9 +20,9 @@ use starling_runtime::parts::Parts;
 use super::execute::StoredResult;
 use super::stability::is_stable;
 use crate::exec::exchange::batches_of;
-use crate::exec::failure::failed;
+use crate::exec::failure::from_client_error;
 use crate::exec::stored::StoredExec;
-use crate::plan::low_memory::compact::owned;
+use crate::plan::low_memory::compact::compact_batch;
 use crate::plan::movable::is_movable;
 
 const SAMPLES_PER_RANGE: u64 = 32;
@@ -39,7 +39,7 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
         let rows = (SAMPLES_PER_RANGE * count as u64).saturating_mul(*nbytes).div_ceil(total);
         tasks.push(result.cluster.submit(sample_output::task(output, rows)));
     }
-    let samples = result.cluster.gather(&tasks).await.map_err(failed)?;
+    let samples = result.cluster.gather(&tasks).await.map_err(from_client_error)?;
     let samples = samples.iter().flat_map(Batches::iter).collect::<Result<Vec<_>, _>>()?;
     let points = split_points(&concat_batches(&schema, &samples)?, &keys, count)?;
     if points.is_empty() {
@@ -88,7 +88,7 @@ fn sample_output(output: &Parts, rows: u64) -> Result<Batches> {
     for batch in batches.iter() {
         let batch = batch?;
         while next < batch.num_rows() {
-            sample.push(owned(batch.slice(next, 1))?);
+            sample.push(compact_batch(batch.slice(next, 1))?);
             next += step;
         }
         next -= batch.num_rows();

@@ -98,12 +98,12 @@ impl QueryRequest {
         }
         let opened = try_join_all(opening).await?;
         let tables = self.temporary.keys().cloned().zip(opened).collect();
-        with_temporary_tables(&mut state, tables).await.map_err(super::message)?;
+        with_temporary_tables(&mut state, tables).await.map_err(super::error_message)?;
         if let Some(directory) = self.directory.as_deref().and_then(WorkingDirectory::new) {
             state.config_mut().set_extension(Arc::new(directory));
         }
         let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
-        let frame = frame.map_err(|error| text(&error.into()))?;
+        let frame = frame.map_err(|error| frame_error_message(&error.into()))?;
         Ok(if self.is_isolated { with_wrapping_integers(frame) } else { frame })
     }
 }
@@ -156,10 +156,10 @@ fn source_of(locations: &[String], options: &BTreeMap<String, String>) -> Result
 }
 
 fn table_error(name: &str, error: &FrameError) -> String {
-    format!("table {name}: {}", text(error))
+    format!("table {name}: {}", frame_error_message(error))
 }
 
-fn text(error: &FrameError) -> String {
+fn frame_error_message(error: &FrameError) -> String {
     match error {
         FrameError::Query(error) => error.strip_backtrace(),
         other => other.to_string(),

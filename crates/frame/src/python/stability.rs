@@ -20,8 +20,8 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
 use crate::codec::converter::window_exprs;
-use crate::codec::file_scan::config_of;
-use crate::plan::cardinality::origin_of;
+use crate::codec::file_scan::file_scan_config;
+use crate::plan::cardinality::join_column_origin;
 use crate::plan::movable::is_movable;
 use crate::plan::repeatable::is_repeatable;
 use crate::recursion;
@@ -56,7 +56,7 @@ fn stable_columns(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<bool>> {
     let width = schema.fields().len();
     let mut inputs: Vec<Vec<bool>> = Vec::with_capacity(children.len());
     for child in &children {
-        inputs.push(recursion::step(|| stable_columns(child))?);
+        inputs.push(recursion::grow_stack(|| stable_columns(child))?);
     }
     let Some(input) = inputs.first() else { return stable_scan(plan) };
     let mut columns: Vec<bool> = if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
@@ -64,7 +64,7 @@ fn stable_columns(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<bool>> {
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         stable_aggregates(aggregate, input)
     } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
-        let origins = (0..width).map(|column| origin_of(join, column));
+        let origins = (0..width).map(|column| join_column_origin(join, column));
         origins.map(|(side, at)| side != JoinSide::None && inputs[usize::from(side == JoinSide::Right)][at]).collect()
     } else if let Some(kept) = plan.downcast_ref::<FilterExec>().and_then(|filter| filter.projection().as_ref()) {
         kept.iter().map(|at| input[*at]).collect()
@@ -83,7 +83,7 @@ fn stable_scan(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<bool>> {
         ScalarFunctionExpr::try_downcast_func::<InputFileNameFunc>(expr.as_ref()).is_some()
     };
     let width = plan.schema().fields().len();
-    let Some(projection) = config_of(plan).and_then(|scan| scan.file_source.projection()) else {
+    let Some(projection) = file_scan_config(plan).and_then(|scan| scan.file_source.projection()) else {
         return Ok(vec![is_repeatable(plan)?; width]);
     };
     let mut columns = Vec::with_capacity(width);

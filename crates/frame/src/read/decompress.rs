@@ -22,28 +22,28 @@ fn compression_of(file_type: FileCompressionType) -> Compression {
     }
 }
 
-fn refused(error: ReadError) -> DataFusionError {
+fn to_datafusion_error(error: ReadError) -> DataFusionError {
     DataFusionError::External(error.into())
 }
 
 /// Decompresses `input`, the file at `path`. Errors are [`ReadError`]s with that path.
-pub(crate) fn unpack(
+pub(crate) fn decompress_reader(
     file_type: FileCompressionType,
     path: &str,
     input: impl Read + Send + 'static,
 ) -> Result<Box<dyn Read + Send>> {
     let compression = compression_of(file_type);
-    let input = compression.unpack(BufReader::with_capacity(1 << 18, input)).map_err(refused)?;
-    Ok(Box::new(Named { compression, path: path.to_owned(), input }))
+    let input = compression.unpack(BufReader::with_capacity(1 << 18, input)).map_err(to_datafusion_error)?;
+    Ok(Box::new(PathAnnotatedReader { compression, path: path.to_owned(), input }))
 }
 
-struct Named {
+struct PathAnnotatedReader {
     compression: Compression,
     path: String,
     input: Box<dyn Read + Send>,
 }
 
-impl Read for Named {
+impl Read for PathAnnotatedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.input.read(buffer).map_err(|error| match error.kind() {
             io::ErrorKind::Interrupted => error,
@@ -53,12 +53,12 @@ impl Read for Named {
 }
 
 /// The error for a file that cannot be decompressed.
-pub(crate) fn failed(file_type: FileCompressionType, path: &str, source: io::Error) -> DataFusionError {
-    refused(compression_of(file_type).io_error(path, source))
+pub(crate) fn decompression_error(file_type: FileCompressionType, path: &str, source: io::Error) -> DataFusionError {
+    to_datafusion_error(compression_of(file_type).io_error(path, source))
 }
 
 /// Decompresses the bytes of the file at `path`.
-pub(crate) fn unpack_stream(
+pub(crate) fn decompress_stream(
     file_type: FileCompressionType,
     path: String,
     bytes: BoxStream<'static, Result<Bytes>>,
@@ -66,10 +66,10 @@ pub(crate) fn unpack_stream(
     if !file_type.is_compressed() {
         return Ok(bytes);
     }
-    let unpacked = input::unpacked(compression_of(file_type), bytes).map_err(refused)?;
+    let unpacked = input::unpacked(compression_of(file_type), bytes).map_err(to_datafusion_error)?;
     let named = move |unpacked: Result<Bytes>| {
         unpacked.map_err(|error| match error {
-            DataFusionError::IoError(source) => failed(file_type, &path, source),
+            DataFusionError::IoError(source) => decompression_error(file_type, &path, source),
             other => other,
         })
     };

@@ -20,12 +20,12 @@ use datafusion::physical_expr_adapter::{
 };
 use datafusion::physical_plan::ExecutionPlan;
 
-use crate::codec::file_scan::config_of;
+use crate::codec::file_scan::file_scan_config;
 
 /// Makes errors of casts in a plan's Parquet scans name the column.
 pub(crate) fn with_named_casts(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let named = plan.transform_down(|node| {
-        let scan = config_of(&node).filter(|scan| scan.file_source.file_type() == "parquet");
+        let scan = file_scan_config(&node).filter(|scan| scan.file_source.file_type() == "parquet");
         let Some(scan) = scan.filter(|scan| scan.expr_adapter_factory.is_none()).cloned() else {
             return Ok(Transformed::no(node));
         };
@@ -54,17 +54,17 @@ pub(crate) struct NamedCasts;
 impl PhysicalExprAdapterFactory for NamedCasts {
     fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
         let casts = DefaultPhysicalExprAdapterFactory.create(table, Arc::clone(&file))?;
-        Ok(Arc::new(NamedCastsOf { casts, file }))
+        Ok(Arc::new(NamedCastAdapter { casts, file }))
     }
 }
 
 #[derive(Debug)]
-struct NamedCastsOf {
+struct NamedCastAdapter {
     casts: Arc<dyn PhysicalExprAdapter>,
     file: SchemaRef,
 }
 
-impl PhysicalExprAdapter for NamedCastsOf {
+impl PhysicalExprAdapter for NamedCastAdapter {
     fn rewrite(&self, expression: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let cast = self.casts.rewrite(expression)?;
         // Leave filters unwrapped: DataFusion must recognize their casts to prune row groups.
@@ -72,7 +72,7 @@ impl PhysicalExprAdapter for NamedCastsOf {
         if is_filter && !may_truncate_times(&cast, &self.file)? {
             return Ok(cast);
         }
-        cast.transform_up(named).data()
+        cast.transform_up(wrap_cast).data()
     }
 }
 
@@ -95,7 +95,7 @@ fn may_truncate_times(filter: &Arc<dyn PhysicalExpr>, file: &Schema) -> Result<b
     })
 }
 
-fn named(expression: Arc<dyn PhysicalExpr>) -> Result<Transformed<Arc<dyn PhysicalExpr>>> {
+fn wrap_cast(expression: Arc<dyn PhysicalExpr>) -> Result<Transformed<Arc<dyn PhysicalExpr>>> {
     let cast = expression.downcast_ref::<CastExpr>();
     let column = cast.and_then(|cast| cast.expr().downcast_ref::<Column>()).map(|column| column.name().to_owned());
     Ok(match column {
@@ -112,16 +112,16 @@ struct NamedCast {
 }
 
 impl NamedCast {
-    fn named(&self, error: DataFusionError) -> DataFusionError {
-        let said = |text: String| format!("{text} in column {}", self.column);
+    fn add_column_name(&self, error: DataFusionError) -> DataFusionError {
+        let with_column = |text: String| format!("{text} in column {}", self.column);
         let (source, backtrace) = match error {
             DataFusionError::ArrowError(source, backtrace) => (*source, backtrace),
             other => return other.context(format!("column {}", self.column)),
         };
         let source = match source {
-            ArrowError::CastError(text) => ArrowError::CastError(said(text)),
-            ArrowError::ParseError(text) => ArrowError::ParseError(said(text)),
-            ArrowError::InvalidArgumentError(text) => ArrowError::InvalidArgumentError(said(text)),
+            ArrowError::CastError(text) => ArrowError::CastError(with_column(text)),
+            ArrowError::ParseError(text) => ArrowError::ParseError(with_column(text)),
+            ArrowError::InvalidArgumentError(text) => ArrowError::InvalidArgumentError(with_column(text)),
             other => other,
         };
         DataFusionError::ArrowError(Box::new(source), backtrace)
@@ -155,7 +155,7 @@ impl PhysicalExpr for NamedCast {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        self.cast.evaluate(batch).map_err(|error| self.named(error))
+        self.cast.evaluate(batch).map_err(|error| self.add_column_name(error))
     }
 
     fn children(&self) -> Vec<&Arc<dyn PhysicalExpr>> {

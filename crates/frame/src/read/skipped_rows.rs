@@ -13,10 +13,10 @@ use starling_client::CurrentNode;
 use crate::exec::metrics::StageMetrics;
 
 /// The metric of a scan that counts its skipped rows.
-const ROWS: &str = "bad_rows_skipped";
+const SKIPPED_ROWS_METRIC: &str = "bad_rows_skipped";
 
 /// The name prefix of per-file metrics.
-const OF_FILE: &str = "bad_rows_skipped\0";
+const FILE_METRIC_PREFIX: &str = "bad_rows_skipped\0";
 
 /// The largest number of files that a partition of a scan reports, and that the client logs.
 const FILES_MAX: usize = 8;
@@ -36,7 +36,7 @@ pub(crate) struct SkipCounter {
 
 impl SkipCounter {
     pub(crate) fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> SkipCounter {
-        let rows = MetricBuilder::new(metrics).counter(ROWS, partition);
+        let rows = MetricBuilder::new(metrics).counter(SKIPPED_ROWS_METRIC, partition);
         SkipCounter { metrics: metrics.clone(), partition, rows, parts: Arc::default() }
     }
 
@@ -47,7 +47,7 @@ impl SkipCounter {
         let first = first.get(..first.floor_char_boundary(CAUSE_BYTES_MAX)).unwrap_or_default();
         if self.parts.fetch_add(1, Ordering::Relaxed) < FILES_MAX {
             // Names sort by the start, so the client sees the first part of a file first.
-            let name = format!("{OF_FILE}{path}\0{start:020}\0{first}");
+            let name = format!("{FILE_METRIC_PREFIX}{path}\0{start:020}\0{first}");
             MetricBuilder::new(&self.metrics).counter(name, self.partition).add(rows);
         }
         if CurrentNode::get().is_some() {
@@ -64,13 +64,13 @@ fn message_of(path: &str, rows: u64, first: &str) -> String {
 }
 
 /// True for the metric of a single file, which `EXPLAIN ANALYZE` does not show.
-pub(crate) fn is_of_file(name: &str) -> bool {
-    name.starts_with(OF_FILE)
+pub(crate) fn is_file_metric(name: &str) -> bool {
+    name.starts_with(FILE_METRIC_PREFIX)
 }
 
 /// The path in the name of a file's metric, and the error in the first skipped row.
-fn file_of(name: &str) -> Option<(&str, &str)> {
-    let (path, rest) = name.strip_prefix(OF_FILE)?.split_once('\0')?;
+fn parse_file_metric(name: &str) -> Option<(&str, &str)> {
+    let (path, rest) = name.strip_prefix(FILE_METRIC_PREFIX)?.split_once('\0')?;
     let (_, first) = rest.split_once('\0')?;
     Some((path, first))
 }
@@ -88,12 +88,12 @@ pub(crate) struct SkippedRows {
 impl SkippedRows {
     /// Adds the metrics of a stage.
     pub(crate) fn add(&mut self, stage: &StageMetrics) {
-        self.rows += stage.total(ROWS);
+        self.rows += stage.total(SKIPPED_ROWS_METRIC);
         let mut scans: BTreeMap<(u32, &str), (u64, &str)> = BTreeMap::new();
-        for (place, name, rows) in stage.figures() {
-            let Some((path, first)) = file_of(name) else { continue };
+        for (operator, name, rows) in stage.entries() {
+            let Some((path, first)) = parse_file_metric(name) else { continue };
             self.named += rows;
-            scans.entry((place, path)).or_insert((0, first)).0 += rows;
+            scans.entry((operator, path)).or_insert((0, first)).0 += rows;
         }
         for ((_, path), (rows, first)) in scans {
             // Several scans of one file skip the same rows.
@@ -105,7 +105,7 @@ impl SkippedRows {
     }
 
     /// True if no row was skipped.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows == 0
     }
 

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use starling_files::csv_parse::Transcoder;
 
 /// Converts the bytes of a file with `transcoder`. Without one they are in UTF-8 already.
-pub(crate) fn in_utf8(
+pub(crate) fn transcode_to_utf8(
     transcoder: Option<Transcoder>,
     bytes: BoxStream<'static, Result<Bytes>>,
 ) -> BoxStream<'static, Result<Bytes>> {

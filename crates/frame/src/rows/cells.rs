@@ -61,7 +61,7 @@ fn unit_of(unit: TimeUnit) -> Unit {
 ///
 /// # Errors
 /// The type is not [supported](is_supported), or a decimal has more digits than an `i128` holds.
-pub(crate) fn cells(array: &dyn Array) -> Result<Vec<Cell>, ArrowError> {
+pub(crate) fn array_to_cells(array: &dyn Array) -> Result<Vec<Cell>, ArrowError> {
     Ok(match array.data_type() {
         DataType::Null => vec![Cell::Null; array.len()],
         DataType::Boolean => array.as_boolean().iter().map(Cell::from).collect(),
@@ -122,19 +122,19 @@ pub(crate) fn cells(array: &dyn Array) -> Result<Vec<Cell>, ArrowError> {
         DataType::ListView(_) => view_cells(array, |row| array.as_list_view::<i32>().value(row))?,
         DataType::LargeListView(_) => view_cells(array, |row| array.as_list_view::<i64>().value(row))?,
         DataType::FixedSizeList(_, size) => {
-            let values = cells(array.as_fixed_size_list().values())?;
-            grouped(array, (0..array.len()).map(|_| *size as usize), values, Cell::List)
+            let values = array_to_cells(array.as_fixed_size_list().values())?;
+            group_cells(array, (0..array.len()).map(|_| *size as usize), values, Cell::List)
         }
         DataType::Map(..) => {
             let map = array.as_map();
-            let (start, len) = spanned(map.offsets());
-            let keys = cells(&*map.keys().slice(start, len))?;
-            let values = cells(&*map.values().slice(start, len))?;
-            grouped(array, map.offsets().lengths(), keys.into_iter().zip(values).collect(), Cell::Map)
+            let (start, len) = offset_span(map.offsets());
+            let keys = array_to_cells(&*map.keys().slice(start, len))?;
+            let values = array_to_cells(&*map.values().slice(start, len))?;
+            group_cells(array, map.offsets().lengths(), keys.into_iter().zip(values).collect(), Cell::Map)
         }
         DataType::Struct(fields) => {
             let columns = array.as_struct().columns().iter();
-            let columns = columns.map(|column| cells(column).map(Vec::into_iter));
+            let columns = columns.map(|column| array_to_cells(column).map(Vec::into_iter));
             let mut columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
             let mut structs = Vec::with_capacity(array.len());
             for row in 0..array.len() {
@@ -146,8 +146,8 @@ pub(crate) fn cells(array: &dyn Array) -> Result<Vec<Cell>, ArrowError> {
             }
             structs
         }
-        DataType::Dictionary(_, values) => cells(&*cast(array, values)?)?,
-        DataType::RunEndEncoded(_, values) => cells(&*cast(array, values.data_type())?)?,
+        DataType::Dictionary(_, values) => array_to_cells(&*cast(array, values)?)?,
+        DataType::RunEndEncoded(_, values) => array_to_cells(&*cast(array, values.data_type())?)?,
         other => return Err(ArrowError::NotYetImplemented(format!("cells of the type {other}"))),
     })
 }
@@ -161,19 +161,19 @@ fn bytes<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> Vec<Cell> {
 }
 
 /// The index of the first value that the offsets span, and the number of values.
-fn spanned<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>) -> (usize, usize) {
+fn offset_span<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>) -> (usize, usize) {
     let (first, last) = (offsets.first().map_or(0, |at| at.as_usize()), offsets.last().map_or(0, |at| at.as_usize()));
     (first, last - first)
 }
 
 fn list_cells<O: OffsetSizeTrait>(list: &GenericListArray<O>) -> Result<Vec<Cell>, ArrowError> {
-    let (start, len) = spanned(list.offsets());
-    let values = cells(&*list.values().slice(start, len))?;
-    Ok(grouped(list, list.offsets().lengths(), values, Cell::List))
+    let (start, len) = offset_span(list.offsets());
+    let values = array_to_cells(&*list.values().slice(start, len))?;
+    Ok(group_cells(list, list.offsets().lengths(), values, Cell::List))
 }
 
 /// Splits the values into groups of these lengths, and makes a cell of each group. The values of null rows are dropped.
-fn grouped<T>(
+fn group_cells<T>(
     array: &dyn Array,
     lengths: impl Iterator<Item = usize>,
     values: Vec<T>,
@@ -188,43 +188,43 @@ fn grouped<T>(
 }
 
 fn view_cells(array: &dyn Array, value: impl Fn(usize) -> ArrayRef) -> Result<Vec<Cell>, ArrowError> {
-    let cell = |row| if array.is_null(row) { Ok(Cell::Null) } else { Ok(Cell::List(cells(&*value(row))?)) };
+    let cell = |row| if array.is_null(row) { Ok(Cell::Null) } else { Ok(Cell::List(array_to_cells(&*value(row))?)) };
     (0..array.len()).map(cell).collect()
 }
 
 /// The reason why cells cannot become a column.
 #[derive(Debug)]
-pub(crate) enum CellMisfit {
+pub(crate) enum CellMismatch {
     /// The cell with this index does not fit.
     Cell { at: usize, reason: String },
     /// Arrow cannot build the array.
     Arrow(ArrowError),
 }
 
-impl From<ArrowError> for CellMisfit {
-    fn from(error: ArrowError) -> CellMisfit {
-        CellMisfit::Arrow(error)
+impl From<ArrowError> for CellMismatch {
+    fn from(error: ArrowError) -> CellMismatch {
+        CellMismatch::Arrow(error)
     }
 }
 
-impl CellMisfit {
-    fn new(at: usize, cell: &Cell, data_type: &DataType) -> CellMisfit {
-        CellMisfit::Cell { at, reason: format!("{} does not fit into {data_type}", cell.described()) }
+impl CellMismatch {
+    fn new(at: usize, cell: &Cell, data_type: &DataType) -> CellMismatch {
+        CellMismatch::Cell { at, reason: format!("{} does not fit into {data_type}", cell.describe()) }
     }
 
     /// Converts the mismatch of a list item to that of its list. `ends` has the end offset of each list.
-    fn of_item(self, ends: &[usize]) -> CellMisfit {
+    fn of_item(self, ends: &[usize]) -> CellMismatch {
         match self {
-            CellMisfit::Cell { at, reason } => {
-                CellMisfit::Cell { at: ends.partition_point(|&end| end <= at), reason: format!("an item: {reason}") }
+            CellMismatch::Cell { at, reason } => {
+                CellMismatch::Cell { at: ends.partition_point(|&end| end <= at), reason: format!("an item: {reason}") }
             }
             other => other,
         }
     }
 
-    fn of_field(self, name: &str) -> CellMisfit {
+    fn of_field(self, name: &str) -> CellMismatch {
         match self {
-            CellMisfit::Cell { at, reason } => CellMisfit::Cell { at, reason: format!("field {name:?}: {reason}") },
+            CellMismatch::Cell { at, reason } => CellMismatch::Cell { at, reason: format!("field {name:?}: {reason}") },
             other => other,
         }
     }
@@ -234,9 +234,13 @@ impl CellMisfit {
 pub(crate) type CellColumn<'a> = [Option<&'a Cell>];
 
 /// Builds an Arrow column of this type from the cells.
-pub(crate) fn array(data_type: &DataType, is_nullable: bool, cells: &CellColumn<'_>) -> Result<ArrayRef, CellMisfit> {
+pub(crate) fn cells_to_array(
+    data_type: &DataType,
+    is_nullable: bool,
+    cells: &CellColumn<'_>,
+) -> Result<ArrayRef, CellMismatch> {
     if !is_nullable && let Some(at) = cells.iter().position(|cell| cell.is_some_and(Cell::is_null)) {
-        return Err(CellMisfit::Cell { at, reason: "NULL, which the schema does not allow".to_owned() });
+        return Err(CellMismatch::Cell { at, reason: "NULL, which the schema does not allow".to_owned() });
     }
     let to = TypedCells { data_type, cells };
     match data_type {
@@ -260,18 +264,19 @@ pub(crate) fn array(data_type: &DataType, is_nullable: bool, cells: &CellColumn<
         }),
         DataType::Float64 => to.primitive::<Float64Type>(f64::from_cell),
         DataType::Decimal32(precision, scale) => to.primitive::<Decimal32Type>(|cell| {
-            let digits = i32::try_from(digits(cell, *scale)?).ok()?;
+            let digits = i32::try_from(decimal_digits(cell, *scale)?).ok()?;
             Decimal32Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
         DataType::Decimal64(precision, scale) => to.primitive::<Decimal64Type>(|cell| {
-            let digits = i64::try_from(digits(cell, *scale)?).ok()?;
+            let digits = i64::try_from(decimal_digits(cell, *scale)?).ok()?;
             Decimal64Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
         DataType::Decimal128(precision, scale) => to.primitive::<Decimal128Type>(|cell| {
-            digits(cell, *scale).filter(|digits| Decimal128Type::is_valid_decimal_precision(*digits, *precision))
+            decimal_digits(cell, *scale)
+                .filter(|digits| Decimal128Type::is_valid_decimal_precision(*digits, *precision))
         }),
         DataType::Decimal256(precision, scale) => to.primitive::<Decimal256Type>(|cell| {
-            let digits = i256::from_i128(digits(cell, *scale)?);
+            let digits = i256::from_i128(decimal_digits(cell, *scale)?);
             Decimal256Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
         DataType::Utf8 => Ok(Arc::new(StringArray::from(to.within_offsets::<str>(str::len)?))),
@@ -347,15 +352,17 @@ pub(crate) fn array(data_type: &DataType, is_nullable: bool, cells: &CellColumn<
         DataType::Map(field, is_sorted) => to.map(field, *is_sorted),
         DataType::Struct(fields) => to.structs(fields),
         // Arrow casts simpler forms to these types without loss.
-        DataType::Float16 => Ok(cast(&array(&DataType::Float32, is_nullable, cells)?, data_type)?),
+        DataType::Float16 => Ok(cast(&cells_to_array(&DataType::Float32, is_nullable, cells)?, data_type)?),
         DataType::ListView(field) => {
-            Ok(cast(&array(&DataType::List(Arc::clone(field)), is_nullable, cells)?, data_type)?)
+            Ok(cast(&cells_to_array(&DataType::List(Arc::clone(field)), is_nullable, cells)?, data_type)?)
         }
         DataType::LargeListView(field) => {
-            Ok(cast(&array(&DataType::LargeList(Arc::clone(field)), is_nullable, cells)?, data_type)?)
+            Ok(cast(&cells_to_array(&DataType::LargeList(Arc::clone(field)), is_nullable, cells)?, data_type)?)
         }
-        DataType::Dictionary(_, values) => Ok(cast(&array(values, is_nullable, cells)?, data_type)?),
-        DataType::RunEndEncoded(_, values) => Ok(cast(&array(values.data_type(), is_nullable, cells)?, data_type)?),
+        DataType::Dictionary(_, values) => Ok(cast(&cells_to_array(values, is_nullable, cells)?, data_type)?),
+        DataType::RunEndEncoded(_, values) => {
+            Ok(cast(&cells_to_array(values.data_type(), is_nullable, cells)?, data_type)?)
+        }
         other => Err(ArrowError::NotYetImplemented(format!("a column of the type {other} from cells")).into()),
     }
 }
@@ -369,7 +376,7 @@ fn time(cell: &Cell, unit: Unit) -> Option<i64> {
 }
 
 /// The digits of the cell's number as a decimal of this scale, if that is exact.
-fn digits(cell: &Cell, scale: i8) -> Option<i128> {
+fn decimal_digits(cell: &Cell, scale: i8) -> Option<i128> {
     let (digits, from) = match cell {
         Cell::Decimal { digits, scale } => (*digits, *scale),
         other => (i128::from_cell(other)?, 0),
@@ -390,16 +397,16 @@ struct TypedCells<'a> {
 
 impl<'a> TypedCells<'a> {
     /// Converts each cell with `value`; `None` for NULLs.
-    fn values<T>(&self, value: impl Fn(&'a Cell) -> Option<T>) -> Result<Vec<Option<T>>, CellMisfit> {
+    fn values<T>(&self, value: impl Fn(&'a Cell) -> Option<T>) -> Result<Vec<Option<T>>, CellMismatch> {
         let one = |(at, cell): (usize, &Option<&'a Cell>)| match cell {
             None | Some(Cell::Null) => Ok(None),
-            Some(cell) => value(cell).map(Some).ok_or_else(|| CellMisfit::new(at, cell, self.data_type)),
+            Some(cell) => value(cell).map(Some).ok_or_else(|| CellMismatch::new(at, cell, self.data_type)),
         };
         self.cells.iter().enumerate().map(one).collect()
     }
 
     /// The strings or byte strings, whose total length must fit the `i32` offsets of the column.
-    fn within_offsets<T: ?Sized + 'a>(&self, len: fn(&T) -> usize) -> Result<Vec<Option<&'a T>>, CellMisfit>
+    fn within_offsets<T: ?Sized + 'a>(&self, len: fn(&T) -> usize) -> Result<Vec<Option<&'a T>>, CellMismatch>
     where
         &'a T: FromCell<'a>,
     {
@@ -410,7 +417,7 @@ impl<'a> TypedCells<'a> {
             if i32::try_from(total).is_err() {
                 let large = if *self.data_type == DataType::Utf8 { DataType::LargeUtf8 } else { DataType::LargeBinary };
                 let reason = format!("the batch has more than {} bytes: make the column {large}", i32::MAX);
-                return Err(CellMisfit::Cell { at, reason });
+                return Err(CellMismatch::Cell { at, reason });
             }
         }
         Ok(values)
@@ -419,7 +426,7 @@ impl<'a> TypedCells<'a> {
     fn primitive<T: ArrowPrimitiveType>(
         &self,
         value: impl Fn(&'a Cell) -> Option<T::Native>,
-    ) -> Result<ArrayRef, CellMisfit> {
+    ) -> Result<ArrayRef, CellMismatch> {
         let mut builder = PrimitiveBuilder::<T>::with_capacity(self.cells.len()).with_data_type(self.data_type.clone());
         for value in self.values(value)? {
             builder.append_option(value);
@@ -432,7 +439,7 @@ impl<'a> TypedCells<'a> {
     }
 
     /// The items of all lists, and the end offset of each list.
-    fn items(&self) -> Result<(Vec<Option<&'a Cell>>, Vec<usize>), CellMisfit> {
+    fn items(&self) -> Result<(Vec<Option<&'a Cell>>, Vec<usize>), CellMismatch> {
         let lists = self.values(|cell| if let Cell::List(items) = cell { Some(items) } else { None })?;
         let mut items = Vec::new();
         let mut ends = Vec::with_capacity(lists.len());
@@ -443,14 +450,15 @@ impl<'a> TypedCells<'a> {
         Ok((items, ends))
     }
 
-    fn list<O: OffsetSizeTrait>(&self, field: &FieldRef) -> Result<ArrayRef, CellMisfit> {
+    fn list<O: OffsetSizeTrait>(&self, field: &FieldRef) -> Result<ArrayRef, CellMismatch> {
         let (items, ends) = self.items()?;
-        let values = array(field.data_type(), field.is_nullable(), &items).map_err(|misfit| misfit.of_item(&ends))?;
+        let values = cells_to_array(field.data_type(), field.is_nullable(), &items)
+            .map_err(|mismatch| mismatch.of_item(&ends))?;
         let list = GenericListArray::<O>::try_new(Arc::clone(field), offsets(&ends), values, Some(self.nulls()))?;
         Ok(Arc::new(list))
     }
 
-    fn fixed_size_list(&self, field: &FieldRef, size: i32) -> Result<ArrayRef, CellMisfit> {
+    fn fixed_size_list(&self, field: &FieldRef, size: i32) -> Result<ArrayRef, CellMismatch> {
         let len = size as usize;
         let lists = self.values(|cell| match cell {
             Cell::List(items) if items.len() == len => Some(items),
@@ -464,12 +472,13 @@ impl<'a> TypedCells<'a> {
             }
         }
         let ends: Vec<usize> = (1..=self.cells.len()).map(|row| row * len).collect();
-        let values = array(field.data_type(), field.is_nullable(), &items).map_err(|misfit| misfit.of_item(&ends))?;
+        let values = cells_to_array(field.data_type(), field.is_nullable(), &items)
+            .map_err(|mismatch| mismatch.of_item(&ends))?;
         let (field, nulls) = (Arc::clone(field), Some(self.nulls()));
         Ok(Arc::new(FixedSizeListArray::try_new_with_length(field, size, values, nulls, self.cells.len())?))
     }
 
-    fn map(&self, field: &FieldRef, is_sorted: bool) -> Result<ArrayRef, CellMisfit> {
+    fn map(&self, field: &FieldRef, is_sorted: bool) -> Result<ArrayRef, CellMismatch> {
         let maps = self.values(|cell| if let Cell::Map(entries) = cell { Some(entries) } else { None })?;
         let DataType::Struct(fields) = field.data_type() else {
             return Err(ArrowError::SchemaError(format!(
@@ -489,15 +498,15 @@ impl<'a> TypedCells<'a> {
             }
             ends.push(keys.len());
         }
-        let of_item = |misfit: CellMisfit| misfit.of_item(&ends);
-        let keys = array(key.data_type(), key.is_nullable(), &keys).map_err(of_item)?;
-        let values = array(value.data_type(), value.is_nullable(), &values).map_err(of_item)?;
+        let of_item = |mismatch: CellMismatch| mismatch.of_item(&ends);
+        let keys = cells_to_array(key.data_type(), key.is_nullable(), &keys).map_err(of_item)?;
+        let values = cells_to_array(value.data_type(), value.is_nullable(), &values).map_err(of_item)?;
         let entries = StructArray::try_new(fields.clone(), vec![keys, values], None)?;
         let nulls = Some(self.nulls());
         Ok(Arc::new(MapArray::try_new(Arc::clone(field), offsets(&ends), entries, nulls, is_sorted)?))
     }
 
-    fn structs(&self, fields: &Fields) -> Result<ArrayRef, CellMisfit> {
+    fn structs(&self, fields: &Fields) -> Result<ArrayRef, CellMismatch> {
         let structs = self.values(|cell| if let Cell::Struct(fields) = cell { Some(fields) } else { None })?;
         let mut columns = Vec::with_capacity(fields.len());
         for (number, field) in fields.iter().enumerate() {
@@ -511,11 +520,11 @@ impl<'a> TypedCells<'a> {
                 // Most structs have their fields in the schema's order.
                 let same = cell.get(number).filter(|field| field.0 == *name);
                 let found = same.or_else(|| cell.iter().find(|field| field.0 == *name));
-                let missing = || CellMisfit::Cell { at, reason: format!("the struct has no field {name:?}") };
+                let missing = || CellMismatch::Cell { at, reason: format!("the struct has no field {name:?}") };
                 cells.push(Some(&found.ok_or_else(missing)?.1));
             }
-            let column = array(field.data_type(), field.is_nullable(), &cells);
-            columns.push(column.map_err(|misfit| misfit.of_field(name))?);
+            let column = cells_to_array(field.data_type(), field.is_nullable(), &cells);
+            columns.push(column.map_err(|mismatch| mismatch.of_field(name))?);
         }
         let nulls = Some(self.nulls());
         Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, self.cells.len())?))

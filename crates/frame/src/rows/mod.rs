@@ -28,11 +28,11 @@ use starling_runtime::task::Future;
 use starling_runtime::task::items::{BlockBuilder, Buckets, decode};
 use starling_runtime::value::Data;
 
-use self::cells::{CellMisfit, is_supported};
+use self::cells::{CellMismatch, is_supported};
 use self::row::{Cell, FromCell, Row};
 use crate::exec::mesh_exec::MeshSession;
 use crate::exec::stored::StoredTable;
-use crate::persist::{no_cluster, store};
+use crate::persist::{compute_and_store, no_cluster_error};
 use crate::session::Frames;
 use starling_bag::Bag;
 use starling_frame_common::FrameError;
@@ -102,10 +102,10 @@ impl ItemKind {
     }
 
     /// True if a column of this type can have values of the item's type.
-    fn takes(self, data_type: &DataType) -> bool {
+    fn accepts(self, data_type: &DataType) -> bool {
         match data_type {
-            DataType::Dictionary(_, values) => self.takes(values),
-            DataType::RunEndEncoded(_, values) => self.takes(values.data_type()),
+            DataType::Dictionary(_, values) => self.accepts(values),
+            DataType::RunEndEncoded(_, values) => self.accepts(values.data_type()),
             DataType::Null => true,
             _ => match self {
                 ItemKind::Int | ItemKind::UInt => data_type.is_integer(),
@@ -172,7 +172,7 @@ pub trait RowsExt {
 impl RowsExt for DataFrame {
     async fn to_bag(self) -> Result<Bag<Row>, FrameError> {
         let fields = self.schema().fields().iter();
-        check(fields.map(|field| (field.name().as_str(), field.data_type())))?;
+        check_columns(fields.map(|field| (field.name().as_str(), field.data_type())))?;
         let (cluster, outputs) = outputs(self).await?;
         let rows = cluster.submit_all(outputs.into_iter().map(rows_of::task)).await;
         Ok(Bag::of_outputs(&cluster, rows))
@@ -191,10 +191,10 @@ impl RowsExt for DataFrame {
 /// Computes the frame's partitions on the cluster of its session.
 pub(crate) async fn outputs(frame: DataFrame) -> Result<(Cluster, Vec<Future<Parts>>), FrameError> {
     let (state, plan) = frame.into_parts();
-    let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster)?;
-    let cluster = session.cluster.upgrade().ok_or_else(no_cluster)?;
+    let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster_error)?;
+    let cluster = session.cluster.upgrade().ok_or_else(no_cluster_error)?;
     let plan = state.create_physical_plan(&plan).await?;
-    let (outputs, _) = store(plan, &state).await?;
+    let (outputs, _) = compute_and_store(plan, &state).await?;
     Ok((cluster, outputs))
 }
 
@@ -241,14 +241,14 @@ impl Frames {
     /// same name, or cells cannot hold a column's type. A row that does not fit is an error when the frame is used.
     pub async fn from_bag(&self, bag: Bag<Row>, schema: SchemaRef) -> Result<DataFrame, FrameError> {
         let fields = schema.fields().iter();
-        check(fields.map(|field| (field.name().as_str(), field.data_type())))?;
+        check_columns(fields.map(|field| (field.name().as_str(), field.data_type())))?;
         let rows = bag.outputs().await?;
         if rows.is_empty() {
             let empty = MemTable::try_new(schema, vec![Vec::new()])?;
             return Ok(self.context().read_table(Arc::new(empty))?);
         }
-        let like = Batches::new(vec![RecordBatch::new_empty(Arc::clone(&schema))]);
-        let calls = (0..).zip(rows).map(|(partition, rows)| batches_of::task(rows, like.clone(), partition));
+        let template = Batches::new(vec![RecordBatch::new_empty(Arc::clone(&schema))]);
+        let calls = (0..).zip(rows).map(|(partition, rows)| batches_of::task(rows, template.clone(), partition));
         let outputs = self.cluster().submit_all(calls).await;
         let table = StoredTable::new(schema, outputs, None);
         Ok(self.context().read_table(Arc::new(table))?)
@@ -256,7 +256,7 @@ impl Frames {
 }
 
 /// Fails if rows cannot have these columns.
-fn check<'a>(columns: impl Iterator<Item = (&'a str, &'a DataType)>) -> Result<(), RowsError> {
+fn check_columns<'a>(columns: impl Iterator<Item = (&'a str, &'a DataType)>) -> Result<(), RowsError> {
     let mut names = HashSet::new();
     for (name, data_type) in columns {
         if !names.insert(name) {
@@ -270,7 +270,8 @@ fn check<'a>(columns: impl Iterator<Item = (&'a str, &'a DataType)>) -> Result<(
 }
 
 fn cells_of(schema: &Schema, number: usize, column: &ArrayRef) -> Result<Vec<Cell>, RowsError> {
-    cells::cells(column).map_err(|source| RowsError::Arrow { column: schema.field(number).name().clone(), source })
+    cells::array_to_cells(column)
+        .map_err(|source| RowsError::Arrow { column: schema.field(number).name().clone(), source })
 }
 
 /// Converts an output of a frame to rows.
@@ -313,7 +314,7 @@ impl Wanted {
             }
             _ => return Err(RowsError::Ambiguous { column }),
         };
-        if !self.kind.takes(field.data_type()) {
+        if !self.kind.accepts(field.data_type()) {
             let (data_type, wanted) = (field.data_type().clone(), self.kind.name());
             return Err(RowsError::ColumnType { column, data_type, wanted });
         }
@@ -354,17 +355,17 @@ fn push<'a, T: FromCell<'a> + Serialize>(
             let wanted = wanted.kind.name();
             return Err(match refused {
                 Some(_) => RowsError::Null { column, row, partition, wanted },
-                None => RowsError::Value { column, row, partition, found: cell.described(), wanted },
+                None => RowsError::Value { column, row, partition, found: cell.describe(), wanted },
             });
         }
     };
     pushed.map_err(RowsError::Items)
 }
 
-/// Converts the rows of a bag's partition to an output of a frame. The batches in `like` have the schema.
+/// Converts the rows of a bag's partition to an output of a frame. The batches in `template` have the schema.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::rows")]
-fn batches_of(rows: &Buckets, like: &Batches, partition: u64) -> Result<Parts, RowsError> {
-    let schema = match like.iter().next().transpose().map_err(RowsError::Batch)? {
+fn batches_of(rows: &Buckets, template: &Batches, partition: u64) -> Result<Parts, RowsError> {
+    let schema = match template.iter().next().transpose().map_err(RowsError::Batch)? {
         Some(batch) => batch.schema(),
         None => Arc::new(Schema::empty()),
     };
@@ -416,23 +417,23 @@ impl RowsBuilder {
     fn column(&self, number: usize) -> Result<ArrayRef, RowsError> {
         let field = self.schema.field(number);
         let column = field.name();
-        let place = |at: usize| (self.done + at as u64 + 1, self.partition + 1);
+        let position = |at: usize| (self.done + at as u64 + 1, self.partition + 1);
         let mut cells = Vec::with_capacity(self.rows.len());
         for (at, row) in self.rows.iter().enumerate() {
             // Most rows have their cells in the schema's order.
             let same = row.columns().get(number).filter(|name| *name == column).and_then(|_| row.cells().get(number));
             let Some(cell) = same.or_else(|| row.cell(column)) else {
-                let ((row_number, partition), columns) = (place(at), row.columns().to_vec());
+                let ((row_number, partition), columns) = (position(at), row.columns().to_vec());
                 return Err(RowsError::MissingCell { row: row_number, partition, column: column.clone(), columns });
             };
             cells.push(Some(cell));
         }
-        cells::array(field.data_type(), field.is_nullable(), &cells).map_err(|misfit| match misfit {
-            CellMisfit::Cell { at, reason } => {
-                let (row, partition) = place(at);
+        cells::cells_to_array(field.data_type(), field.is_nullable(), &cells).map_err(|mismatch| match mismatch {
+            CellMismatch::Cell { at, reason } => {
+                let (row, partition) = position(at);
                 RowsError::Cell { row, partition, column: column.clone(), reason }
             }
-            CellMisfit::Arrow(source) => RowsError::Arrow { column: column.clone(), source },
+            CellMismatch::Arrow(source) => RowsError::Arrow { column: column.clone(), source },
         })
     }
 }

@@ -159,7 +159,7 @@ pub enum RowError {
 }
 
 impl Row {
-    /// Makes a row of these cells. The macro [`row!`](super::row!) is shorter. If two cells have the same name, the
+    /// Makes a row of these cells. The macro [`row!`](crate::row!) is shorter. If two cells have the same name, the
     /// second cannot be found.
     pub fn new<N: Into<String>>(cells: impl IntoIterator<Item = (N, Cell)>) -> Row {
         let (names, cells): (Vec<String>, Vec<Cell>) =
@@ -205,7 +205,7 @@ impl Row {
         let cell = self.cell(column).ok_or_else(no_column)?;
         T::from_cell(cell).ok_or_else(|| match cell {
             Cell::Null => RowError::Null { column: column.to_owned(), wanted: T::wanted() },
-            cell => RowError::Type { column: column.to_owned(), found: cell.described(), wanted: T::wanted() },
+            cell => RowError::Type { column: column.to_owned(), found: cell.describe(), wanted: T::wanted() },
         })
     }
 }
@@ -225,7 +225,7 @@ impl Cell {
     }
 
     /// The type and value, for an error text.
-    pub(crate) fn described(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let name = match self {
             Cell::Null => return "NULL".to_owned(),
             Cell::Bool(_) => "a boolean",

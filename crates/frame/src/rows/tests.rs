@@ -27,8 +27,8 @@ async fn frames() -> Frames {
 }
 
 /// The text of an error and its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {}", chain(source)))
+fn error_chain(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {}", error_chain(source)))
 }
 
 /// A batch with a column of each type that cells can hold: a value, NULL, and another value.
@@ -144,20 +144,20 @@ async fn every_type_comes_back_as_it_was() {
 
 /// The column without the values in its NULL slots.
 fn canonical(column: &ArrayRef) -> ArrayRef {
-    let cells = cells::cells(column).unwrap();
+    let cells = cells::array_to_cells(column).unwrap();
     let cells: Vec<Option<&Cell>> = cells.iter().map(Some).collect();
-    let own = cells::array(column.data_type(), true, &cells).unwrap();
+    let own = cells::cells_to_array(column.data_type(), true, &cells).unwrap();
     assert_eq!(&own, column, "{}", column.data_type());
     own
 }
 
 #[test]
-fn parts_of_columns_are_their_own_rows() {
+fn sliced_columns_convert_to_their_own_rows() {
     let batch = every_type();
     let doubled = concat_batches(&batch.schema(), [&batch, &batch]).unwrap();
     for (whole, part) in doubled.columns().iter().zip(doubled.slice(2, 3).columns()) {
-        let all = cells::cells(whole).unwrap();
-        assert_eq!(cells::cells(part).unwrap(), all[2..5], "{}", whole.data_type());
+        let all = cells::array_to_cells(whole).unwrap();
+        assert_eq!(cells::array_to_cells(part).unwrap(), all[2..5], "{}", whole.data_type());
     }
 }
 
@@ -247,7 +247,7 @@ async fn a_bag_of_closures_rows_is_a_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_something_too() {
+async fn empty_frames_and_bags_convert() {
     let frames = frames().await;
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)]));
     let nothing = Bag::<Row>::from_sequence(frames.cluster(), Vec::new(), 1).unwrap();
@@ -290,7 +290,7 @@ async fn columns_become_bags_of_their_types() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_without_rows_of_their_own_are_refused() {
+async fn frames_that_cannot_become_rows_are_refused() {
     let frames = frames().await;
     let twice = frames.sql("SELECT * FROM (SELECT 1 AS id) a CROSS JOIN (SELECT 2 AS id) b").await.unwrap();
     let error = twice.clone().to_bag().await.err().unwrap().to_string();
@@ -304,17 +304,17 @@ async fn frames_without_rows_of_their_own_are_refused() {
 }
 
 /// The error of a frame with one column that is made of these rows.
-async fn refused(frames: &Frames, rows: Vec<Row>, data_type: DataType) -> String {
+async fn conversion_error(frames: &Frames, rows: Vec<Row>, data_type: DataType) -> String {
     let bag = Bag::from_sequence(frames.cluster(), rows, 1).unwrap();
     let schema = Arc::new(Schema::new(vec![Field::new("n", data_type, false)]));
     match frames.from_bag(bag, schema).await {
-        Ok(frame) => chain(&frame.collect().await.unwrap_err()),
-        Err(error) => chain(&error),
+        Ok(frame) => error_chain(&frame.collect().await.unwrap_err()),
+        Err(error) => error_chain(&error),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_do_not_fit_are_told_with_their_place() {
+async fn mismatched_rows_are_reported_with_their_position() {
     let frames = frames().await;
     let list = DataType::List(Arc::new(Field::new_list_field(DataType::Int8, false)));
     let cases = [
@@ -336,13 +336,13 @@ async fn rows_that_do_not_fit_are_told_with_their_place() {
             _ => row!["n" => 1_i64],
         };
         let rows = vec![good; 9000].into_iter().chain([bad]).collect();
-        let error = refused(&frames, rows, data_type).await;
+        let error = conversion_error(&frames, rows, data_type).await;
         assert!(error.contains("row 9001 of partition 1") && error.contains(expected), "{error}");
     }
 }
 
 #[test]
-fn a_getter_says_what_is_there_instead() {
+fn a_getter_error_describes_the_actual_value() {
     let row = row!["name" => "ada", "score" => -3, "none" => None::<i64>, "large" => u64::MAX];
     assert_eq!(row.get::<f64>("score"), Ok(-3.0));
     assert_eq!(row.get::<Option<i64>>("none"), Ok(None));

@@ -16,7 +16,7 @@ use super::opaque::{is_opaque, opaque};
 use super::simplifier::{Comparison, constant_value};
 
 /// True for a cast that DataFusion wrongly assumes to be reversible or order-preserving.
-pub(super) fn is_misjudged(expr: &Expr, context: &SimplifyContext) -> bool {
+pub(super) fn is_unsound_to_unwrap(expr: &Expr, context: &SimplifyContext) -> bool {
     let Some(cast) = AnyCast::of(expr) else { return false };
     let (Some(from), Some(to)) = (value_type(cast.input, context), value_type(expr, context)) else { return false };
     match (&from, &to) {

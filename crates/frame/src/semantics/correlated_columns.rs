@@ -24,7 +24,7 @@ pub(super) fn name_operands(node: LogicalPlan) -> Result<Transformed<LogicalPlan
         LogicalPlan::Subquery(subquery)
             if !subquery.outer_ref_columns.is_empty() && exported_columns(&subquery.subquery, false)?.is_none() =>
         {
-            let plan = with_own_columns(Arc::unwrap_or_clone(subquery.subquery), &mut 0)?.data;
+            let plan = project_correlated_columns(Arc::unwrap_or_clone(subquery.subquery), &mut 0)?.data;
             Ok(Transformed::yes(LogicalPlan::Subquery(Subquery { subquery: Arc::new(plan), ..subquery })))
         }
         node => Ok(Transformed::no(node)),
@@ -49,7 +49,7 @@ fn exported_columns(plan: &LogicalPlan, is_grouped: bool) -> Result<Option<BTree
     }
     let is_grouped = is_grouped || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
     for input in plan.inputs() {
-        let Some(below) = recursion::step(|| exported_columns(input, is_grouped))? else { return Ok(None) };
+        let Some(below) = recursion::grow_stack(|| exported_columns(input, is_grouped))? else { return Ok(None) };
         columns.extend(below);
     }
     match plan {
@@ -63,10 +63,10 @@ fn exported_columns(plan: &LogicalPlan, is_grouped: bool) -> Result<Option<BTree
         }
         LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => {
             let all = plan.schema().columns();
-            let has_namesake = |column: &Column| {
+            let has_name_collision = |column: &Column| {
                 all.iter().chain(&columns).any(|other| other.name == column.name && other.relation != column.relation)
             };
-            if columns.iter().any(has_namesake) {
+            if columns.iter().any(has_name_collision) {
                 return Ok(None);
             }
         }
@@ -91,13 +91,13 @@ fn is_one_to_one(operand: &Expr, filter: &LogicalPlan) -> bool {
 }
 
 /// `count` is the number of columns that were added so far.
-fn with_own_columns(plan: LogicalPlan, count: &mut usize) -> Result<Transformed<LogicalPlan>> {
+fn project_correlated_columns(plan: LogicalPlan, count: &mut usize) -> Result<Transformed<LogicalPlan>> {
     let columns = match plan {
         LogicalPlan::Subquery(_) => return Ok(Transformed::no(plan)),
         LogicalPlan::SubqueryAlias(ref alias) => output_columns(&alias.input).into_iter().zip(plan.schema().columns()),
         _ => Vec::new().into_iter().zip(Vec::new()),
     };
-    let rewritten = plan.map_children(|input| recursion::step(|| with_own_columns(input, count)))?;
+    let rewritten = plan.map_children(|input| recursion::grow_stack(|| project_correlated_columns(input, count)))?;
     Ok(Transformed::yes(match rewritten.data {
         LogicalPlan::Filter(filter) if filter.predicate.contains_outer() => project_operands(filter, count)?,
         plan if !rewritten.transformed => return Ok(Transformed::no(plan)),

@@ -41,7 +41,7 @@ fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool
     use LogicalPlan::{Limit, Projection, SubqueryAlias};
     let reads_rows = are_rows_read || !matches!(plan, Limit(_) | Projection(_) | SubqueryAlias(_));
     let is_lost =
-        plan.inputs().into_iter().any(|input| recursion::step(|| loses_limit(input, reads_rows, has_condition)));
+        plan.inputs().into_iter().any(|input| recursion::grow_stack(|| loses_limit(input, reads_rows, has_condition)));
     *has_condition |= plan.contains_outer_reference();
     is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
@@ -54,9 +54,9 @@ fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> 
     }
     let mut conditions = Vec::new();
     for (side, input) in plan.inputs().into_iter().enumerate() {
-        let below = recursion::step(|| outer_conditions(input, is_lateral))?;
+        let below = recursion::grow_stack(|| outer_conditions(input, is_lateral))?;
         if !below.is_empty()
-            && let Some(obstacle) = obstacle(plan, side, &below, is_lateral)?
+            && let Some(obstacle) = pull_up_obstacle(plan, side, &below, is_lateral)?
         {
             return not_impl_err!("a subquery that refers to the outer query below {obstacle}: write it as a join");
         }
@@ -69,7 +69,12 @@ fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> 
 }
 
 /// The operator's name if the conditions of this input must not move above it.
-fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr], is_lateral: bool) -> Result<Option<&'static str>> {
+fn pull_up_obstacle(
+    plan: &LogicalPlan,
+    side: usize,
+    conditions: &[&Expr],
+    is_lateral: bool,
+) -> Result<Option<&'static str>> {
     if row_source(plan).is_none() && selects_correlated_aggregate(plan.inputs()[side]) {
         return Ok(Some("an aggregate without GROUP BY whose row is joined, grouped or limited"));
     }

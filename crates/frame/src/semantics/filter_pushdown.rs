@@ -56,7 +56,7 @@ fn normalize_filters(node: &mut LogicalPlan) {
     let LogicalPlan::Filter(filter) = node else { return };
     normalize_terms(&mut filter.predicate);
     if matches!(*filter.input, LogicalPlan::Filter(_)) {
-        recursion::step(|| normalize_filters(Arc::make_mut(&mut filter.input)));
+        recursion::grow_stack(|| normalize_filters(Arc::make_mut(&mut filter.input)));
     }
 }
 
@@ -65,7 +65,7 @@ fn normalize_terms(predicate: &mut Expr) {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = predicate else { return };
     let is_null = |operand: &Expr| operand.as_literal().is_some_and(ScalarValue::is_null);
     match (*op, op.swap()) {
-        (And, _) => recursion::step(|| {
+        (And, _) => recursion::grow_stack(|| {
             normalize_terms(left);
             normalize_terms(right);
         }),

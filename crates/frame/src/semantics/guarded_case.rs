@@ -77,7 +77,7 @@ fn guard_arguments(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr
 fn rewrite(expr: Expr, schema: &DFSchema) -> Result<(Transformed<Expr>, bool)> {
     let mut fallible = Vec::new();
     let mut expr = expr.map_children(|child| {
-        let (child, can_fail) = recursion::step(|| rewrite(child, schema))?;
+        let (child, can_fail) = recursion::grow_stack(|| rewrite(child, schema))?;
         fallible.push(can_fail);
         Ok(child)
     })?;
@@ -146,9 +146,9 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
 
 /// Wraps DataFusion's projection pushdown, so that it leaves join filters alone if one contains a `CASE`.
 #[derive(Debug)]
-pub(crate) struct OutsideJoinedCases(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
+pub(crate) struct CaseSafeProjectionPushdown(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 
-impl PhysicalOptimizerRule for OutsideJoinedCases {
+impl PhysicalOptimizerRule for CaseSafeProjectionPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let has_case = plan.exists(|node| {
             let filter = node.downcast_ref::<NestedLoopJoinExec>().and_then(NestedLoopJoinExec::filter);

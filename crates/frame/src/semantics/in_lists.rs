@@ -11,7 +11,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, case, lit};
 
-use super::null_context::Position;
+use super::null_context::NullContext;
 use super::{has_expr, input_schema, rewrite_exprs};
 use crate::recursion;
 
@@ -29,21 +29,21 @@ pub(super) fn keep_nulls(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
             *lists.entry(test.value.clone()).or_default() += 1;
             Ok(if matches!(part, Expr::InList(_)) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Jump })
         })?;
-        rewrite(expr, if is_condition { Position::Conjunct } else { Position::Value }, &lists, &schema)
+        rewrite(expr, if is_condition { NullContext::Conjunct } else { NullContext::Value }, &lists, &schema)
     })
 }
 
 /// `lists` has the number of lists for each value.
 fn rewrite(
     expr: Expr,
-    position: Position,
+    position: NullContext,
     lists: &HashMap<Expr, usize>,
     schema: &DFSchema,
 ) -> Result<Transformed<Expr>> {
     if let Some(test) = ListTest::of(&expr) {
-        let shows_null = position == Position::Value || (position == Position::Monotone && test.is_negated);
+        let shows_null = position == NullContext::Value || (position == NullContext::Monotone && test.is_negated);
         if (shows_null || !test.is_plain) && lists.get(test.value) > Some(&1) {
-            return hide(expr, schema).map(Transformed::yes);
+            return hide_list(expr, schema).map(Transformed::yes);
         }
         if !matches!(expr, Expr::InList(_)) {
             return Ok(Transformed::no(expr));
@@ -55,12 +55,12 @@ fn rewrite(
         if hides_operands && ListTest::of(&child).is_some() {
             return Ok(Transformed::no(child));
         }
-        recursion::step(|| rewrite(child, below, lists, schema))
+        recursion::grow_stack(|| rewrite(child, below, lists, schema))
     })
 }
 
 /// An expression with the same value, which is nullable only if the test is.
-fn hide(test: Expr, schema: &DFSchema) -> Result<Expr> {
+fn hide_list(test: Expr, schema: &DFSchema) -> Result<Expr> {
     if matches!(test.nullable(schema), Ok(false)) {
         return Ok(test.is_true());
     }
@@ -93,7 +93,7 @@ impl<'a> ListTest<'a> {
 
     fn of_term(term: &'a Expr) -> Option<ListTest<'a>> {
         let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = term else {
-            return recursion::step(|| ListTest::of(term)).filter(|test| !test.is_negated);
+            return recursion::grow_stack(|| ListTest::of(term)).filter(|test| !test.is_negated);
         };
         match (without_casts(left), without_casts(right)) {
             (value @ Expr::Column(_), other) | (other, value @ Expr::Column(_)) if !other.any_column_refs() => {

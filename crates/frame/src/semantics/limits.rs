@@ -21,7 +21,7 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
 use crate::codec::converter::window_exprs;
-use crate::plan::cardinality::index_of;
+use crate::plan::cardinality::column_index;
 use crate::recursion;
 
 /// Removes the limit from aggregates that must keep all groups. This rule directly follows the one that sets it.
@@ -55,22 +55,23 @@ fn check_top_k(mut plan: Arc<dyn ExecutionPlan>, key: Option<usize>) -> Result<A
             plan = Arc::new(aggregate.with_new_limit_options(None));
         }
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        input_key = key.and_then(|key| index_of(&projection.expr().get(key)?.expr));
+        input_key = key.and_then(|key| column_index(&projection.expr().get(key)?.expr));
     } else if plan.is::<SortExec>() && plan.fetch().is_some() {
-        input_key = plan.output_ordering().and_then(|ordering| index_of(&ordering.first().expr));
+        input_key = plan.output_ordering().and_then(|ordering| column_index(&ordering.first().expr));
     } else if plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<UnionExec>() {
         input_key = key;
     }
-    let inputs = plan.children().into_iter().map(|input| recursion::step(|| check_top_k(Arc::clone(input), input_key)));
+    let inputs =
+        plan.children().into_iter().map(|input| recursion::grow_stack(|| check_top_k(Arc::clone(input), input_key)));
     let inputs = inputs.collect::<Result<_>>()?;
     replace_children_if_necessary(plan, inputs)
 }
 
 /// DataFusion's rule that limits the input of windows, for plans with only one window operator.
 #[derive(Debug)]
-pub(crate) struct ForOneWindow(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
+pub(crate) struct SingleWindowLimitPushdown(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 
-impl PhysicalOptimizerRule for ForOneWindow {
+impl PhysicalOptimizerRule for SingleWindowLimitPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let mut windows = 0;
         plan.apply(|node| {

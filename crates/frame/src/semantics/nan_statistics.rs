@@ -128,7 +128,7 @@ fn safe_predicate(
 
 fn may_prune(term: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
     if let Some(both) = term.downcast_ref::<BinaryExpr>().filter(|both| both.op().is_logic_operator()) {
-        return recursion::step(|| may_prune(both.left(), schema) && may_prune(both.right(), schema));
+        return recursion::grow_stack(|| may_prune(both.left(), schema) && may_prune(both.right(), schema));
     }
     term.is::<IsNullExpr>()
         || term.is::<IsNotNullExpr>()

@@ -4,7 +4,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 
 /// The position of an expression, as far as it affects the meaning of NULL.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Position {
+pub(super) enum NullContext {
     /// A term of a filter's conjunction.
     Conjunct,
     /// In a filter, below only `AND` and `OR`. Here too NULL has the effect of false.
@@ -13,13 +13,15 @@ pub(super) enum Position {
     Value,
 }
 
-impl Position {
+impl NullContext {
     /// The position of the operands of `expr`, which is at this position.
-    pub(super) fn below(self, expr: &Expr) -> Position {
+    pub(super) fn below(self, expr: &Expr) -> NullContext {
         match expr {
             Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => self,
-            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if self != Position::Value => Position::Monotone,
-            _ => Position::Value,
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if self != NullContext::Value => {
+                NullContext::Monotone
+            }
+            _ => NullContext::Value,
         }
     }
 }

@@ -19,7 +19,7 @@ use datafusion::physical_plan::{
     ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs,
 };
 
-use crate::plan::node_macros::one_input;
+use crate::plan::node_macros::unary_node_methods;
 
 pub(crate) fn opaque_function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
@@ -134,7 +134,7 @@ impl ExecutionPlan for OpaqueExec {
         FilterDescription::from_children(filters, &self.children())
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         self.input.execute(partition, context)

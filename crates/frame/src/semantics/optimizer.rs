@@ -10,13 +10,13 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use super::subqueries::ThreeValuedSubqueries;
-use super::unique_keys::{RELYING_RULES, SoundUniqueKeys};
+use super::unique_keys::{KEY_DEPENDENT_RULES, SoundUniqueKeys};
 use super::{filter_pushdown, guarded_case, in_lists, joins, negation, signed_zeros, simplifier, single_row};
 
 pub(super) fn correct_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
     rules.insert(0, Arc::new(ThreeValuedSubqueries));
     for rule in std::mem::take(rules) {
-        if RELYING_RULES.contains(&rule.name()) {
+        if KEY_DEPENDENT_RULES.contains(&rule.name()) {
             rules.push(Arc::new(CorrectedRule(Arc::new(SoundUniqueKeys))));
         }
         rules.push(Arc::new(CorrectedRule(rule)));

@@ -57,8 +57,8 @@ fn guard_inputs(plan: &Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<
     let is_sorted = is_sorted_above || needs_order(plan);
     let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
     for (index, input) in plan.children().into_iter().enumerate() {
-        let input = recursion::step(|| guard_inputs(input, is_sorted))?;
-        let is_misleading = adds_nulls_to_facts(plan, index, &input)
+        let input = recursion::grow_stack(|| guard_inputs(input, is_sorted))?;
+        let is_misleading = null_extends_equivalences(plan, index, &input)
             || (index == 0 && appends_left_order(plan, is_sorted_above)?)
             || (is_sorted_above && sorts_unique_keys(plan, &input))
             || (is_sorted && is_top_k(&input) && !plan.is::<GlobalLimitExec>());
@@ -76,18 +76,18 @@ fn needs_order(plan: &Arc<dyn ExecutionPlan>) -> bool {
 }
 
 /// True if the operator may output NULLs for columns of this input, and that breaks one of its constants or equalities.
-fn adds_nulls_to_facts(plan: &Arc<dyn ExecutionPlan>, index: usize, input: &Arc<dyn ExecutionPlan>) -> bool {
-    let facts = input.equivalence_properties();
+fn null_extends_equivalences(plan: &Arc<dyn ExecutionPlan>, index: usize, input: &Arc<dyn ExecutionPlan>) -> bool {
+    let equivalences = input.equivalence_properties();
     if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-        return aggregate.group_expr().has_grouping_set() && !facts.eq_group().is_empty();
+        return aggregate.group_expr().has_grouping_set() && !equivalences.eq_group().is_empty();
     }
     let join_type = (plan.downcast_ref::<HashJoinExec>().map(|join| *join.join_type()))
         .or_else(|| plan.downcast_ref::<NestedLoopJoinExec>().map(|join| *join.join_type()))
         .or_else(|| plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type));
     // A join replaces all columns of a row at once, so equal columns stay equal.
-    let mut equal = facts.eq_group().iter().flat_map(|class| class.iter());
+    let mut equal = equivalences.eq_group().iter().flat_map(|class| class.iter());
     matches!((join_type, index), (Some(JoinType::Full), _) | (Some(JoinType::Left), 1) | (Some(JoinType::Right), 0))
-        && (!facts.constants().is_empty() || equal.any(|expr| !expr.is::<Column>()))
+        && (!equivalences.constants().is_empty() || equal.any(|expr| !expr.is::<Column>()))
 }
 
 /// True for a hash join that may claim the order of its left side. A sort above it may move to its right side.

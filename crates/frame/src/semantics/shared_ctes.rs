@@ -29,7 +29,7 @@ use datafusion::sql::sqlparser::ast::{self, TableFactor};
 
 use super::{has_expr, output_columns};
 use crate::exec::stored::StoredTable;
-use crate::persist::store;
+use crate::persist::compute_and_store;
 use crate::sql::syntax_tree::{Rewriter, visit};
 
 /// The prefix of the table hint and the alias that mark the uses of a CTE. The CTE's id follows.
@@ -198,7 +198,7 @@ pub(crate) async fn compute_shared_ctes(plan: &LogicalPlan, session: &dyn Sessio
     let mut stored = BTreeMap::new();
     for (id, cte) in ctes {
         let physical = state.create_physical_plan(&read_stored(&cte, &stored)?).await?;
-        let (outputs, physical) = Box::pin(store(physical, state)).await?;
+        let (outputs, physical) = Box::pin(compute_and_store(physical, state)).await?;
         stored.insert(id, provider_as_source(Arc::new(StoredTable::new(physical.schema(), outputs, None))));
     }
     read_stored(plan, &stored).map(Some)

@@ -37,14 +37,14 @@ pub(super) fn guard_exprs(node: LogicalPlan, config: &dyn OptimizerConfig) -> Re
     rewrite_exprs(node, |expr| {
         expr.transform_up(|part| {
             let is_logarithm = matches!(&part, Expr::ScalarFunction(f) if f.name() == "log" && f.args.len() == 2);
-            let is_misjudged = is_logarithm
-                || casts::is_misjudged(&part, &context)
+            let needs_barrier = is_logarithm
+                || casts::is_unsound_to_unwrap(&part, &context)
                 || (is_projection && casts::changes_order(&part, &context));
-            Ok(if is_misjudged && part.any_column_refs() {
+            Ok(if needs_barrier && part.any_column_refs() {
                 casts::check_hidden_depth(&part)?;
                 Transformed::yes(opaque(part))
             } else {
-                guard(part, &context)
+                guard_expr(part, &context)
             })
         })
     })
@@ -85,7 +85,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-fn guard(expr: Expr, context: &SimplifyContext) -> Transformed<Expr> {
+fn guard_expr(expr: Expr, context: &SimplifyContext) -> Transformed<Expr> {
     let is_hidden = is_opaque(&expr);
     match expr {
         // An earlier pass has hidden the argument already.
@@ -94,7 +94,8 @@ fn guard(expr: Expr, context: &SimplifyContext) -> Transformed<Expr> {
         }
         // Here the bounds are the operands.
         Expr::Between(Between { expr, negated, low, high }) if !expr.any_column_refs() && !expr.is_volatile() => {
-            let within = guard(low.lt_eq(*expr.clone()), context).data.and(guard(high.gt_eq(*expr), context).data);
+            let within =
+                guard_expr(low.lt_eq(*expr.clone()), context).data.and(guard_expr(high.gt_eq(*expr), context).data);
             Transformed::yes(if negated { !within } else { within })
         }
         mut expr => {
@@ -149,7 +150,7 @@ fn hide_repeated_term(chain: &Expr, term: &mut Expr) -> bool {
 fn has_xor_term(chain: &Expr, term: &Expr) -> bool {
     match chain {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::BitwiseXor, right }) => {
-            recursion::step(|| has_xor_term(left, term) || has_xor_term(right, term))
+            recursion::grow_stack(|| has_xor_term(left, term) || has_xor_term(right, term))
         }
         _ => chain == term,
     }

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{
     scalar_subquery, when,
 };
 
-use super::null_context::Position;
+use super::null_context::NullContext;
 use super::{has_expr, output_columns, rewrite_exprs};
 use crate::recursion;
 
@@ -36,7 +36,7 @@ impl AggregateRow {
             return Ok(Some(AggregateRow { values: values.collect::<Result<_>>()?, exists: lit(true) }));
         }
         let Some(input) = row_source(plan) else { return Ok(None) };
-        let Some(mut row) = recursion::step(|| AggregateRow::of(input))? else { return Ok(None) };
+        let Some(mut row) = recursion::grow_stack(|| AggregateRow::of(input))? else { return Ok(None) };
         match plan {
             LogicalPlan::Projection(projection) => {
                 row.values = projection.expr.iter().map(|expr| row.inline(expr, input)).collect::<Result<_>>()?;
@@ -175,11 +175,11 @@ pub(super) fn allow_missing_rows(node: LogicalPlan) -> Result<Transformed<Logica
     if !has_expr(&node, |expr| matches!(expr, Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery)))? {
         return Ok(Transformed::no(node));
     }
-    let position = if matches!(node, LogicalPlan::Filter(_)) { Position::Conjunct } else { Position::Value };
+    let position = if matches!(node, LogicalPlan::Filter(_)) { NullContext::Conjunct } else { NullContext::Value };
     rewrite_exprs(node, |expr| make_nullable(expr, position))
 }
 
-fn make_nullable(expr: Expr, position: Position) -> Result<Transformed<Expr>> {
+fn make_nullable(expr: Expr, position: NullContext) -> Result<Transformed<Expr>> {
     match &expr {
         // A `CASE` without `ELSE` is nullable, and one with an operand is not simplified.
         Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery) => {
@@ -187,14 +187,14 @@ fn make_nullable(expr: Expr, position: Position) -> Result<Transformed<Expr>> {
         }
         // Such a condition is right as it is, and may become the key of a join.
         Expr::BinaryExpr(both)
-            if position == Position::Conjunct
+            if position == NullContext::Conjunct
                 && matches!((&*both.left, &*both.right), (Expr::Column(_), Expr::ScalarSubquery(_))) =>
         {
             Ok(Transformed::no(expr))
         }
         _ => {
             let below = position.below(&expr);
-            expr.map_children(|child| recursion::step(|| make_nullable(child, below)))
+            expr.map_children(|child| recursion::grow_stack(|| make_nullable(child, below)))
         }
     }
 }

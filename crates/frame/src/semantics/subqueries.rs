@@ -28,7 +28,7 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::decorrelate::PullUpCorrelatedExpr;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
-use super::null_context::Position;
+use super::null_context::NullContext;
 use super::single_row::{AggregateRow, selects_aggregate};
 use super::{has_expr, output_columns, rewrite_bottom_up};
 use crate::recursion;
@@ -52,10 +52,10 @@ impl OptimizerRule for ThreeValuedSubqueries {
 
 fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let (input, position) = match &node {
-        LogicalPlan::Filter(filter) => (&filter.input, Position::Conjunct),
-        LogicalPlan::Projection(projection) => (&projection.input, Position::Value),
-        LogicalPlan::Aggregate(aggregate) => (&aggregate.input, Position::Value),
-        LogicalPlan::Window(window) => (&window.input, Position::Value),
+        LogicalPlan::Filter(filter) => (&filter.input, NullContext::Conjunct),
+        LogicalPlan::Projection(projection) => (&projection.input, NullContext::Value),
+        LogicalPlan::Aggregate(aggregate) => (&aggregate.input, NullContext::Value),
+        LogicalPlan::Window(window) => (&window.input, NullContext::Value),
         LogicalPlan::Join(join)
             if join.join_type == JoinType::Inner && has_expr(&node, |expr| matches!(expr, Expr::SetComparison(_)))? =>
         {
@@ -94,13 +94,13 @@ struct SubqueryJoins<'a> {
 }
 
 impl SubqueryJoins<'_> {
-    fn rewrite(&mut self, expr: Expr, position: Position) -> Result<Transformed<Expr>> {
+    fn rewrite(&mut self, expr: Expr, position: NullContext) -> Result<Transformed<Expr>> {
         if matches!(&expr, Expr::Not(inner) if is_planned_correctly(inner, true, position)) {
             return Ok(Transformed::no(expr));
         }
         let below = position.below(&expr);
-        let shows_null = position == Position::Value;
-        expr.map_children(|child| recursion::step(|| self.rewrite(child, below)))?.transform_data(|expr| {
+        let shows_null = position == NullContext::Value;
+        expr.map_children(|child| recursion::grow_stack(|| self.rewrite(child, below)))?.transform_data(|expr| {
             let (value, is_negated) = match expr {
                 expr if is_planned_correctly(&expr, false, position) => return Ok(Transformed::no(expr)),
                 Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),
@@ -124,7 +124,7 @@ impl SubqueryJoins<'_> {
     fn exists(&mut self, subquery: &Subquery) -> Result<Expr> {
         match AggregateRow::of(&subquery.subquery)? {
             Some(row) => Ok(row.exists),
-            None => self.mark(&Decorrelated::new(subquery, true)?, |_| None),
+            None => self.mark(&DecorrelatedSubquery::new(subquery, true)?, |_| None),
         }
     }
 
@@ -141,7 +141,7 @@ impl SubqueryJoins<'_> {
             );
         }
         let value = self.compute_once(value)?;
-        let rows = Decorrelated::new(&subquery, false)?;
+        let rows = DecorrelatedSubquery::new(&subquery, false)?;
         let has_match = self.mark(&rows, |item| Some(binary_expr(value.clone(), op, item)))?;
         if !(shows_null && (value.nullable(self.input.schema())? || rows.item.nullable(rows.plan.schema())?)) {
             return Ok(has_match);
@@ -170,7 +170,7 @@ impl SubqueryJoins<'_> {
     }
 
     /// Adds a mark column that is true if the subquery has a row whose item satisfies the condition.
-    fn mark(&mut self, rows: &Decorrelated, condition: impl FnOnce(Expr) -> Option<Expr>) -> Result<Expr> {
+    fn mark(&mut self, rows: &DecorrelatedSubquery, condition: impl FnOnce(Expr) -> Option<Expr>) -> Result<Expr> {
         let alias = self.aliases.next("__correlated_sq");
         let mut right = LogicalPlanBuilder::from(Arc::clone(&rows.plan)).alias(alias.as_str())?;
         let requalify = |expr: &Expr| {
@@ -199,10 +199,10 @@ impl SubqueryJoins<'_> {
 }
 
 /// True for a subquery that is left to DataFusion.
-fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> bool {
+fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: NullContext) -> bool {
     let is_correlated = |subquery: &Subquery| !subquery.outer_ref_columns.is_empty();
     match expr {
-        _ if position == Position::Value => false,
+        _ if position == NullContext::Value => false,
         Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })
             if is_correlated(subquery) && selects_aggregate(&subquery.subquery) =>
         {
@@ -212,12 +212,12 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> 
         // DataFusion's mark join fails for a column without a table, and all its joins for some casts.
         Expr::InSubquery(InSubquery { subquery, negated, .. }) if *negated == is_under_not => {
             let has_table = subquery.subquery.schema().iter().all(|(table, _)| table.is_some());
-            (position == Position::Conjunct || has_table)
+            (position == NullContext::Conjunct || has_table)
                 && !(is_correlated(subquery) && alias_cast(&subquery.subquery).is_some())
         }
         // The null-aware anti join has one key, and is chosen only for nullable columns, not for nullable expressions.
         Expr::InSubquery(test) => {
-            position == Position::Conjunct && !is_correlated(&test.subquery) && matches!(*test.expr, Expr::Column(_))
+            position == NullContext::Conjunct && !is_correlated(&test.subquery) && matches!(*test.expr, Expr::Column(_))
         }
         _ => false,
     }
@@ -233,7 +233,7 @@ fn alias_cast(plan: &LogicalPlan) -> Option<Result<LogicalPlan>> {
 }
 
 /// A subquery with its correlated predicates pulled out.
-struct Decorrelated {
+struct DecorrelatedSubquery {
     plan: Arc<LogicalPlan>,
     /// The column that the subquery selects.
     item: Expr,
@@ -243,8 +243,8 @@ struct Decorrelated {
     inner_columns: Vec<Column>,
 }
 
-impl Decorrelated {
-    fn new(subquery: &Subquery, is_exists: bool) -> Result<Decorrelated> {
+impl DecorrelatedSubquery {
+    fn new(subquery: &Subquery, is_exists: bool) -> Result<DecorrelatedSubquery> {
         let mut pull_up = PullUpCorrelatedExpr::new().with_exists_sub_query(is_exists);
         let plan =
             alias_cast(&subquery.subquery).transpose()?.unwrap_or_else(|| LogicalPlan::clone(&subquery.subquery));
@@ -255,7 +255,7 @@ impl Decorrelated {
         }
         let inner_columns = pull_up.correlated_subquery_cols_map.into_values().flatten().chain(item.clone()).collect();
         let item = item.map_or(lit(true), Expr::Column);
-        Ok(Decorrelated { plan, item, correlation: pull_up.join_filters, inner_columns })
+        Ok(DecorrelatedSubquery { plan, item, correlation: pull_up.join_filters, inner_columns })
     }
 }
 

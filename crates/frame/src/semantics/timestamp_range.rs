@@ -36,18 +36,18 @@ fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
         Expr::InList(test) => test.list.iter_mut().chain([&mut *test.expr]).collect(),
         _ => return Transformed::no(expr),
     };
-    let narrowed: Option<Vec<Expr>> = operands.iter().map(|operand| narrow(operand, schema)).collect();
+    let narrowed: Option<Vec<Expr>> = operands.iter().map(|operand| narrow_to_microseconds(operand, schema)).collect();
     let Some(narrowed) = narrowed else { return Transformed::no(expr) };
     operands.into_iter().zip(narrowed).for_each(|(operand, narrowed)| *operand = narrowed);
     Transformed::yes(expr)
 }
 
 /// Rewrites a cast to nanoseconds as a cast to microseconds; `None` for other expressions, or if digits could be lost.
-fn narrow(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+fn narrow_to_microseconds(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::Cast(outer) = expr else { return None };
     let DataType::Timestamp(TimeUnit::Nanosecond, zone) = outer.field.data_type() else { return None };
     let inner = match outer.expr.get_type(schema).ok()? {
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => narrow(&outer.expr, schema)?,
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => narrow_to_microseconds(&outer.expr, schema)?,
         DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Null => (*outer.expr).clone(),
         _ => {
             let fraction = outer.expr.as_literal()?.try_as_str()??.split_once('.').map_or("", |(_, fraction)| fraction);

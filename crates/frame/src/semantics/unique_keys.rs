@@ -17,11 +17,11 @@ use super::rewrite_bottom_up;
 use crate::sql::syntax_tree::Rewriter;
 
 /// The rules of DataFusion that rely on unique keys.
-pub(super) const RELYING_RULES: [&str; 4] =
+pub(super) const KEY_DEPENDENT_RULES: [&str; 4] =
     ["replace_distinct_aggregate", "eliminate_join", "eliminate_duplicated_expr", "optimize_projections"];
 
 /// Removes the wrong keys from a plan's schemas. A node gets them back whenever it is rebuilt, so this rule comes before
-/// each of the [`RELYING_RULES`].
+/// each of the [`KEY_DEPENDENT_RULES`].
 #[derive(Debug)]
 pub(super) struct SoundUniqueKeys;
 

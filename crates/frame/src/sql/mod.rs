@@ -16,7 +16,7 @@ use datafusion::prelude::DataFrame;
 use datafusion::sql::parser::Statement;
 
 use self::parameters::Parameters;
-use crate::plan::labels::titled;
+use crate::plan::labels::with_query_title;
 use crate::read::tables::WorkingDirectory;
 use crate::session::Frames;
 use crate::write::formulas;
@@ -54,7 +54,7 @@ pub(crate) async fn plan_text_in(
         let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
         frames.context().execute_logical_plan(settings::reset_as_set(plan)).await
     });
-    Ok(titled(recursion::statement_text(sql, &dialect, planning).await?, sql))
+    Ok(with_query_title(recursion::with_text_stack(sql, &dialect, planning).await?, sql))
 }
 
 /// The logical plan of a statement that is shallow enough for recursion.

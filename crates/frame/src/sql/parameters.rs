@@ -43,9 +43,9 @@ impl Parameters {
         if marks.has_others && !marks.locations.is_empty() {
             return plan_err!("the statement has both ? and placeholders with $: use one kind");
         }
-        visit(statement, &mut Numbering(marks.locations.into_iter().zip(1..).collect()))?;
+        visit(statement, &mut PlaceholderNumberer(marks.locations.into_iter().zip(1..).collect()))?;
         let positions = self.0.keys().filter(|name| name.parse::<usize>().is_ok());
-        let mut binding = Binding { values: &self.0, unused: positions.map(String::as_str).collect() };
+        let mut binding = ParameterBinder { values: &self.0, unused: positions.map(String::as_str).collect() };
         visit(statement, &mut binding)?;
         match binding.unused.first() {
             Some(position) => {
@@ -104,9 +104,9 @@ impl Rewriter for QuestionMarks {
 }
 
 /// Replaces each `?` by `$1`, `$2` and so on.
-struct Numbering(BTreeMap<Location, usize>);
+struct PlaceholderNumberer(BTreeMap<Location, usize>);
 
-impl Rewriter for Numbering {
+impl Rewriter for PlaceholderNumberer {
     fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
         if let Some(position) = as_placeholder(expr).and_then(|(_, location)| self.0.get(&location)) {
             *expr = Expr::value(Value::Placeholder(format!("${position}")));
@@ -115,12 +115,12 @@ impl Rewriter for Numbering {
     }
 }
 
-struct Binding<'a> {
+struct ParameterBinder<'a> {
     values: &'a BTreeMap<String, Parameter>,
     unused: BTreeSet<&'a str>,
 }
 
-impl Rewriter for Binding<'_> {
+impl Rewriter for ParameterBinder<'_> {
     /// Names columns after their placeholders. If named after the values, two equal values would collide.
     fn enter_select(&mut self, select: &mut Select) -> Result<()> {
         for item in &mut select.projection {

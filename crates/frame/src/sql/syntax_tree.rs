@@ -68,18 +68,18 @@ pub(crate) fn visit_part(part: &mut impl VisitMut, visitor: &mut dyn Rewriter) -
 
 /// True if `is_wanted` holds for the expression or a part of it.
 pub(crate) fn contains(expr: &mut Expr, is_wanted: fn(&Expr) -> bool) -> bool {
-    let mut search = Search { is_wanted, is_found: false };
+    let mut search = ExprSearch { is_wanted, is_found: false };
     // A search never fails.
     let _ = visit_part(expr, &mut search);
     search.is_found
 }
 
-struct Search {
+struct ExprSearch {
     is_wanted: fn(&Expr) -> bool,
     is_found: bool,
 }
 
-impl Rewriter for Search {
+impl Rewriter for ExprSearch {
     fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
         self.is_found |= (self.is_wanted)(expr);
         Ok(())

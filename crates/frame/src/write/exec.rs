@@ -20,12 +20,12 @@ use starling_runtime::task::ClientError;
 
 use super::{Target, WriteFilesExec, WriteTask, remove};
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
-use crate::plan::node_macros::one_input;
+use crate::plan::node_macros::unary_node_methods;
 use crate::plan::statement::Statement;
 use starling_files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
 
 /// The number of attempts, if uncommitted files are lost with their nodes. Each attempt recomputes everything.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// The root of a plan that writes files on the cluster. It returns one row with the number of written rows, as
 /// [`DataSinkExec`] does.
@@ -50,7 +50,8 @@ impl WriteExec {
         statement: &Arc<Statement>,
     ) -> Result<Option<WriteExec>> {
         let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(None) };
-        let Some(target) = Target::of(sink.sink()).filter(|target| target.is_workers(&session.files)) else {
+        let Some(target) = Target::of(sink.sink()).filter(|target| target.is_accessible_to_workers(&session.files))
+        else {
             return Ok(None);
         };
         let input = match sink.input().downcast_ref::<CoalescePartitionsExec>() {
@@ -98,7 +99,7 @@ impl ExecutionPlan for WriteExec {
         &self.properties
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
@@ -130,29 +131,31 @@ struct WrittenFile {
     directory: String,
 }
 
-fn failed(error: ClientError) -> DataFusionError {
+fn client_error(error: ClientError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
 impl WriteRun {
     async fn write(&self, context: &Arc<TaskContext>) -> Result<u64> {
-        let mut tries = 1;
+        let mut attempts = 1;
         loop {
             let write = random();
-            let ending = self.ending(write)?;
+            let cleanup = self.cleanup(write)?;
             let outcome = self.write_once(write, context).await;
-            ending.end(matches!(outcome, Ok((_, 0)))).await;
+            cleanup.end(matches!(outcome, Ok((_, 0)))).await;
             match outcome? {
                 (rows, 0) => return Ok(rows),
-                (_, lost) if tries == TRIES => return Err(super::external(WriteError::Lost { files: lost })),
+                (_, lost) if attempts == ATTEMPTS_MAX => {
+                    return Err(super::write_error(WriteError::Lost { files: lost }));
+                }
                 (_, lost) => tracing::warn!(lost, "files were lost with their nodes: everything is written again"),
             }
-            tries += 1;
+            attempts += 1;
         }
     }
 
     /// The cleanup guard for one attempt.
-    fn ending(&self, write: u64) -> Result<WriteCleanup> {
+    fn cleanup(&self, write: u64) -> Result<WriteCleanup> {
         if !self.target.is_local() {
             let undo = (!self.target.is_file()).then(|| remove::task(write, self.target.clone()));
             return Ok(WriteCleanup::new(&self.cluster, write, None, undo));
@@ -162,11 +165,11 @@ impl WriteRun {
 
     /// Runs one attempt. Returns the number of rows, and of files that were lost before the commit.
     async fn write_once(&self, write: u64, context: &Arc<TaskContext>) -> Result<(u64, usize)> {
-        let context = of_write(context, write);
+        let context = with_write_id(context, write);
         let partitions = 0..self.input.output_partitioning().partition_count();
         let outputs = partitions.map(|partition| self.input.execute(partition, Arc::clone(&context)));
         let outputs = outputs.collect::<Result<Vec<_>>>()?;
-        let read = outputs.into_iter().map(|output| async { written(output.try_collect().await?) });
+        let read = outputs.into_iter().map(|output| async { parse_written_files(output.try_collect().await?) });
         let files = try_join_all(read).await?;
 
         let mut moves: ByNode<(String, String)> = ByNode::new();
@@ -177,13 +180,13 @@ impl WriteRun {
                 moves.entry(file.node.clone()).or_default().push((path.clone(), name));
             }
         }
-        let lost = publish_all(&self.cluster, moves, !self.target.is_file()).await.map_err(failed)?;
+        let lost = publish_all(&self.cluster, moves, !self.target.is_file()).await.map_err(client_error)?;
         Ok((files.iter().flatten().map(|file| file.rows).sum(), lost))
     }
 }
 
 /// A copy of the context that passes the id of the write attempt to tasks.
-fn of_write(context: &TaskContext, write: u64) -> Arc<TaskContext> {
+fn with_write_id(context: &TaskContext, write: u64) -> Arc<TaskContext> {
     let config = context.session_config().clone().with_extension(Arc::new(WriteTask { write, partition: 0 }));
     Arc::new(TaskContext::new(
         context.task_id(),
@@ -197,7 +200,7 @@ fn of_write(context: &TaskContext, write: u64) -> Arc<TaskContext> {
     ))
 }
 
-fn written(batches: Vec<RecordBatch>) -> Result<Vec<WrittenFile>> {
+fn parse_written_files(batches: Vec<RecordBatch>) -> Result<Vec<WrittenFile>> {
     let wrong = || DataFusionError::Internal("a task that writes files must return a row for each".to_owned());
     let mut files = Vec::new();
     for batch in &batches {

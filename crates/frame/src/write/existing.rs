@@ -37,8 +37,8 @@ use starling_macros::task;
 use super::with_config;
 use crate::exec::mesh_exec::MeshSession;
 use crate::exec::node;
-use crate::plan::node_macros::one_input;
-use crate::read::tables::{FileKind, TableFormat, is_hidden, lake_around};
+use crate::plan::node_macros::unary_node_methods;
+use crate::read::tables::{FileKind, TableFormat, enclosing_lake_format, is_hidden};
 use starling_files::drafts::{ByNode, remove_all};
 use starling_files::{self, FilesError};
 
@@ -99,7 +99,7 @@ impl WriteExt for DataFrame {
 
 /// The reason why a write is refused.
 #[derive(Debug, thiserror::Error)]
-enum PlaceError {
+enum TargetError {
     #[error(
         "{place} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
          the new ones. Replace them: OPTIONS ({OPTION} replace) in COPY, existing_files(ExistingFiles::Replace) \
@@ -107,8 +107,8 @@ enum PlaceError {
     )]
     Occupied { place: String, count: usize, format: TableFormat, first: String },
     #[error(
-        "{path} would be read with the new files, and it was written by something else, so that it is not replaced: move it away, or write \
-         to another directory"
+        "{path} would be read with the new files, and is not replaced because Starling did not write it: move it \
+         away, or write to another directory"
     )]
     Foreign { path: String },
     #[error("{place} belongs to a table of {format}, which is read-only: write to another directory")]
@@ -136,7 +136,7 @@ pub(crate) async fn check_target(
 }
 
 /// The plan of an `EXPLAIN COPY` without our option; `None` for other plans.
-pub(crate) fn explained(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+pub(crate) fn strip_option_from_explain(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let LogicalPlan::Explain(explain) = plan else { return Ok(None) };
     let LogicalPlan::Copy(copy) = &*explain.plan else { return Ok(None) };
     let copy = Arc::new(LogicalPlan::Copy(without_option(copy)?.0));
@@ -172,7 +172,7 @@ enum TargetStore {
 impl TargetStore {
     async fn list(&self, cluster: &Cluster, prefix: &Path) -> Result<Vec<Path>> {
         match self {
-            TargetStore::Client(store) => below(store, prefix).await,
+            TargetStore::Client(store) => list_objects(store, prefix).await,
             TargetStore::Workers(url) => {
                 let listed = cluster.submit(objects_below::task(url.clone(), prefix.to_string())).result().await;
                 let listed = listed.map_err(|error| DataFusionError::External(Box::new(error)))?;
@@ -193,7 +193,7 @@ impl TargetStore {
     }
 }
 
-async fn below(store: &Arc<dyn ObjectStore>, prefix: &Path) -> Result<Vec<Path>> {
+async fn list_objects(store: &Arc<dyn ObjectStore>, prefix: &Path) -> Result<Vec<Path>> {
     let objects: Vec<_> = store.list(Some(prefix)).try_collect().await?;
     Ok(objects.into_iter().map(|object| object.location).collect())
 }
@@ -210,15 +210,15 @@ async fn remove_from(store: &Arc<dyn ObjectStore>, objects: &[Path]) -> Result<(
 
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
 fn objects_below(store: String, prefix: String) -> Result<Vec<String>> {
-    let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
+    let store = node::node_runtime_env()?.object_store(ObjectStoreUrl::parse(store)?)?;
     let prefix = Path::parse(prefix)?;
-    let found = node::with_runtime(|runtime| runtime.block_on(below(&store, &prefix)))??;
+    let found = node::with_runtime(|runtime| runtime.block_on(list_objects(&store, &prefix)))??;
     Ok(found.iter().map(Path::to_string).collect())
 }
 
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
 fn remove_objects(store: String, paths: Vec<String>) -> Result<()> {
-    let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
+    let store = node::node_runtime_env()?.object_store(ObjectStoreUrl::parse(store)?)?;
     let paths = paths.iter().map(|path| Ok(Path::parse(path)?)).collect::<Result<Vec<_>>>()?;
     node::with_runtime(|runtime| runtime.block_on(remove_from(&store, &paths)))?
 }
@@ -237,11 +237,11 @@ async fn files_to_replace(
     };
     let extension = copy.file_type.get_ext();
     let (Some(format), false) = (TableFormat::of_extension(&extension), is_file) else { return Ok(None) };
-    let Some(session_of) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
-    let in_lake = |format| external(PlaceError::Lake { place: copy.output_url.clone(), format });
+    let Some(mesh_session) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
+    let in_lake = |format| target_error(TargetError::Lake { place: copy.output_url.clone(), format });
     // The client may have no access to remote stores. For those, the listing below detects a table's log.
     if url.scheme() == "file"
-        && let Some(format) = lake_around(&session_of.files, &url).await
+        && let Some(format) = enclosing_lake_format(&mesh_session.files, &url).await
     {
         return Err(in_lake(format));
     }
@@ -249,37 +249,37 @@ async fn files_to_replace(
         return Ok(None);
     }
 
-    let cluster = session_of.cluster.upgrade();
+    let cluster = mesh_session.cluster.upgrade();
     let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
 
     // The client writes Arrow files, and to stores that only its session has. Tasks write everything else.
-    let is_clients = format == TableFormat::Arrow || session_of.files.is_registered(url.get_url());
+    let is_client_write = format == TableFormat::Arrow || mesh_session.files.is_registered(url.get_url());
     let is_local = url.scheme() == "file";
     let store = match url.scheme() {
         "file" => TargetStore::Client(Arc::new(LocalFileSystem::new())),
         // Web servers cannot list files.
         "http" | "https" => return Ok(None),
-        scheme if starling_files::stores::is_writable(scheme) && !is_clients => {
+        scheme if starling_files::stores::is_writable(scheme) && !is_client_write => {
             TargetStore::Workers(url.object_store().as_str().to_owned())
         }
         _ => TargetStore::Client(session.runtime_env().object_store(&url)?),
     };
     let mut old =
-        ReplacedFiles { cluster: session_of.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
-    let is_in_the_way = |path: &Path| {
+        ReplacedFiles { cluster: mesh_session.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
+    let conflicts = |path: &Path| {
         let below = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
         !is_hidden(below, "") && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
     };
-    if !is_local || is_clients {
+    if !is_local || is_client_write {
         let listed = old.store.list(&cluster, url.prefix()).await?;
         if let Some((format, _)) = listed.iter().find_map(LakeFormat::of_log_file) {
             return Err(in_lake(format));
         }
-        old.objects = listed.into_iter().filter(is_in_the_way).collect();
+        old.objects = listed.into_iter().filter(conflicts).collect();
     }
     if is_local {
         let directory = LocalFileSystem::new().path_to_filesystem(url.prefix())?;
-        old.files = on_nodes(&cluster, &directory.display().to_string(), is_in_the_way).await?;
+        old.files = list_on_nodes(&cluster, &directory.display().to_string(), conflicts).await?;
     }
 
     let root = if is_local { "/".to_owned() } else { url.object_store().to_string() };
@@ -290,25 +290,29 @@ async fn files_to_replace(
     let Some(first) = paths.first() else { return Ok(None) };
     if existing == ExistingFiles::Refuse {
         let place = copy.output_url.clone();
-        return Err(external(PlaceError::Occupied { place, count: paths.len(), format, first: first.clone() }));
+        return Err(target_error(TargetError::Occupied { place, count: paths.len(), format, first: first.clone() }));
     }
-    match paths.iter().find(|path| !is_written(path.rsplit('/').next().unwrap_or_default())) {
-        Some(path) => Err(external(PlaceError::Foreign { path: path.clone() })),
+    match paths.iter().find(|path| !is_generated_name(path.rsplit('/').next().unwrap_or_default())) {
+        Some(path) => Err(target_error(TargetError::Foreign { path: path.clone() })),
         None => Ok(Some(old)),
     }
 }
 
-fn external(error: PlaceError) -> DataFusionError {
+fn target_error(error: TargetError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
 /// The existing files on the disks of nodes.
-async fn on_nodes(cluster: &Cluster, directory: &str, is_in_the_way: impl Fn(&Path) -> bool) -> Result<ByNode<String>> {
+async fn list_on_nodes(
+    cluster: &Cluster,
+    directory: &str,
+    conflicts: impl Fn(&Path) -> bool,
+) -> Result<ByNode<String>> {
     let listing = starling_files::list(cluster, directory).await;
     let listing = listing.map_err(|error| DataFusionError::External(Box::new(error)))?;
     let mut found = ByNode::new();
     for file in &listing.files {
-        if listing.is_directory && is_in_the_way(&Path::from_absolute_path(&file.path)?) {
+        if listing.is_directory && conflicts(&Path::from_absolute_path(&file.path)?) {
             for node in file.nodes() {
                 found.entry(node.hex()).or_insert_with(Vec::new).push(file.path.clone());
             }
@@ -322,7 +326,7 @@ const MARK: &str = "part";
 
 /// True if a directory write generates such names: `part-00003-5f0c...9a.parquet` from a task, or
 /// `1wXb...Qe_3.part.parquet` from the client. The client's Arrow files have no mark.
-fn is_written(name: &str) -> bool {
+fn is_generated_name(name: &str) -> bool {
     let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if let Some((number, write)) = stem.strip_prefix("part-").and_then(|rest| rest.split_once('-')) {
@@ -334,10 +338,10 @@ fn is_written(name: &str) -> bool {
 }
 
 /// Marks the names of the files, if the client writes them.
-fn marked(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+fn mark_file_names(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.is::<ScalarSubqueryExec>() {
         // This node stands above the write, and holds the subqueries of its query.
-        let children = plan.children().into_iter().map(|child| marked(Arc::clone(child)));
+        let children = plan.children().into_iter().map(|child| mark_file_names(Arc::clone(child)));
         return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
     }
     let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(plan) };
@@ -363,12 +367,15 @@ impl ReplacedFiles {
 }
 
 /// The plan of a `COPY` that removes `old` once its new files are complete.
-pub(crate) fn replacing(plan: Arc<dyn ExecutionPlan>, old: Option<ReplacedFiles>) -> Result<Arc<dyn ExecutionPlan>> {
+pub(crate) fn with_replacement(
+    plan: Arc<dyn ExecutionPlan>,
+    old: Option<ReplacedFiles>,
+) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.is::<AnalyzeExec>() {
-        let children = plan.children().into_iter().map(|child| replacing(Arc::clone(child), old.clone()));
+        let children = plan.children().into_iter().map(|child| with_replacement(Arc::clone(child), old.clone()));
         return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
     }
-    let input = marked(plan)?;
+    let input = mark_file_names(plan)?;
     Ok(match old {
         Some(old) => Arc::new(ReplaceExec { input, old }),
         None => input,
@@ -404,7 +411,7 @@ impl ExecutionPlan for ReplaceExec {
         self.input.properties()
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let written = self.input.execute(partition, context)?;
@@ -428,12 +435,12 @@ mod tests {
         let written =
             ["part-00003-0123456789abcdef.csv.gz", "aB3dE6gH9jK2mN5p_12.part.parquet", "aB3dE6gH9jK2mN5p_0.arrow"];
         for name in written {
-            assert!(is_written(name), "{name}");
+            assert!(is_generated_name(name), "{name}");
         }
         for name in
             ["all.parquet", "part-3.csv", "part-00003-of-00008.csv", "customeraccounts.csv", "CustomerAccounts_1.json"]
         {
-            assert!(!is_written(name), "{name}");
+            assert!(!is_generated_name(name), "{name}");
         }
     }
 }

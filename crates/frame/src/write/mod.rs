@@ -49,12 +49,12 @@ use url::Url;
 use self::partitioned::DirectoryStreams;
 use crate::exec::node;
 use crate::files::MeshFiles;
-use crate::plan::node_macros::one_input;
+use crate::plan::node_macros::unary_node_methods;
 use crate::read::json::{JsonRowsSink, as_json_sink};
 use crate::read::parquet_adapter::with_writable_intervals;
 use starling_files::drafts::{Draft, RunningWrite, WriteError, Writes, draft_name, is_of};
 
-pub(crate) fn external(error: WriteError) -> DataFusionError {
+pub(crate) fn write_error(error: WriteError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Target {
 impl Target {
     /// `None` if the sink writes no files, or if its files cannot be written one for each partition.
     pub(crate) fn of(sink: &dyn DataSink) -> Option<Target> {
-        let config = config_of(sink)?;
+        let config = file_sink_config(sink)?;
         let [url] = &config.table_paths[..] else { return None };
         if config.insert_op != InsertOp::Append || url.get_glob().is_some() {
             return None;
@@ -121,7 +121,7 @@ impl Target {
     }
 
     /// True if workers can open the store themselves. Other stores exist only in the client's session.
-    pub(crate) fn is_workers(&self, files: &MeshFiles) -> bool {
+    pub(crate) fn is_accessible_to_workers(&self, files: &MeshFiles) -> bool {
         if Url::parse(&self.store).is_ok_and(|url| files.is_registered(&url)) {
             return false;
         }
@@ -131,12 +131,12 @@ impl Target {
 
     /// The path on the disk of the file with this name.
     pub(crate) fn path_of(&self, name: &str) -> Result<String> {
-        utf8(self.directory()?.join(name))
+        path_to_string(self.directory()?.join(name))
     }
 
     /// The directory's path on the disk.
     pub(crate) fn directory_path(&self) -> Result<String> {
-        utf8(self.directory()?)
+        path_to_string(self.directory()?)
     }
 
     fn directory(&self) -> Result<PathBuf> {
@@ -160,7 +160,7 @@ impl Target {
     }
 }
 
-fn utf8(path: PathBuf) -> Result<String> {
+fn path_to_string(path: PathBuf) -> Result<String> {
     path.into_os_string().into_string().map_err(|path| {
         let path = PathBuf::from(path).display().to_string();
         DataFusionError::Execution(format!("the path {path} is not UTF-8: write to another directory"))
@@ -173,7 +173,7 @@ impl fmt::Display for Target {
     }
 }
 
-pub(crate) fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
+pub(crate) fn file_sink_config(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
     if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
         return Some(sink.config());
     }
@@ -186,7 +186,7 @@ pub(crate) fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
 /// A copy of the sink with a changed configuration.
 pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSinkConfig)) -> Result<Arc<dyn DataSink>> {
     let not_ours = || DataFusionError::Internal("the sink does not write files".to_owned());
-    let mut config = config_of(sink).ok_or_else(not_ours)?.clone();
+    let mut config = file_sink_config(sink).ok_or_else(not_ours)?.clone();
     change(&mut config);
     Ok(if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
         Arc::new(ParquetSink::new(config, sink.parquet_options().clone()))
@@ -202,32 +202,32 @@ pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSink
 /// Replaces empty date and time formats with the defaults. DataFusion encodes a missing format as an empty one, with
 /// which every date would be written as an empty string.
 fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
-    let said = &options.writer_options;
+    let given = &options.writer_options;
     let mut builder = WriterBuilder::new()
-        .with_header(said.header())
-        .with_delimiter(said.delimiter())
-        .with_quote(said.quote())
-        .with_escape(said.escape())
-        .with_double_quote(said.double_quote())
-        .with_null(said.null().to_owned())
-        .with_ignore_leading_whitespace(said.ignore_leading_whitespace())
-        .with_ignore_trailing_whitespace(said.ignore_trailing_whitespace())
-        .with_quote_style(said.quote_style())
-        .with_line_terminator(said.line_terminator().clone());
+        .with_header(given.header())
+        .with_delimiter(given.delimiter())
+        .with_quote(given.quote())
+        .with_escape(given.escape())
+        .with_double_quote(given.double_quote())
+        .with_null(given.null().to_owned())
+        .with_ignore_leading_whitespace(given.ignore_leading_whitespace())
+        .with_ignore_trailing_whitespace(given.ignore_trailing_whitespace())
+        .with_quote_style(given.quote_style())
+        .with_line_terminator(given.line_terminator().clone());
     let format = |format: Option<&str>| format.filter(|format| !format.is_empty()).map(str::to_owned);
-    if let Some(format) = format(said.date_format()) {
+    if let Some(format) = format(given.date_format()) {
         builder = builder.with_date_format(format);
     }
-    if let Some(format) = format(said.datetime_format()) {
+    if let Some(format) = format(given.datetime_format()) {
         builder = builder.with_datetime_format(format);
     }
-    if let Some(format) = format(said.time_format()) {
+    if let Some(format) = format(given.time_format()) {
         builder = builder.with_time_format(format);
     }
-    if let Some(format) = format(said.timestamp_format()) {
+    if let Some(format) = format(given.timestamp_format()) {
         builder = builder.with_timestamp_format(format);
     }
-    if let Some(format) = format(said.timestamp_tz_format()) {
+    if let Some(format) = format(given.timestamp_tz_format()) {
         builder = builder.with_timestamp_tz_format(format);
     }
     CsvWriterOptions { writer_options: builder, ..options.clone() }
@@ -243,7 +243,7 @@ pub(crate) struct WriteFilesExec {
     target: Target,
     properties: Arc<PlanProperties>,
     /// The sink of this task's first file, for its metrics.
-    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
+    first_sink: Arc<OnceLock<Arc<dyn DataSink>>>,
 }
 
 fn written_schema() -> SchemaRef {
@@ -258,7 +258,7 @@ fn written_schema() -> SchemaRef {
 impl WriteFilesExec {
     /// `None` if the sink writes no files.
     pub(crate) fn try_new(sink: &DataSinkExec, input: Arc<dyn ExecutionPlan>) -> Result<Option<WriteFilesExec>> {
-        if config_of(sink.sink()).is_none() {
+        if file_sink_config(sink.sink()).is_none() {
             return Ok(None);
         }
         // The tasks do not need the list of existing files.
@@ -277,7 +277,7 @@ impl WriteFilesExec {
             input.pipeline_behavior(),
             input.boundedness(),
         );
-        Ok(Some(WriteFilesExec { input, sink, target, properties: Arc::new(properties), ran: Arc::default() }))
+        Ok(Some(WriteFilesExec { input, sink, target, properties: Arc::new(properties), first_sink: Arc::default() }))
     }
 
     pub(crate) fn target(&self) -> &Target {
@@ -325,7 +325,7 @@ impl ExecutionPlan for WriteFilesExec {
         vec![false]
     }
 
-    one_input!();
+    unary_node_methods!();
 
     /// Runs only in a stage's task, whose plan has one partition.
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
@@ -336,10 +336,10 @@ impl ExecutionPlan for WriteFilesExec {
             sink: with_config(self.sink()?, |_| {})?,
             target: self.target.clone(),
             task: *task,
-            running: Arc::new(Writes::of(&node).begin(task.write).map_err(external)?),
+            running: Arc::new(Writes::of(&node).begin(task.write).map_err(write_error)?),
             node: node.node().hex(),
             context: Arc::clone(&context),
-            ran: Arc::clone(&self.ran),
+            first_sink: Arc::clone(&self.first_sink),
         };
         // The adapted stream fails for NULLs in columns that may not have them.
         let input = execute_input_stream(Arc::clone(&self.input), Arc::clone(files.sink.schema()), partition, context)?;
@@ -347,7 +347,7 @@ impl ExecutionPlan for WriteFilesExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        self.ran.get()?.metrics()
+        self.first_sink.get()?.metrics()
     }
 }
 
@@ -359,12 +359,13 @@ struct TaskFiles {
     running: Arc<RunningWrite>,
     node: String,
     context: Arc<TaskContext>,
-    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
+    first_sink: Arc<OnceLock<Arc<dyn DataSink>>>,
 }
 
 impl TaskFiles {
     async fn write_all(self, input: SendableRecordBatchStream) -> Result<RecordBatch> {
-        let Some(config) = config_of(&*self.sink).filter(|config| !config.table_partition_cols.is_empty()) else {
+        let Some(config) = file_sink_config(&*self.sink).filter(|config| !config.table_partition_cols.is_empty())
+        else {
             return self.write_file("", Arc::clone(self.sink.schema()), input).await;
         };
         let (directories, mut written) = (DirectoryStreams::new(input, config, Arc::clone(&self.context))?, Vec::new());
@@ -398,11 +399,11 @@ impl TaskFiles {
             config.output_schema = schema;
             config.file_output_mode = FileOutputMode::SingleFile;
         })?;
-        self.ran.get_or_init(|| Arc::clone(&sink));
+        self.first_sink.get_or_init(|| Arc::clone(&sink));
         let running = Arc::clone(&self.running);
         let rows = RecordBatchStreamAdapter::new(
             rows.schema(),
-            rows.map(move |batch| if running.is_over() { Err(external(WriteError::Over)) } else { batch }),
+            rows.map(move |batch| if running.is_over() { Err(write_error(WriteError::Over)) } else { batch }),
         );
         let count = sink.write_all(Box::pin(rows), &self.context).await?;
         Ok(RecordBatch::try_new(
@@ -420,7 +421,7 @@ impl TaskFiles {
 /// Deletes the files of a failed write from an object store.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::write")]
 pub(crate) fn remove(write: u64, target: Target) -> Result<()> {
-    let store = node::environment()?.object_store(&ObjectStoreUrl::parse(&target.store)?)?;
+    let store = node::node_runtime_env()?.object_store(&ObjectStoreUrl::parse(&target.store)?)?;
     let directory = ObjectPath::parse(&target.directory)?;
     node::with_runtime(|runtime| {
         runtime.block_on(async {

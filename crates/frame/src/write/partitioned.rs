@@ -29,7 +29,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Mutex;
 
-use super::config_of;
+use super::file_sink_config;
 use crate::read::hive::{NULL_NAME, directory_name, format_value};
 use crate::read::named_casts::map_array;
 use crate::read::tables::FileTable;
@@ -97,10 +97,10 @@ impl PartitionStream for NumberedRows {
 pub(crate) struct DirectoryStreams {
     /// The columns of the files.
     schema: SchemaRef,
-    runs: Arc<Mutex<Runs>>,
+    runs: Arc<Mutex<DirectoryRuns>>,
 }
 
-struct Runs {
+struct DirectoryRuns {
     input: SendableRecordBatchStream,
     /// The names and indices of the partition columns.
     keys: Vec<(String, usize)>,
@@ -127,7 +127,7 @@ impl DirectoryStreams {
         }
         let schema = Arc::new(all.project(&stored)?);
         let input = sort_by_directory(input, &keys, context)?;
-        let runs = Runs { input, keys, stored, pending: VecDeque::new(), is_exhausted: false };
+        let runs = DirectoryRuns { input, keys, stored, pending: VecDeque::new(), is_exhausted: false };
         Ok(DirectoryStreams { schema, runs: Arc::new(Mutex::new(runs)) })
     }
 
@@ -143,7 +143,7 @@ impl DirectoryStreams {
     }
 }
 
-impl Runs {
+impl DirectoryRuns {
     /// The directory of the next row.
     async fn peek(&mut self) -> Result<Option<&String>> {
         while self.pending.is_empty() && !self.is_exhausted {
@@ -170,7 +170,7 @@ impl Runs {
 }
 
 /// Gives the client's sinks the partition values as strings. DataFusion would write NULL as `0` or an empty string.
-pub(crate) fn name_nulls(
+pub(crate) fn stringify_partition_values(
     plan: Arc<dyn ExecutionPlan>,
     logical: &LogicalPlan,
     session: &dyn Session,
@@ -178,7 +178,7 @@ pub(crate) fn name_nulls(
     // The Arrow sink does not expose its configuration, so the logical plan is consulted too.
     let mut is_kept = session.config_options().execution.keep_partition_by_columns;
     let of_statement = match logical {
-        LogicalPlan::Analyze(analyze) => return name_nulls(plan, &analyze.input, session),
+        LogicalPlan::Analyze(analyze) => return stringify_partition_values(plan, &analyze.input, session),
         LogicalPlan::Copy(copy) => {
             is_kept =
                 copy.options.get("execution.keep_partition_by_columns").map_or(is_kept, |text| text.trim() == "true");
@@ -193,7 +193,7 @@ pub(crate) fn name_nulls(
     };
     let named = plan.transform_up(|node| {
         let Some(sink) = node.downcast_ref::<DataSinkExec>() else { return Ok(Transformed::no(node)) };
-        let keys: Vec<&String> = match config_of(sink.sink()) {
+        let keys: Vec<&String> = match file_sink_config(sink.sink()) {
             Some(config) => config.table_partition_cols.iter().map(|(name, _)| name).collect(),
             None => of_statement.iter().collect(),
         };
@@ -204,7 +204,7 @@ pub(crate) fn name_nulls(
         let columns = schema.fields().iter().enumerate().map(|(index, field)| {
             let column = Arc::new(Column::new(field.name(), index));
             (
-                if keys.contains(&field.name()) { name_values(column, field, is_kept) } else { column },
+                if keys.contains(&field.name()) { partition_value_expr(column, field, is_kept) } else { column },
                 field.name().clone(),
             )
         });
@@ -215,7 +215,7 @@ pub(crate) fn name_nulls(
 }
 
 /// A column that is kept in the files cannot become strings, so there NULL is an error.
-fn name_values(column: Arc<dyn PhysicalExpr>, field: &Field, is_kept: bool) -> Arc<dyn PhysicalExpr> {
+fn partition_value_expr(column: Arc<dyn PhysicalExpr>, field: &Field, is_kept: bool) -> Arc<dyn PhysicalExpr> {
     let name = field.name().clone();
     if is_kept {
         return map_array("not_null", column, Arc::new(field.clone()), move |values| {

@@ -14,7 +14,7 @@ const DAY_SECONDS: f64 = 86_400.0;
 
 /// The way in which a result grows with the arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Growth {
+pub(super) enum ResultGrowth {
     /// `(value, count)`
     Repeat,
     /// `(string, length, [fill])`
@@ -33,18 +33,18 @@ pub(super) enum Growth {
     Concat,
 }
 
-impl Growth {
+impl ResultGrowth {
     /// The functions that can make large results of small arguments. `make_array` must stay as it is, since the
     /// optimizer recognizes it by equality.
-    pub(super) const FUNCTIONS: [(Growth, &[&str]); 8] = [
-        (Growth::Repeat, &["repeat", "array_repeat"]),
-        (Growth::Pad, &["lpad", "rpad"]),
-        (Growth::Resize, &["array_resize"]),
-        (Growth::Series, &["range", "generate_series"]),
-        (Growth::Replace, &["replace", "regexp_replace"]),
-        (Growth::EachElement, &["array_to_string", "array_replace_all"]),
-        (Growth::Separated, &["concat_ws"]),
-        (Growth::Concat, &["concat", "array_concat", "array_append", "array_prepend"]),
+    pub(super) const FUNCTIONS: [(ResultGrowth, &[&str]); 8] = [
+        (ResultGrowth::Repeat, &["repeat", "array_repeat"]),
+        (ResultGrowth::Pad, &["lpad", "rpad"]),
+        (ResultGrowth::Resize, &["array_resize"]),
+        (ResultGrowth::Series, &["range", "generate_series"]),
+        (ResultGrowth::Replace, &["replace", "regexp_replace"]),
+        (ResultGrowth::EachElement, &["array_to_string", "array_replace_all"]),
+        (ResultGrowth::Separated, &["concat_ws"]),
+        (ResultGrowth::Concat, &["concat", "array_concat", "array_append", "array_prepend"]),
     ];
 
     /// The bytes of the first `rows` rows of a call's result.
@@ -52,30 +52,32 @@ impl Growth {
         let total = |values: &[ColumnarValue]| values.iter().map(|value| total_bytes(value, rows)).sum::<f64>();
         let mean = |values: &[ColumnarValue]| total(values) / rows.max(1) as f64;
         Ok(match (self, &call.args[..]) {
-            (Growth::Repeat, [value, count]) => {
+            (ResultGrowth::Repeat, [value, count]) => {
                 let (sizes, counts) = (RowNumbers::sizes(value)?, RowNumbers::values(count)?);
                 // Empty strings and NULLs take space in a list too.
                 let least = if call.return_type().is_nested() { 8.0 } else { 0.0 };
                 sum_rows(rows, |row| sizes.at(row).max(least) * counts.at(row))
             }
-            (Growth::Pad, [_, length, fill @ ..]) => {
+            (ResultGrowth::Pad, [_, length, fill @ ..]) => {
                 // A character of the fill has up to four bytes.
                 RowNumbers::values(length)?.sum(rows) * mean(fill).clamp(1.0, 4.0)
             }
-            (Growth::Resize, [_, length, fill @ ..]) => RowNumbers::values(length)?.sum(rows) * mean(fill).max(8.0),
-            (Growth::Series, [stop]) => RowNumbers::values(stop)?.sum(rows) * 8.0,
-            (Growth::Series, [start, stop, step @ ..]) => {
+            (ResultGrowth::Resize, [_, length, fill @ ..]) => {
+                RowNumbers::values(length)?.sum(rows) * mean(fill).max(8.0)
+            }
+            (ResultGrowth::Series, [stop]) => RowNumbers::values(stop)?.sum(rows) * 8.0,
+            (ResultGrowth::Series, [start, stop, step @ ..]) => {
                 let (starts, stops) = (RowNumbers::values(start)?, RowNumbers::values(stop)?);
                 let steps = step.first().map_or(Ok(RowNumbers(vec![1.0])), RowNumbers::values)?;
                 sum_rows(rows, |row| (stops.at(row) - starts.at(row)) / steps.at(row)) * 8.0
             }
-            (Growth::Replace, [string, _, replacement, ..]) => {
+            (ResultGrowth::Replace, [string, _, replacement, ..]) => {
                 replaced_bytes(function, call, string, replacement, rows)?
             }
-            (Growth::EachElement, [list, values @ ..]) => {
+            (ResultGrowth::EachElement, [list, values @ ..]) => {
                 total_bytes(list, rows) + leaf_count(&as_array(list)?) * copies(list, rows) * mean(values)
             }
-            (Growth::Separated, [separator, values @ ..]) => {
+            (ResultGrowth::Separated, [separator, values @ ..]) => {
                 total_bytes(separator, rows) * values.len() as f64 + total(values)
             }
             (_, values) => total(values),

@@ -13,13 +13,13 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
-use super::estimate::Growth;
+use super::estimate::ResultGrowth;
 use super::folding::is_too_large_to_fold;
-use super::{Reservation, check_value};
+use super::{ValueReservation, check_value};
 
 /// Wraps the functions whose results can be much larger than their arguments.
 pub(crate) fn limit_functions(registry: &mut dyn FunctionRegistry) -> Result<()> {
-    for (growth, names) in Growth::FUNCTIONS {
+    for (growth, names) in ResultGrowth::FUNCTIONS {
         for name in names {
             let limited = LimitedFunction { function: registry.udf(name)?, growth };
             registry.register_udf(Arc::new(ScalarUDF::new_from_impl(limited)))?;
@@ -31,7 +31,7 @@ pub(crate) fn limit_functions(registry: &mut dyn FunctionRegistry) -> Result<()>
 #[derive(PartialEq, Eq, Hash)]
 struct LimitedFunction {
     function: Arc<ScalarUDF>,
-    growth: Growth,
+    growth: ResultGrowth,
 }
 
 /// `codec::round_trip` compares functions by this output, so plans with the unwrapped function, which the `DataFrame`
@@ -56,7 +56,7 @@ impl ScalarUDFImpl for LimitedFunction {
             // The optimizer drops this error, and keeps the call.
             return resources_err!("the result of {} is too large for a literal", self.name());
         }
-        let _reservation = Reservation::new(self.name(), bytes as usize, rows)?;
+        let _reservation = ValueReservation::new(self.name(), bytes as usize, rows)?;
         self.function.inner().invoke_with_args(call)
     }
 

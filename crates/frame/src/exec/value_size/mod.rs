@@ -37,7 +37,7 @@ const MODERATE_BYTES_MAX: usize = 16 << 20;
 const COPIES: usize = 4;
 
 /// A client allows values of up to its memory divided by this. The rest belongs to the user's program.
-const CLIENT_SHARE: usize = 8;
+const CLIENT_DIVISOR: usize = 8;
 
 /// The memory that the system allows this process.
 static PROCESS_BYTES_MAX: LazyLock<usize> =
@@ -47,38 +47,38 @@ static PROCESS_BYTES_MAX: LazyLock<usize> =
 static RESERVED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The memory of a value that is being computed.
-struct Reservation(usize);
+struct ValueReservation(usize);
 
-impl Reservation {
+impl ValueReservation {
     /// Reserves `bytes` for a batch of `what`; `None` if they are too few to count.
-    fn new(what: &str, bytes: usize, rows: usize) -> Result<Option<Reservation>> {
+    fn new(what: &str, bytes: usize, rows: usize) -> Result<Option<ValueReservation>> {
         if bytes <= UNCHECKED_BYTES_MAX {
             return Ok(None);
         }
         let process_max = *PROCESS_BYTES_MAX;
-        let (place, value_max) = match CurrentNode::get() {
+        let (role, value_max) = match CurrentNode::get() {
             Some(node) => ("worker", operators_bytes(node.memory()).unwrap_or(process_max / COPIES)),
-            None => ("client", process_max / CLIENT_SHARE),
+            None => ("client", process_max / CLIENT_DIVISOR),
         };
         if bytes > value_max.max(MODERATE_BYTES_MAX) {
-            return Err(too_large(
+            return Err(too_large_error(
                 what,
                 bytes,
                 rows,
-                &format!("this {place} allows {}", human_readable_size(value_max)),
+                &format!("this {role} allows {}", human_readable_size(value_max)),
             ));
         }
         let reserved = RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
-        let reservation = Reservation(bytes);
+        let reservation = ValueReservation(bytes);
         let heap_bytes = starling_runtime::os::heap_bytes().unwrap_or_default() as usize;
         if reserved.saturating_mul(COPIES) > process_max.saturating_sub(heap_bytes) {
-            return Err(too_large(what, bytes, rows, &format!("this {place} has too little memory left")));
+            return Err(too_large_error(what, bytes, rows, &format!("this {role} has too little memory left")));
         }
         Ok(Some(reservation))
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ValueReservation {
     fn drop(&mut self) {
         RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
@@ -86,10 +86,10 @@ impl Drop for Reservation {
 
 /// Fails if there is no memory for a copy of `value` as an array of `rows` rows.
 pub(crate) fn check_value(what: &str, value: &ColumnarValue, rows: usize) -> Result<()> {
-    Reservation::new(what, estimate::total_bytes(value, rows) as usize, rows).map(drop)
+    ValueReservation::new(what, estimate::total_bytes(value, rows) as usize, rows).map(drop)
 }
 
-fn too_large(what: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionError {
+fn too_large_error(what: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionError {
     let size = human_readable_size(bytes);
     DataFusionError::ResourcesExhausted(match rows {
         1 => format!("{what} needs {size} for one value, and {limit}: make the value smaller"),

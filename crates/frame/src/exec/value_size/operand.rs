@@ -67,7 +67,7 @@ fn checked_concatenation(expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn Physical
         return Ok(expr);
     }
     let operands = expr.children().into_iter().map(|operand| {
-        let expr = recursion::step(|| checked_concatenation(Arc::clone(operand)))?;
+        let expr = recursion::grow_stack(|| checked_concatenation(Arc::clone(operand)))?;
         Ok(Arc::new(CheckedOperand { what: "||", expr }) as _)
     });
     let operands = operands.collect::<Result<_>>()?;

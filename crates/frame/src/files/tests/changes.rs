@@ -16,21 +16,21 @@ use crate::files::error::StoreError;
 use starling_files::stores::server::Server;
 
 /// A table with one local file, and a plan that reads it.
-struct Planned {
+struct PlannedScan {
     folder: TempDir,
     context: SessionContext,
     plan: Arc<dyn ExecutionPlan>,
 }
 
-impl Planned {
-    async fn of(text: &str) -> Planned {
+impl PlannedScan {
+    async fn of(text: &str) -> PlannedScan {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("t.csv"), text).unwrap();
         let context = session(&[]);
         let path = folder.path().join("t.csv");
         let frame = context.read_csv(path.to_str().unwrap(), Default::default()).await.unwrap();
         let plan = frame.create_physical_plan().await.unwrap();
-        Planned { folder, context, plan }
+        PlannedScan { folder, context, plan }
     }
 
     fn write(&self, text: &str) {
@@ -62,14 +62,14 @@ fn cause(outcome: Result<impl Sized>) -> StoreError {
 }
 
 #[tokio::test]
-async fn a_file_that_stays_passes_before_and_after() {
-    let planned = Planned::of("n\n1\n2\n").await;
+async fn an_unchanged_file_passes_both_checks() {
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     planned.check().unwrap().again().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_file_that_grows_before_the_plan_runs_is_named_with_its_sizes() {
-    let planned = Planned::of("n\n1\n2\n").await;
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     planned.write("n\n1\n2\n3\n");
     let text = cause(planned.check()).to_string();
     assert!(text.contains("/t.csv has changed on this machine") && text.contains("run the query again"), "{text}");
@@ -78,7 +78,7 @@ async fn a_file_that_grows_before_the_plan_runs_is_named_with_its_sizes() {
 
 #[tokio::test]
 async fn a_file_of_the_same_size_that_was_written_to_later_has_changed() {
-    let planned = Planned::of("n\n1\n2\n").await;
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     let time = planned.time();
     planned.write("n\n1\n3\n");
     planned.set_time(time + Duration::from_millis(1_500));
@@ -87,7 +87,7 @@ async fn a_file_of_the_same_size_that_was_written_to_later_has_changed() {
 
 #[tokio::test]
 async fn a_copy_that_is_older_than_the_newest_one_is_fine_as_long_as_it_stays() {
-    let planned = Planned::of("n\n1\n2\n").await;
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     let time = planned.time();
     planned.set_time(time - Duration::from_millis(86_400_500));
     let checked = planned.check().unwrap();
@@ -98,8 +98,8 @@ async fn a_copy_that_is_older_than_the_newest_one_is_fine_as_long_as_it_stays() 
 }
 
 #[tokio::test]
-async fn a_file_that_goes_is_named_before_and_after() {
-    let planned = Planned::of("n\n1\n2\n").await;
+async fn a_deleted_file_is_reported_before_and_after_the_run() {
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     let checked = planned.check().unwrap();
     fs::remove_file(planned.folder.path().join("t.csv")).unwrap();
     for gone in [cause(checked.again().await), cause(planned.check())] {
@@ -113,7 +113,7 @@ async fn a_file_that_goes_is_named_before_and_after() {
 
 #[tokio::test]
 async fn a_file_that_is_replaced_while_the_plan_runs_has_changed_although_it_looks_alike() {
-    let planned = Planned::of("n\n1\n2\n").await;
+    let planned = PlannedScan::of("n\n1\n2\n").await;
     let (checked, time) = (planned.check().unwrap(), planned.time());
     let other = planned.folder.path().join("other");
     fs::write(&other, "n\n1\n9\n").unwrap();

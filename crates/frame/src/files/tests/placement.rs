@@ -20,7 +20,7 @@ use crate::files::registry::runtime_env;
 use starling_files::{FileEntry, Found, Listing};
 
 /// Remembers a listing in which nodes 1 and 2 have these files of a folder.
-fn say(files: &MeshFiles, folder: &Path, holders: &[(&str, &[u8])]) {
+fn remember_listing(files: &MeshFiles, folder: &Path, holders: &[(&str, &[u8])]) {
     let names: BTreeMap<NodeId, String> = [1, 2].map(|node| (NodeId([node; 32]), format!("node-{node}"))).into();
     let found = |node: u8| {
         let having = holders.iter().filter(|(_, nodes)| nodes.contains(&node));
@@ -51,7 +51,7 @@ fn text(plan: &Arc<dyn ExecutionPlan>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_lie_apart_are_read_in_groups_of_their_own() {
+async fn files_on_different_nodes_are_read_in_separate_groups() {
     let cluster = Cluster::local(1).await.unwrap();
     let files = MeshFiles::new(&cluster);
     let folder = tempfile::tempdir().unwrap();
@@ -67,7 +67,7 @@ async fn files_that_lie_apart_are_read_in_groups_of_their_own() {
     let same = files.regroup(Arc::clone(&plan)).unwrap();
     assert_eq!(text(&same), text(&plan));
 
-    say(&files, folder.path(), &[("a.csv", &[1]), ("b.csv", &[2]), ("c.csv", &[1, 2]), ("d.csv", &[2])]);
+    remember_listing(&files, folder.path(), &[("a.csv", &[1]), ("b.csv", &[2]), ("c.csv", &[1, 2]), ("d.csv", &[2])]);
     let Err(DataFusionError::External(apart)) = files.placement_of(&plan) else { panic!("they lie apart") };
     assert!(matches!(*apart.downcast::<StoreError>().unwrap(), StoreError::Apart { .. }));
     let regrouped = files.regroup(plan).unwrap();
@@ -82,7 +82,7 @@ async fn files_that_lie_apart_are_read_in_groups_of_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_order_of_files_that_lie_apart_is_kept() {
+async fn the_order_of_files_on_different_nodes_is_kept() {
     let cluster = Cluster::local(1).await.unwrap();
     let files = MeshFiles::new(&cluster);
     let folder = tempfile::tempdir().unwrap();
@@ -97,7 +97,7 @@ async fn the_order_of_files_that_lie_apart_is_kept() {
     context.sql(&create).await.unwrap();
     let plan = context.sql("SELECT n FROM t ORDER BY n").await.unwrap().create_physical_plan().await.unwrap();
     assert!(!text(&plan).contains("SortExec"), "{}", text(&plan));
-    say(&files, folder.path(), &[("a.parquet", &[1]), ("b.parquet", &[2]), ("c.parquet", &[1])]);
+    remember_listing(&files, folder.path(), &[("a.parquet", &[1]), ("b.parquet", &[2]), ("c.parquet", &[1])]);
     let regrouped = files.regroup(plan).unwrap();
     assert_eq!(groups(&regrouped), [vec!["a.parquet", "c.parquet"], vec!["b.parquet"]]);
     assert!(text(&regrouped).starts_with("SortPreservingMergeExec"), "{}", text(&regrouped));
@@ -110,14 +110,14 @@ async fn the_order_of_files_that_lie_apart_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_piece_of_a_plan_goes_where_its_files_are() {
+async fn a_plan_fragment_is_placed_on_the_nodes_with_its_files() {
     let cluster = Cluster::local(1).await.unwrap();
     let files = MeshFiles::new(&cluster);
     let folder = tempfile::tempdir().unwrap();
     for name in ["a.csv", "b.csv"] {
         fs::write(folder.path().join(name), "n\n1\n").unwrap();
     }
-    say(&files, folder.path(), &[("a.csv", &[2]), ("b.csv", &[1, 2])]);
+    remember_listing(&files, folder.path(), &[("a.csv", &[2]), ("b.csv", &[1, 2])]);
     let context = session(&[]);
     let plan = async |name: &str| {
         let frame = context.read_csv(folder.path().join(name).to_str().unwrap(), Default::default()).await.unwrap();
@@ -129,7 +129,7 @@ async fn a_piece_of_a_plan_goes_where_its_files_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_workers_files_are_the_sessions() {
+async fn the_session_sees_the_workers_files() {
     let cluster = Cluster::local(2).await.unwrap();
     let files = MeshFiles::new(&cluster);
     files.require_everywhere(true);

@@ -11,7 +11,7 @@ use object_store::{Error, GetResultPayload, ObjectStore, ObjectStoreExt};
 use tempfile::TempDir;
 
 use crate::files::local::LocalStore;
-use crate::files::registry::{Stores, runtime_env};
+use crate::files::registry::{StoreRegistry, runtime_env};
 use starling_files::stores::server::{KEY, Manner, Server, Tags};
 
 /// The number of rows in every table.
@@ -20,7 +20,7 @@ const ROWS: i64 = 20_000;
 /// A session with the registry and these environment variables.
 pub(super) fn session(environment: &[(&str, &str)]) -> SessionContext {
     let environment = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let stores = Stores::new(Arc::new(LocalStore::new()), environment);
+    let stores = StoreRegistry::new(Arc::new(LocalStore::new()), environment);
     let runtime = runtime_env(Arc::new(stores)).build_arc().unwrap();
     // Scans of small files are divided into ranges too.
     let mut config = SessionConfig::new().with_target_partitions(3);

@@ -25,14 +25,14 @@ use super::key_filters::KeyFilterExec;
 use super::single_partition::SinglePartitionExec;
 use crate::recursion;
 use crate::semantics::OpaqueExec;
-pub(crate) use selectivity::UNKNOWN_SHARE;
+pub(crate) use selectivity::DEFAULT_SELECTIVITY;
 
 /// Below this number of rows in a table, a better plan saves less than it costs.
 pub(crate) const ROWS_MIN: f64 = 10_000.0;
 
 /// The estimated output of a plan.
 #[derive(Clone, Debug)]
-pub(crate) struct Estimate {
+pub(crate) struct PlanEstimate {
     /// At least 1.
     pub(crate) rows: f64,
     pub(crate) columns: Vec<ColumnEstimate>,
@@ -58,15 +58,14 @@ impl ColumnEstimate {
 
     fn of(statistics: &ColumnStatistics, rows: f64) -> ColumnEstimate {
         let ends = statistics.min_value.get_value().zip(statistics.max_value.get_value());
-        let bounds = ends.and_then(|(least, largest)| number(least).zip(number(largest)));
-        let are_steps = ends.is_some_and(|(least, _)| !least.data_type().is_floating());
-        let domain =
-            bounds.filter(|_| are_steps).map_or(rows, |(least, largest)| (largest - least + 1.0).clamp(1.0, rows));
+        let bounds = ends.and_then(|(low, high)| scalar_to_f64(low).zip(scalar_to_f64(high)));
+        let is_discrete = ends.is_some_and(|(low, _)| !low.data_type().is_floating());
+        let domain = bounds.filter(|_| is_discrete).map_or(rows, |(low, high)| (high - low + 1.0).clamp(1.0, rows));
         ColumnEstimate { table_rows: rows, domain, distinct: domain, bounds }
     }
 
     /// The fraction of `other`'s rows whose value occurs in this column.
-    pub(crate) fn share_of(&self, other: &ColumnEstimate) -> f64 {
+    pub(crate) fn match_fraction(&self, other: &ColumnEstimate) -> f64 {
         /// A key's range may have gaps. A range that is this many times wider is assumed to contain other values too.
         const GAPS_MAX: f64 = 8.0;
         let all = self.domain.min(other.domain);
@@ -76,11 +75,11 @@ impl ColumnEstimate {
 }
 
 /// Converts a value to `f64`, such that consecutive values of any type except floats differ by 1.
-fn number(value: &ScalarValue) -> Option<f64> {
+fn scalar_to_f64(value: &ScalarValue) -> Option<f64> {
     match value {
         ScalarValue::Decimal128(units, ..) => units.map(|units| units as f64),
         ScalarValue::Date32(days) => days.map(f64::from),
-        _ if value.data_type().is_temporal() => number(&value.cast_to(&DataType::Int64).ok()?),
+        _ if value.data_type().is_temporal() => scalar_to_f64(&value.cast_to(&DataType::Int64).ok()?),
         _ if value.data_type().is_integer() || value.data_type().is_floating() => {
             f64::try_from(value.cast_to(&DataType::Float64).ok()?).ok().filter(|number| number.is_finite())
         }
@@ -89,12 +88,12 @@ fn number(value: &ScalarValue) -> Option<f64> {
 }
 
 /// The column index, if the expression is a column reference.
-pub(crate) fn index_of(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
+pub(crate) fn column_index(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
     expr.downcast_ref::<Column>().map(Column::index)
 }
 
 /// Maps an output column of a join to its input side and index. A mark column has no side.
-pub(crate) fn origin_of(join: &HashJoinExec, column: usize) -> (JoinSide, usize) {
+pub(crate) fn join_column_origin(join: &HashJoinExec, column: usize) -> (JoinSide, usize) {
     let column = join.projection.as_ref().map_or(column, |kept| kept[column]);
     let (lefts, rights) = (join.left().schema().fields().len(), join.right().schema().fields().len());
     match join.join_type() {
@@ -107,43 +106,47 @@ pub(crate) fn origin_of(join: &HashJoinExec, column: usize) -> (JoinSide, usize)
 }
 
 /// The selectivity of an equijoin on these keys, relative to the cross product.
-pub(crate) fn share_of_pairs(keys: &[(ColumnEstimate, ColumnEstimate)]) -> f64 {
+pub(crate) fn join_selectivity(keys: &[(ColumnEstimate, ColumnEstimate)]) -> f64 {
     let combinations: f64 = keys.iter().map(|(left, right)| left.domain.min(right.domain)).product();
     // A composite key has no more distinct values than its table has rows.
     let rows = |side: fn(&(ColumnEstimate, ColumnEstimate)) -> f64| keys.iter().map(side).fold(1.0, f64::max);
     1.0 / combinations.min(rows(|key| key.0.table_rows)).min(rows(|key| key.1.table_rows))
 }
 
-impl Estimate {
+impl PlanEstimate {
     /// `None` if the plan has a table of unknown size, or an operator whose effect is unknown.
-    pub(crate) fn of(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
-        let estimate = recursion::step(|| Estimate::without_limit(plan))?;
+    pub(crate) fn of(plan: &Arc<dyn ExecutionPlan>) -> Option<PlanEstimate> {
+        let estimate = recursion::grow_stack(|| PlanEstimate::without_limit(plan))?;
         let rows = plan.fetch().map_or(estimate.rows, |limit| estimate.rows.min(limit as f64));
         Some(estimate.with_rows(rows))
     }
 
-    fn without_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
+    fn without_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<PlanEstimate> {
         if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
-            return Some(Estimate::of_join(join, &Estimate::of(join.left())?, &Estimate::of(join.right())?));
+            return Some(PlanEstimate::of_join(
+                join,
+                &PlanEstimate::of(join.left())?,
+                &PlanEstimate::of(join.right())?,
+            ));
         }
-        let Some(input) = plan.children().pop() else { return Estimate::of_table(plan) };
+        let Some(input) = plan.children().pop() else { return PlanEstimate::of_table(plan) };
         if let Some(filter) = plan.downcast_ref::<FilterExec>() {
-            let input = Estimate::of(input)?;
-            let rows = input.rows * selectivity::of(filter.predicate(), &input.columns);
+            let input = PlanEstimate::of(input)?;
+            let rows = input.rows * selectivity::estimate_selectivity(filter.predicate(), &input.columns);
             let kept = filter.projection().as_ref().map(|kept| kept.iter().map(|at| input.columns[*at]).collect());
-            return Some(Estimate { rows, columns: kept.unwrap_or(input.columns) });
+            return Some(PlanEstimate { rows, columns: kept.unwrap_or(input.columns) });
         }
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-            let input = Estimate::of(input)?;
+            let input = PlanEstimate::of(input)?;
             let columns = projection.expr().iter().map(|column| input.column(&column.expr)).collect();
-            return Some(Estimate { rows: input.rows, columns });
+            return Some(PlanEstimate { rows: input.rows, columns });
         }
         if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-            let input = Estimate::of(input)?;
+            let input = PlanEstimate::of(input)?;
             let mut columns: Vec<_> = aggregate.group_expr().expr().iter().map(|(key, _)| input.column(key)).collect();
             let rows = columns.iter().map(|key| key.distinct).product::<f64>().min(input.rows);
             columns.resize(plan.schema().fields().len(), ColumnEstimate::unknown(rows));
-            return Some(Estimate { rows, columns });
+            return Some(PlanEstimate { rows, columns });
         }
         let keeps_rows = plan.is::<RepartitionExec>()
             || plan.is::<CoalescePartitionsExec>()
@@ -152,30 +155,30 @@ impl Estimate {
             || plan.is::<SortExec>()
             // The estimate of its join already accounts for this filter.
             || plan.is::<KeyFilterExec>();
-        if keeps_rows { Estimate::of(input) } else { None }
+        if keeps_rows { PlanEstimate::of(input) } else { None }
     }
 
-    fn of_table(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
+    fn of_table(plan: &Arc<dyn ExecutionPlan>) -> Option<PlanEstimate> {
         let statistics = StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).ok()?;
         let rows = (*statistics.num_rows.get_value()? as f64).max(1.0);
         let mut columns: Vec<_> = statistics.column_statistics.iter().map(|of| ColumnEstimate::of(of, rows)).collect();
         columns.resize(plan.schema().fields().len(), ColumnEstimate::unknown(rows));
-        Some(Estimate { rows, columns })
+        Some(PlanEstimate { rows, columns })
     }
 
-    pub(crate) fn of_join(join: &HashJoinExec, left: &Estimate, right: &Estimate) -> Estimate {
+    pub(crate) fn of_join(join: &HashJoinExec, left: &PlanEstimate, right: &PlanEstimate) -> PlanEstimate {
         let keys: Vec<_> = join.on().iter().map(|(own, other)| (left.column(own), right.column(other))).collect();
-        let filtered = if join.filter().is_some() { UNKNOWN_SHARE } else { 1.0 };
-        let pairs = left.rows * right.rows * share_of_pairs(&keys) * filtered;
+        let filtered = if join.filter().is_some() { DEFAULT_SELECTIVITY } else { 1.0 };
+        let pairs = left.rows * right.rows * join_selectivity(&keys) * filtered;
         let (mut lefts, mut rights) = (left.columns.clone(), right.columns.clone());
         let (mut of_left, mut of_right) = (1.0_f64, 1.0_f64);
         for ((own, other), (left_key, right_key)) in join.on().iter().zip(&keys) {
             (of_left, of_right) =
-                (of_left.min(right_key.share_of(left_key)), of_right.min(left_key.share_of(right_key)));
+                (of_left.min(right_key.match_fraction(left_key)), of_right.min(left_key.match_fraction(right_key)));
             if matches!(join.join_type(), JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi) {
-                let common = (left_key.distinct * right_key.share_of(left_key)).clamp(1.0, right_key.distinct);
-                index_of(own).into_iter().for_each(|at| lefts[at].distinct = common);
-                index_of(other).into_iter().for_each(|at| rights[at].distinct = common);
+                let common = (left_key.distinct * right_key.match_fraction(left_key)).clamp(1.0, right_key.distinct);
+                column_index(own).into_iter().for_each(|at| lefts[at].distinct = common);
+                column_index(other).into_iter().for_each(|at| rights[at].distinct = common);
             }
         }
         let rows = match join.join_type() {
@@ -185,26 +188,26 @@ impl Estimate {
             JoinType::Full => pairs.max(left.rows).max(right.rows),
             JoinType::LeftSemi => left.rows * of_left,
             JoinType::RightSemi => right.rows * of_right,
-            JoinType::LeftAnti => left.rows * (1.0 - of_left).max(UNKNOWN_SHARE),
-            JoinType::RightAnti => right.rows * (1.0 - of_right).max(UNKNOWN_SHARE),
+            JoinType::LeftAnti => left.rows * (1.0 - of_left).max(DEFAULT_SELECTIVITY),
+            JoinType::RightAnti => right.rows * (1.0 - of_right).max(DEFAULT_SELECTIVITY),
             JoinType::LeftMark => left.rows,
             JoinType::RightMark => right.rows,
         };
-        let columns = (0..join.schema().fields().len()).map(|column| match origin_of(join, column) {
+        let columns = (0..join.schema().fields().len()).map(|column| match join_column_origin(join, column) {
             (JoinSide::Left, at) => lefts[at],
             (JoinSide::Right, at) => rights[at],
             (JoinSide::None, _) => ColumnEstimate::unknown(2.0),
         });
-        Estimate { rows, columns: columns.collect() }.with_rows(rows)
+        PlanEstimate { rows, columns: columns.collect() }.with_rows(rows)
     }
 
     /// The estimate for an expression over this plan's columns.
     pub(crate) fn column(&self, expr: &Arc<dyn PhysicalExpr>) -> ColumnEstimate {
         let uncast = expr.downcast_ref::<CastExpr>().map_or(expr, CastExpr::expr);
-        index_of(uncast).and_then(|at| self.columns.get(at).copied()).unwrap_or(ColumnEstimate::unknown(self.rows))
+        column_index(uncast).and_then(|at| self.columns.get(at).copied()).unwrap_or(ColumnEstimate::unknown(self.rows))
     }
 
-    fn with_rows(mut self, rows: f64) -> Estimate {
+    fn with_rows(mut self, rows: f64) -> PlanEstimate {
         self.rows = rows.max(1.0);
         self.columns.iter_mut().for_each(|column| column.distinct = column.distinct.min(self.rows));
         self

@@ -22,7 +22,7 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt, future, stream};
 
 use super::set::{KEYS_MAX, KeySet};
-use crate::plan::node_macros::one_input;
+use crate::plan::node_macros::unary_node_methods;
 
 /// Outputs one row with the [`KeySet`] of a column, over all input partitions.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl KeySetExec {
 }
 
 /// Collects a column's values into a set. Falls back to the match-all set if they are too many or memory is short.
-async fn set_of(input: &Arc<dyn ExecutionPlan>, column: usize, context: &Arc<TaskContext>) -> Result<KeySet> {
+async fn collect_key_set(input: &Arc<dyn ExecutionPlan>, column: usize, context: &Arc<TaskContext>) -> Result<KeySet> {
     let memory = MemoryConsumer::new("KeySetExec").register(context.memory_pool());
     let mut keys = Vec::new();
     for partition in 0..input.output_partitioning().partition_count() {
@@ -91,12 +91,12 @@ impl ExecutionPlan for KeySetExec {
         &self.properties
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (input, column, schema) = (Arc::clone(&self.input), self.column, self.schema());
         let row = stream::once(async move {
-            let set = BinaryArray::from_iter_values([set_of(&input, column, &context).await?.encode()]);
+            let set = BinaryArray::from_iter_values([collect_key_set(&input, column, &context).await?.encode()]);
             Ok(RecordBatch::try_new(schema, vec![Arc::new(set)])?)
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), row)))
@@ -182,7 +182,8 @@ impl ExecutionPlan for KeyFilterExec {
             let keys = KeySet::read(&keys, &context).await?;
             Result::<_>::Ok(input.map(move |batch| {
                 let (batch, _timer) = (batch?, metrics.elapsed_compute().timer());
-                let kept = filter_record_batch(&batch, &BooleanArray::new(keys.has_each(batch.column(column))?, None))?;
+                let kept =
+                    filter_record_batch(&batch, &BooleanArray::new(keys.contains_each(batch.column(column))?, None))?;
                 metrics.record_output(kept.num_rows());
                 Ok(kept)
             }))

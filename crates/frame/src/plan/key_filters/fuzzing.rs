@@ -12,6 +12,6 @@ decoder!(key_set, "tables", [&[][..], &[1, 5, 200], &[i64::MIN, 0, i64::MAX]].ma
 fn key_set(bytes: &[u8]) {
     let Some(set) = KeySet::decode(bytes) else { return };
     let keys: ArrayRef = Arc::new(Int64Array::from(vec![i64::MIN, -1, 0, 5, i64::MAX]));
-    assert!(set.has_each(&keys).is_ok());
+    assert!(set.contains_each(&keys).is_ok());
     assert_eq!(KeySet::decode(&set.encode()), Some(set));
 }

@@ -16,5 +16,5 @@ mod pushdown;
 mod set;
 
 pub(crate) use exec::{KeyFilterExec, KeySetExec};
-pub(crate) use pushdown::{WantedKey, wanted_keys, with_key_filter};
+pub(crate) use pushdown::{FilterKey, choose_filter_keys, with_key_filter};
 pub(crate) use set::KeySet;

@@ -15,39 +15,43 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::exec::KeyFilterExec;
-use super::set::{KEYS_MAX, is_key};
-use crate::plan::cardinality::{Estimate, ROWS_MIN, index_of, origin_of};
+use super::set::{KEYS_MAX, is_key_type};
+use crate::plan::cardinality::{PlanEstimate, ROWS_MIN, column_index, join_column_origin};
 use crate::plan::repeatable::is_repeatable;
 use crate::recursion;
 
 /// A key set is built if it is expected to contain at most this fraction of the probe side's keys.
-const SHARE_MAX: f64 = 0.6;
+const SELECTIVITY_MAX: f64 = 0.6;
 
 /// The build-side and probe-side column indices of a key that is worth filtering on.
-pub(crate) struct WantedKey {
+pub(crate) struct FilterKey {
     pub(crate) left: usize,
     pub(crate) right: usize,
 }
 
 /// The keys of a join by which its probe-side scans should be filtered.
-pub(crate) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
+pub(crate) fn choose_filter_keys(join: &HashJoinExec) -> Result<Vec<FilterKey>> {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, RightSemi};
     let ignores_unmatched = matches!(join.join_type(), Inner | Left | LeftSemi | LeftAnti | RightSemi);
     let ignores_nulls = join.null_equality() == NullEquality::NullEqualsNothing && !join.null_aware;
     if !ignores_unmatched || !ignores_nulls {
         return Ok(Vec::new());
     }
-    let Some((left, right)) = Estimate::of(join.left()).zip(Estimate::of(join.right())) else { return Ok(Vec::new()) };
+    let Some((left, right)) = PlanEstimate::of(join.left()).zip(PlanEstimate::of(join.right())) else {
+        return Ok(Vec::new());
+    };
     // If a recomputed stage returned different rows, the set would miss their keys.
     let may_differ = !is_repeatable(join.left())? || join.left().exists(|node| Ok(node.fetch().is_some()))?;
     if may_differ || left.rows > KEYS_MAX as f64 {
         return Ok(Vec::new());
     }
-    let keys =
-        join.on().iter().filter_map(|(left, right)| Some(WantedKey { left: index_of(left)?, right: index_of(right)? }));
-    let is_wanted = |key: &WantedKey| {
-        is_key(join.left().schema().field(key.left).data_type())
-            && left.columns[key.left].share_of(&right.columns[key.right]) <= SHARE_MAX
+    let keys = join
+        .on()
+        .iter()
+        .filter_map(|(left, right)| Some(FilterKey { left: column_index(left)?, right: column_index(right)? }));
+    let is_wanted = |key: &FilterKey| {
+        is_key_type(join.left().schema().field(key.left).data_type())
+            && left.columns[key.left].match_fraction(&right.columns[key.right]) <= SELECTIVITY_MAX
             && reaches_scan(join.right(), key.right)
     };
     Ok(keys.filter(is_wanted).collect())
@@ -63,52 +67,52 @@ pub(crate) fn with_key_filter(
         return Ok(Arc::new(KeyFilterExec::try_new(Arc::clone(keys), Arc::clone(plan), column)?));
     }
     let mut children: Vec<_> = plan.children().into_iter().cloned().collect();
-    for (child, column) in sources(plan, column) {
-        children[child] = recursion::step(|| with_key_filter(&children[child], column, keys))?;
+    for (child, column) in pushdown_targets(plan, column) {
+        children[child] = recursion::grow_stack(|| with_key_filter(&children[child], column, keys))?;
     }
     if children.is_empty() { Ok(Arc::clone(plan)) } else { replace_children_if_necessary(Arc::clone(plan), children) }
 }
 
 fn reaches_scan(plan: &Arc<dyn ExecutionPlan>, column: usize) -> bool {
-    let below = |(child, column)| recursion::step(|| reaches_scan(plan.children().swap_remove(child), column));
-    is_large_scan(plan) || sources(plan, column).into_iter().any(below)
+    let below = |(child, column)| recursion::grow_stack(|| reaches_scan(plan.children().swap_remove(child), column));
+    is_large_scan(plan) || pushdown_targets(plan, column).into_iter().any(below)
 }
 
 /// True for a scan of many rows, with or without a filter.
 fn is_large_scan(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let scan = plan.downcast_ref::<FilterExec>().map_or(plan, FilterExec::input);
     let is_whole = plan.fetch().is_none() && scan.fetch().is_none();
-    is_whole && scan.children().is_empty() && Estimate::of(scan).is_some_and(|scan| scan.rows >= ROWS_MIN)
+    is_whole && scan.children().is_empty() && PlanEstimate::of(scan).is_some_and(|scan| scan.rows >= ROWS_MIN)
 }
 
 /// The (child, column) pairs to which a filter on an output column can be pushed: input rows with one value do not
 /// affect output rows with other values.
-fn sources(plan: &Arc<dyn ExecutionPlan>, column: usize) -> Vec<(usize, usize)> {
+fn pushdown_targets(plan: &Arc<dyn ExecutionPlan>, column: usize) -> Vec<(usize, usize)> {
     if plan.fetch().is_some() {
         return Vec::new();
     }
     if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
-        return sources_of_join(join, column);
+        return join_pushdown_targets(join, column);
     }
     if plan.is::<KeyFilterExec>() {
         return vec![(1, column)];
     }
     let below = if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        index_of(&projection.expr()[column].expr)
+        column_index(&projection.expr()[column].expr)
     } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
         Some(filter.projection().as_ref().map_or(column, |kept| kept[column]))
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         let is_plain = aggregate.group_expr().is_single() && aggregate.limit_options().is_none();
-        aggregate.group_expr().expr().get(column).filter(|_| is_plain).and_then(|(key, _)| index_of(key))
+        aggregate.group_expr().expr().get(column).filter(|_| is_plain).and_then(|(key, _)| column_index(key))
     } else {
         (plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>()).then_some(column)
     };
     below.map(|column| (0, column)).into_iter().collect()
 }
 
-fn sources_of_join(join: &HashJoinExec, column: usize) -> Vec<(usize, usize)> {
+fn join_pushdown_targets(join: &HashJoinExec, column: usize) -> Vec<(usize, usize)> {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, Right, RightAnti, RightSemi};
-    let (side, column) = origin_of(join, column);
+    let (side, column) = join_column_origin(join, column);
     let own = match (join.join_type(), side) {
         (Inner | Left | LeftSemi | LeftAnti, JoinSide::Left) => 0,
         (Inner | Right | RightSemi | RightAnti, JoinSide::Right) => 1,
@@ -117,7 +121,7 @@ fn sources_of_join(join: &HashJoinExec, column: usize) -> Vec<(usize, usize)> {
     let mut sources = vec![(own, column)];
     // Every output row has a match with an equal key, so the other side can be filtered too.
     if matches!(join.join_type(), Inner | LeftSemi | RightSemi) {
-        let mut keys = join.on().iter().filter_map(|(left, right)| Some([index_of(left)?, index_of(right)?]));
+        let mut keys = join.on().iter().filter_map(|(left, right)| Some([column_index(left)?, column_index(right)?]));
         sources.extend(keys.find(|key| key[own] == column).map(|key| (1 - own, key[1 - own])));
     }
     sources

@@ -32,9 +32,9 @@ const BITS_MAX: u64 = (KEYS_MAX * BLOOM_BITS) as u64;
 /// A set of keys that may have false positives, but no false negatives.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeySet {
-    least: i64,
+    min_key: i64,
     /// Less than `min_key` if the set is empty.
-    largest: i64,
+    max_key: i64,
     /// True for a bitmap, in which bit `n` represents `min_key + n`. Its last bit is 0, and represents all values outside
     /// the range.
     is_exact: bool,
@@ -43,20 +43,20 @@ pub(crate) struct KeySet {
 }
 
 /// True if a set can hold values of this type.
-pub(super) fn is_key(data_type: &DataType) -> bool {
+pub(super) fn is_key_type(data_type: &DataType) -> bool {
     data_type.is_integer() && *data_type != DataType::UInt64 || *data_type == DataType::Date32
 }
 
 impl KeySet {
     pub(super) fn of(keys: &[i64]) -> KeySet {
-        let (least, largest) = (keys.iter().copied().min().unwrap_or(0), keys.iter().copied().max().unwrap_or(-1));
-        let span = largest.abs_diff(least);
+        let (min_key, max_key) = (keys.iter().copied().min().unwrap_or(0), keys.iter().copied().max().unwrap_or(-1));
+        let span = max_key.abs_diff(min_key);
         let is_exact = span < (keys.len() as u64 * EXACT_BITS).clamp(SMALL_BITS, BITS_MAX);
         let words = match is_exact {
             true => (span as usize + 2).div_ceil(64),
             false => (keys.len() * BLOOM_BITS).div_ceil(64).next_power_of_two(),
         };
-        let mut set = KeySet { least, largest, is_exact, words: vec![0; words] };
+        let mut set = KeySet { min_key, max_key, is_exact, words: vec![0; words] };
         for key in keys {
             let (word, bits) = if is_exact { set.exact_bit(*key) } else { set.bloom_bits(*key) };
             set.words[word] |= bits;
@@ -66,15 +66,15 @@ impl KeySet {
 
     /// The set that matches every value.
     pub(super) fn full() -> KeySet {
-        KeySet { least: i64::MIN, largest: i64::MAX, is_exact: false, words: vec![u64::MAX] }
+        KeySet { min_key: i64::MIN, max_key: i64::MAX, is_exact: false, words: vec![u64::MAX] }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.largest < self.least
+        self.max_key < self.min_key
     }
 
     /// Tests each value for membership. NULL is never a member.
-    pub(crate) fn has_each(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
+    pub(crate) fn contains_each(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
         let values = cast(values, &DataType::Int64)?;
         let keys: &[i64] = values.as_primitive::<Int64Type>().values();
         let are_set = |(word, bits): (usize, u64)| self.words[word] & bits == bits;
@@ -86,12 +86,12 @@ impl KeySet {
     }
 
     /// Predicates that restrict a column of this type to the range of the keys.
-    pub(crate) fn range_of(
+    pub(crate) fn range_predicates(
         &self,
         column: &Arc<dyn PhysicalExpr>,
         data_type: &DataType,
     ) -> impl Iterator<Item = Arc<dyn PhysicalExpr>> {
-        [(Operator::GtEq, self.least), (Operator::LtEq, self.largest)].into_iter().filter_map(|(operator, key)| {
+        [(Operator::GtEq, self.min_key), (Operator::LtEq, self.max_key)].into_iter().filter_map(|(operator, key)| {
             // A bound that does not fit the type excludes nothing.
             let key = ScalarValue::from(key).cast_to(data_type).ok()?;
             Some(Arc::new(BinaryExpr::new(Arc::clone(column), operator, lit(key))) as _)
@@ -99,7 +99,7 @@ impl KeySet {
     }
 
     fn exact_bit(&self, key: i64) -> (usize, u64) {
-        let bit = (key.wrapping_sub(self.least) as u64).min(self.words.len() as u64 * 64 - 1);
+        let bit = (key.wrapping_sub(self.min_key) as u64).min(self.words.len() as u64 * 64 - 1);
         ((bit / 64) as usize, 1 << (bit % 64))
     }
 
@@ -112,15 +112,15 @@ impl KeySet {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let head = [self.least as u64, self.largest as u64, self.is_exact.into()];
+        let head = [self.min_key as u64, self.max_key as u64, self.is_exact.into()];
         head.iter().chain(&self.words).map(|word| word.to_le_bytes()).collect::<Vec<_>>().into_flattened()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<KeySet> {
         let (head, words) = bytes.as_chunks().0.split_first_chunk().filter(|(_, words)| !words.is_empty())?;
-        let [least, largest, is_exact] = head.map(i64::from_le_bytes);
+        let [min_key, max_key, is_exact] = head.map(i64::from_le_bytes);
         let words = words.iter().copied().map(u64::from_le_bytes).collect();
-        Some(KeySet { least, largest, is_exact: is_exact == 1, words })
+        Some(KeySet { min_key, max_key, is_exact: is_exact == 1, words })
     }
 
     /// Runs a plan whose one row is that of a [`KeySetExec`](super::KeySetExec).
@@ -141,7 +141,7 @@ mod tests {
 
     fn found(set: &KeySet, keys: impl Into<Int64Array>) -> usize {
         let sent = KeySet::decode(&set.encode()).unwrap();
-        sent.has_each(&(Arc::new(keys.into()) as ArrayRef)).unwrap().count_set_bits()
+        sent.contains_each(&(Arc::new(keys.into()) as ArrayRef)).unwrap().count_set_bits()
     }
 
     #[test]
@@ -157,15 +157,15 @@ mod tests {
     }
 
     #[test]
-    fn numbers_beyond_the_range_are_no_keys() {
-        for largest in 60..70 {
-            let set = KeySet::of(&[0, largest]);
-            assert_eq!(found(&set, vec![i64::MIN, -1, largest + 1, largest + 64, i64::MAX]), 0);
+    fn values_outside_the_range_are_not_members() {
+        for max_key in 60..70 {
+            let set = KeySet::of(&[0, max_key]);
+            assert_eq!(found(&set, vec![i64::MIN, -1, max_key + 1, max_key + 64, i64::MAX]), 0);
         }
     }
 
     #[test]
-    fn the_ends_of_the_numbers_are_keys_like_others() {
+    fn extreme_integers_are_valid_keys() {
         assert_eq!(found(&KeySet::of(&[i64::MIN, i64::MAX]), vec![i64::MIN, i64::MAX]), 2);
     }
 

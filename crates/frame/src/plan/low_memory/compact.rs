@@ -16,22 +16,22 @@ use starling_frame_common::batches::nbytes_of;
 const SPARE_BYTES: usize = 4096;
 
 /// True if the buffers of a batch are at most a quarter larger than its rows.
-pub(crate) fn is_owned(batch: &RecordBatch) -> bool {
+pub(crate) fn is_compact(batch: &RecordBatch) -> bool {
     let needed = nbytes_of(batch) as usize;
     get_record_batch_memory_size(batch) <= needed + needed / 4 + SPARE_BYTES
 }
 
-/// Copies the batch into buffers of its own, unless it is [already compact](is_owned).
-pub(crate) fn owned(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
-    if is_owned(&batch) {
+/// Copies the batch into buffers of its own, unless it is [already compact](is_compact).
+pub(crate) fn compact_batch(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
+    if is_compact(&batch) {
         return Ok(batch);
     }
-    let columns = batch.columns().iter().map(copied).collect::<Result<_, _>>()?;
+    let columns = batch.columns().iter().map(copy_array).collect::<Result<_, _>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(batch.schema(), columns, &options)
 }
 
-fn copied(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+fn copy_array(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     match column.data_type() {
         DataType::Utf8View => Ok(Arc::new(column.as_string_view().gc())),
         DataType::BinaryView => Ok(Arc::new(column.as_binary_view().gc())),
@@ -65,7 +65,7 @@ mod tests {
     fn a_slice_holds_only_its_own_rows_afterwards() {
         let whole = large_batch();
         let slice = whole.slice(5000, 100);
-        let own = owned(slice.clone()).unwrap();
+        let own = compact_batch(slice.clone()).unwrap();
         assert_eq!(own, slice);
         let size = get_record_batch_memory_size(&own);
         assert!(size < 100 * 200 && size * 20 < get_record_batch_memory_size(&slice), "{size}");
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn a_batch_with_its_own_buffers_is_not_copied() {
-        let whole = owned(large_batch()).unwrap();
+        let whole = compact_batch(large_batch()).unwrap();
         let pointer = |batch: &RecordBatch| batch.column(0).to_data().buffers()[0].as_ptr();
-        assert_eq!(pointer(&owned(whole.clone()).unwrap()), pointer(&whole));
+        assert_eq!(pointer(&compact_batch(whole.clone()).unwrap()), pointer(&whole));
     }
 }

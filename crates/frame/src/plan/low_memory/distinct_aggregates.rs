@@ -18,13 +18,13 @@ use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams}
 use datafusion::logical_expr::{Aggregate, Expr, GroupingSet, LogicalPlan, LogicalPlanBuilder, lit, when};
 
 /// The supported functions. They ignore NULL, and `max` can pass their single result per group through.
-const KNOWN: [&str; 5] = ["count", "sum", "avg", "min", "max"];
+const SUPPORTED_FUNCTIONS: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 
 /// The largest number of columns in a grouping id.
 const COLUMNS_MAX: usize = 32;
 
 /// Rewrites the aggregates of a plan so that distinct values are grouped first.
-pub(super) fn group_first(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn rewrite_distinct_aggregates(plan: LogicalPlan) -> Result<LogicalPlan> {
     let grouped = plan.transform_up(|node| match &node {
         LogicalPlan::Aggregate(aggregate) => match DistinctSplit::of(aggregate) {
             Some(split) => Ok(Transformed::yes(split.plan(aggregate)?)),
@@ -45,13 +45,13 @@ struct DistinctSplit {
 
 enum SplitFunction {
     /// Aggregates the distinct values of one expression, by its index.
-    OfValue { function: AggregateFunction, value: usize },
+    Distinct { function: AggregateFunction, value: usize },
     /// Aggregates all rows of a group.
-    Whole(AggregateFunction),
+    AllRows(AggregateFunction),
 }
 
 impl DistinctSplit {
-    /// `None` if no function has `DISTINCT`, or a function is not in [`KNOWN`].
+    /// `None` if no function has `DISTINCT`, or a function is not in [`SUPPORTED_FUNCTIONS`].
     fn of(aggregate: &Aggregate) -> Option<DistinctSplit> {
         let mut split = DistinctSplit { values: Vec::new(), functions: Vec::new() };
         if aggregate.group_expr.iter().any(|expr| matches!(expr, Expr::GroupingSet(_))) {
@@ -60,11 +60,12 @@ impl DistinctSplit {
         for expr in &aggregate.aggr_expr {
             let Expr::AggregateFunction(function) = expr.clone().unalias() else { return None };
             let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = &function.params;
-            if !KNOWN.contains(&function.func.name()) || !order_by.is_empty() || null_treatment.is_some() {
+            if !SUPPORTED_FUNCTIONS.contains(&function.func.name()) || !order_by.is_empty() || null_treatment.is_some()
+            {
                 return None;
             }
             if !distinct {
-                split.functions.push(SplitFunction::Whole(function));
+                split.functions.push(SplitFunction::AllRows(function));
                 continue;
             }
             let [arg] = &args[..] else { return None };
@@ -77,7 +78,7 @@ impl DistinctSplit {
             if known.is_none() {
                 split.values.push(value);
             }
-            split.functions.push(SplitFunction::OfValue { function, value: number });
+            split.functions.push(SplitFunction::Distinct { function, value: number });
         }
         let columns = split.values.len() + aggregate.group_expr.len();
         (!split.values.is_empty() && columns <= COLUMNS_MAX).then_some(split)
@@ -98,11 +99,11 @@ impl DistinctSplit {
         used.extend(named(&self.values, "value"));
         let mut whole = Vec::new();
         for (number, function) in self.functions.iter().enumerate() {
-            let SplitFunction::Whole(function) = function else { continue };
+            let SplitFunction::AllRows(function) = function else { continue };
             let mut function = function.clone();
-            for (place, arg) in function.params.args.iter_mut().enumerate() {
+            for (index, arg) in function.params.args.iter_mut().enumerate() {
                 if !matches!(arg, Expr::Literal(..)) {
-                    let name = format!("__arg_{number}_{place}");
+                    let name = format!("__arg_{number}_{index}");
                     used.push(std::mem::replace(arg, Expr::Column(Column::new_unqualified(&name))).alias(name));
                 }
             }
@@ -132,7 +133,7 @@ impl DistinctSplit {
         };
         let outer = self.functions.iter().enumerate().map(|(number, function)| {
             let function = match function {
-                SplitFunction::OfValue { function, value } => {
+                SplitFunction::Distinct { function, value } => {
                     let mut function = function.clone();
                     function.params.distinct = false;
                     function.params.args = vec![column("value", *value)];
@@ -140,7 +141,7 @@ impl DistinctSplit {
                     function
                 }
                 // Each group has one value.
-                SplitFunction::Whole(_) => {
+                SplitFunction::AllRows(_) => {
                     let filter = Some(Box::new(is_set(None)?));
                     AggregateFunction::new_udf(
                         crate::semantics::corrected_aggregate(max_udaf()),
@@ -164,7 +165,7 @@ impl DistinctSplit {
                 match function {
                     // Without rows there is no group, and the count would be NULL. DataFusion recognizes that this form
                     // is never NULL, which the plans above rely on.
-                    SplitFunction::Whole(function) if function.func.name() == "count" => {
+                    SplitFunction::AllRows(function) if function.func.name() == "count" => {
                         when(output.clone().is_not_null(), output).otherwise(lit(0_i64))
                     }
                     _ => Ok(output),
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_answers_are_those_of_the_functions_that_keep_all_values() {
+    async fn results_match_the_original_distinct_aggregates() {
         let context = SessionContext::new();
         let table = "CREATE TABLE t AS SELECT value % 3 AS g, value % 17 AS a, concat('x', value % 5) AS b,
                      CASE WHEN value % 4 = 0 THEN NULL ELSE value % 10 END AS c FROM generate_series(1, 500)";
@@ -211,21 +212,21 @@ mod tests {
         for query in queries {
             let plan = context.state().create_logical_plan(query).await.unwrap();
             let plan = context.state().optimize(&plan).unwrap();
-            let grouped = group_first(plan.clone()).unwrap();
+            let grouped = rewrite_distinct_aggregates(plan.clone()).unwrap();
             assert!(grouped.display_indent().to_string().contains("GROUPING SETS"), "{}", grouped.display_indent());
             assert_eq!(rows(&context, grouped).await, rows(&context, plan).await, "{query}");
         }
     }
 
     #[tokio::test]
-    async fn counts_that_others_are_computed_of_are_still_never_null() {
+    async fn rewritten_counts_stay_non_nullable() {
         let context = SessionContext::new();
         let query = "SELECT max(n), sum(d), sum(e) FROM (
                        SELECT value % 3 AS g, count(*) AS n, count(DISTINCT value % 17) AS d, count(DISTINCT value % 5) AS e
                        FROM generate_series(1, 500) GROUP BY value % 3) x";
         let state = context.state();
         let plan = state.optimize(&state.create_logical_plan(query).await.unwrap()).unwrap();
-        let grouped = group_first(plan.clone()).unwrap();
+        let grouped = rewrite_distinct_aggregates(plan.clone()).unwrap();
         assert!(grouped.display_indent().to_string().contains("GROUPING SETS"), "{}", grouped.display_indent());
         // The client plans such a query without optimizing it again.
         let grouped = DefaultPhysicalPlanner::default().create_physical_plan(&grouped, &state).await.unwrap();
@@ -234,14 +235,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_known_stays_as_it_is() {
+    async fn unsupported_aggregates_are_unchanged() {
         let context = SessionContext::new();
         for query in [
             "SELECT array_agg(DISTINCT column1), count(DISTINCT column2) FROM (VALUES (1, 2)) t",
             "SELECT count(column1), sum(column2) FROM (VALUES (1, 2)) t",
         ] {
             let plan = context.state().create_logical_plan(query).await.unwrap();
-            assert_eq!(group_first(plan.clone()).unwrap(), plan);
+            assert_eq!(rewrite_distinct_aggregates(plan.clone()).unwrap(), plan);
         }
     }
 }

@@ -17,43 +17,43 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use crate::exec::slice::Slice;
+use crate::exec::slice::PlanSlice;
 
 /// The index of operators that the original plan does not have. Their metrics are not shown.
-const NOWHERE: u32 = u32::MAX;
+const NO_ORIGIN: u32 = u32::MAX;
 
 /// True if an operator exceeded its memory limit.
-pub(crate) fn is_exhausted(error: &DataFusionError) -> bool {
+pub(crate) fn is_out_of_memory(error: &DataFusionError) -> bool {
     matches!(error.find_root(), DataFusionError::ResourcesExhausted(_))
 }
 
 /// Replaces the hash joins of a partition's plan by merge joins; `None` if it has none that can be replaced.
-pub(crate) fn with_merge_joins(slice: &Slice) -> Result<Option<Slice>> {
+pub(crate) fn with_merge_joins(slice: &PlanSlice) -> Result<Option<PlanSlice>> {
     let mut is_replaced = false;
-    let replaced = replace(&slice.plan, &mut slice.origins.iter().copied(), &mut is_replaced)?;
+    let replaced = replace_hash_joins(&slice.plan, &mut slice.origins.iter().copied(), &mut is_replaced)?;
     Ok(is_replaced.then_some(replaced))
 }
 
-fn replace(
+fn replace_hash_joins(
     plan: &Arc<dyn ExecutionPlan>,
     origins: &mut dyn Iterator<Item = u32>,
     is_replaced: &mut bool,
-) -> Result<Slice> {
+) -> Result<PlanSlice> {
     let missing = || DataFusionError::Internal("a slice with too few origins".to_owned());
-    let here = origins.next().ok_or_else(missing)?;
-    let children = plan.children().into_iter().map(|child| replace(child, origins, is_replaced));
+    let origin = origins.next().ok_or_else(missing)?;
+    let children = plan.children().into_iter().map(|child| replace_hash_joins(child, origins, is_replaced));
     let mut children = children.collect::<Result<Vec<_>>>()?;
     let join = plan.downcast_ref::<HashJoinExec>();
     if let Some(join) = join.filter(|join| can_be_merged(join))
         && let (Some(right), Some(left)) = (children.pop(), children.pop())
     {
         *is_replaced = true;
-        return merge_join(join, left, right, here);
+        return merge_join(join, left, right, origin);
     }
     let plans = children.iter().map(|child| Arc::clone(&child.plan)).collect();
     let plan = replace_children_if_necessary(Arc::clone(plan), plans)?;
     let below = children.into_iter().flat_map(|child| child.origins);
-    Ok(Slice { plan, origins: std::iter::once(here).chain(below).collect() })
+    Ok(PlanSlice { plan, origins: std::iter::once(origin).chain(below).collect() })
 }
 
 /// `NOT IN` with NULLs needs the whole side at once, and DataFusion's merge join fails on full joins with a filter.
@@ -64,11 +64,11 @@ fn can_be_merged(join: &HashJoinExec) -> bool {
 
 /// Puts the left side's columns of a filter before the right side's. A merge join requires this order, but a hash join
 /// whose sides were swapped has another.
-fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
+fn put_left_columns_first(filter: &JoinFilter) -> Result<JoinFilter> {
     let columns = filter.column_indices();
     let mut order: Vec<usize> = (0..columns.len()).collect();
-    order.sort_by_key(|place| columns[*place].side != JoinSide::Left);
-    let moved = |column: &Column| order.iter().position(|place| *place == column.index()).unwrap_or_default();
+    order.sort_by_key(|position| columns[*position].side != JoinSide::Left);
+    let moved = |column: &Column| order.iter().position(|position| *position == column.index()).unwrap_or_default();
     let expression = Arc::clone(filter.expression()).transform(|expr| {
         Ok(match expr.downcast_ref::<Column>() {
             Some(column) => Transformed::yes(Arc::new(Column::new(column.name(), moved(column))) as _),
@@ -76,53 +76,53 @@ fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
         })
     });
     let schema = filter.schema().project(&order)?;
-    let columns = order.iter().map(|place| columns[*place].clone()).collect();
+    let columns = order.iter().map(|position| columns[*position].clone()).collect();
     Ok(JoinFilter::new(expression.data()?, columns, Arc::new(schema)))
 }
 
 /// `origin` is the join's index in the stage's plan. The outermost new operator inherits it.
-fn merge_join(join: &HashJoinExec, left: Slice, right: Slice, here: u32) -> Result<Slice> {
+fn merge_join(join: &HashJoinExec, left: PlanSlice, right: PlanSlice, origin: u32) -> Result<PlanSlice> {
     let (left_keys, right_keys): (Vec<_>, Vec<_>) = join.on().iter().cloned().unzip();
-    let (left, right) = (sorted(left, left_keys)?, sorted(right, right_keys)?);
+    let (left, right) = (sort_by_keys(left, left_keys)?, sort_by_keys(right, right_keys)?);
     let merged = SortMergeJoinExec::try_new(
         left.plan,
         right.plan,
         join.on().to_vec(),
-        join.filter().map(left_first).transpose()?,
+        join.filter().map(put_left_columns_first).transpose()?,
         *join.join_type(),
         vec![SortOptions::default(); join.on().len()],
         join.null_equality(),
     )?;
     let mut plan: Arc<dyn ExecutionPlan> = Arc::new(merged);
-    let mut origins = vec![here];
+    let mut origins = vec![origin];
     if let Some(columns) = join.projection.as_deref() {
-        plan = projected(plan, columns)?;
-        origins.push(NOWHERE);
+        plan = project_columns(plan, columns)?;
+        origins.push(NO_ORIGIN);
     }
     // A hash join preserves the order of its right side, and operators above may rely on it.
     if let Some(order) = join.properties().output_ordering() {
         plan = Arc::new(SortExec::new(order.clone(), plan));
-        origins.push(NOWHERE);
+        origins.push(NO_ORIGIN);
     }
     if let Some(rows) = join.fetch() {
         plan = Arc::new(LocalLimitExec::new(plan, rows));
-        origins.push(NOWHERE);
+        origins.push(NO_ORIGIN);
     }
     origins.extend(left.origins.into_iter().chain(right.origins));
-    Ok(Slice { plan, origins })
+    Ok(PlanSlice { plan, origins })
 }
 
-fn sorted(side: Slice, keys: Vec<Arc<dyn PhysicalExpr>>) -> Result<Slice> {
+fn sort_by_keys(side: PlanSlice, keys: Vec<Arc<dyn PhysicalExpr>>) -> Result<PlanSlice> {
     let keys = keys.into_iter().map(PhysicalSortExpr::new_default);
     let order = LexOrdering::new(keys).ok_or_else(|| DataFusionError::Internal("a join without keys".to_owned()))?;
     if side.plan.equivalence_properties().ordering_satisfy(order.clone())? {
         return Ok(side);
     }
     let plan = SortExec::new(order, side.plan).with_preserve_partitioning(true);
-    Ok(Slice { plan: Arc::new(plan), origins: std::iter::once(NOWHERE).chain(side.origins).collect() })
+    Ok(PlanSlice { plan: Arc::new(plan), origins: std::iter::once(NO_ORIGIN).chain(side.origins).collect() })
 }
 
-fn projected(plan: Arc<dyn ExecutionPlan>, columns: &[usize]) -> Result<Arc<dyn ExecutionPlan>> {
+fn project_columns(plan: Arc<dyn ExecutionPlan>, columns: &[usize]) -> Result<Arc<dyn ExecutionPlan>> {
     let schema = plan.schema();
     let exprs = columns.iter().map(|column| {
         let field = schema.field(*column);
@@ -142,7 +142,7 @@ mod tests {
     use crate::exec::slice::slice;
 
     /// The plan of a query's only partition, as a task has it.
-    async fn slice_of(context: &SessionContext, query: &str) -> Slice {
+    async fn slice_of(context: &SessionContext, query: &str) -> PlanSlice {
         let plan = context.sql(query).await.unwrap().create_physical_plan().await.unwrap();
         slice(&plan, 0).unwrap()
     }
@@ -184,7 +184,7 @@ mod tests {
             assert_eq!(merged.plan.schema(), hashed.plan.schema(), "{query}");
             assert_eq!(merged.origins.len(), count(&merged.plan), "{query}");
             let mut rows = Vec::new();
-            for Slice { plan, .. } in [hashed, merged] {
+            for PlanSlice { plan, .. } in [hashed, merged] {
                 let batches = collect(plan, context.task_ctx()).await.unwrap();
                 let mut lines: Vec<String> =
                     pretty_format_batches(&batches).unwrap().to_string().lines().map(str::to_owned).collect();

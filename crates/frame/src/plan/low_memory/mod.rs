@@ -31,7 +31,7 @@ use starling_bag::partition_size::partition_bytes_max;
 const PARTITIONS_MAX: usize = 512;
 
 /// The estimated size of rows in memory, as a multiple of the size of compressed files.
-const PACKED: u64 = 4;
+const COMPRESSION_RATIO: u64 = 4;
 
 /// Planner settings for a query whose input is large relative to the workers' memory.
 pub(crate) struct LowMemoryConfig {
@@ -64,14 +64,14 @@ impl LowMemoryConfig {
         options.execution.target_partitions = self.partitions;
         let broadcast = &mut options.optimizer.hash_join_single_partition_threshold;
         *broadcast = (*broadcast).min(usize::try_from(self.partition_bytes).unwrap_or(usize::MAX));
-        Ok((state, distinct_aggregates::group_first(logical.clone())?))
+        Ok((state, distinct_aggregates::rewrite_distinct_aggregates(logical.clone())?))
     }
 }
 
 /// The approximate number of bytes that a plan reads, as far as it is known.
 fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
-    if let Some(placed) = plan.downcast_ref::<MeshExec>() {
-        return bytes_read(placed.whole());
+    if let Some(distributed) = plan.downcast_ref::<MeshExec>() {
+        return bytes_read(distributed.whole());
     }
     let children = plan.children();
     if !children.is_empty() {
@@ -87,8 +87,8 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
         let nbytes: u64 = files.map(|file| file.effective_size()).sum();
         let columns = scan.file_schema().fields().len().max(1) as u64;
         let read = (plan.schema().fields().len() as u64).min(columns);
-        let is_packed = !matches!(scan.file_source().file_type(), "csv" | "json" | "arrow");
-        let nbytes = if is_packed { nbytes.saturating_mul(PACKED) } else { nbytes };
+        let is_compressed = !matches!(scan.file_source().file_type(), "csv" | "json" | "arrow");
+        let nbytes = if is_compressed { nbytes.saturating_mul(COMPRESSION_RATIO) } else { nbytes };
         Some(nbytes / columns * read)
     });
     files.unwrap_or_else(|| match StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).as_deref() {
@@ -103,7 +103,7 @@ mod tests {
     use starling_bag::partition_size::partition_bytes_of;
 
     #[test]
-    fn only_what_is_large_beside_a_threads_memory_gets_smaller_partitions() {
+    fn only_inputs_that_exceed_thread_memory_get_smaller_partitions() {
         let partitions = |nbytes, per_thread| {
             LowMemoryConfig::for_bytes(nbytes, 4, partition_bytes_of(per_thread))
                 .map(|low_memory| low_memory.partitions)

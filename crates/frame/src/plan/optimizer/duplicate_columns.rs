@@ -21,9 +21,9 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
-use crate::codec::file_scan::config_of;
-use crate::plan::cardinality::index_of;
-use crate::plan::node_macros::one_input;
+use crate::codec::file_scan::file_scan_config;
+use crate::plan::cardinality::column_index;
+use crate::plan::node_macros::unary_node_methods;
 
 /// Runs one of DataFusion's filter pushdown rules with barriers in place.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl PhysicalOptimizerRule for WithBarriers {
 
 fn has_volatile_column(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let projection = plan.downcast_ref::<ProjectionExec>().map(ProjectionExec::projection_expr);
-    let projection = projection.or_else(|| config_of(plan)?.file_source.projection());
+    let projection = projection.or_else(|| file_scan_config(plan)?.file_source.projection());
     projection.is_some_and(|projection| projection.expr_iter().any(|expr| is_volatile(&expr)))
 }
 
@@ -68,19 +68,19 @@ fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
     };
     repeats_a_name(plan)
         || plan.children().into_iter().any(repeats_a_name)
-        || plan.downcast_ref::<HashJoinExec>().is_some_and(has_false_key)
+        || plan.downcast_ref::<HashJoinExec>().is_some_and(has_misnamed_key)
 }
 
 /// A semi join pushes a filter on a key to the other side's column of the same name. True if that column is not the
 /// matching key.
-fn has_false_key(join: &HashJoinExec) -> bool {
+fn has_misnamed_key(join: &HashJoinExec) -> bool {
     let sides = [join.left().schema(), join.right().schema()];
     let (own, other) = match join.join_type() {
         JoinType::LeftSemi => (0, 1),
         JoinType::RightSemi => (1, 0),
         _ => return false,
     };
-    join.on().iter().map(|(left, right)| [index_of(left), index_of(right)]).any(|key| {
+    join.on().iter().map(|(left, right)| [column_index(left), column_index(right)]).any(|key| {
         let same_name = key[own].and_then(|column| sides[other].index_of(sides[own].field(column).name()).ok());
         same_name.is_some() && same_name != key[other]
     })
@@ -113,7 +113,7 @@ impl ExecutionPlan for BarrierExec {
         self.input.properties()
     }
 
-    one_input!();
+    unary_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         self.input.execute(partition, context)

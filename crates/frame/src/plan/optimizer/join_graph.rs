@@ -20,7 +20,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder, Partit
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
 use crate::plan::cardinality::{
-    ColumnEstimate, Estimate, ROWS_MIN, UNKNOWN_SHARE, index_of, origin_of, share_of_pairs,
+    ColumnEstimate, DEFAULT_SELECTIVITY, PlanEstimate, ROWS_MIN, column_index, join_column_origin, join_selectivity,
 };
 use crate::plan::movable::is_movable;
 use crate::recursion;
@@ -33,14 +33,14 @@ const BUILD_COST: f64 = 2.0;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
-type Inputs = usize;
+type InputSet = usize;
 
 /// A join tree, decomposed into inputs and predicates.
 pub(super) struct JoinGraph {
-    whole: Plan,
+    original: Plan,
     inputs: Vec<Plan>,
     /// Each column, with the input that has it.
-    columns: Vec<(FieldRef, Inputs)>,
+    columns: Vec<(FieldRef, InputSet)>,
     /// Equijoin keys. Each expression refers to one input.
     keys: Vec<[Expr; 2]>,
     /// The non-equijoin predicates.
@@ -48,11 +48,11 @@ pub(super) struct JoinGraph {
     /// The output columns of the original plan.
     outputs: Vec<Expr>,
     /// For each connected set of several inputs, one side of its cheapest top-level join.
-    splits: Vec<Option<Inputs>>,
+    splits: Vec<Option<InputSet>>,
 }
 
 /// A plan, with the global numbers of its columns.
-struct Joined {
+struct NumberedPlan {
     plan: Plan,
     columns: Vec<usize>,
 }
@@ -81,7 +81,7 @@ impl JoinGraph {
             return Ok(None);
         }
         let mut graph = JoinGraph {
-            whole: Arc::clone(plan),
+            original: Arc::clone(plan),
             inputs: Vec::new(),
             columns: Vec::new(),
             keys: Vec::new(),
@@ -90,17 +90,24 @@ impl JoinGraph {
             splits: Vec::new(),
         };
         let Some(columns) = graph.add(joins)?.filter(|_| graph.inputs.len() >= 3) else { return Ok(None) };
-        let outputs = outputs.iter().map(|output| numbered(output, &columns)).collect::<Result<_>>()?;
-        let Some(rows) = graph.rows_of_sets() else { return Ok(None) };
+        let outputs = outputs.iter().map(|output| to_global_columns(output, &columns)).collect::<Result<_>>()?;
+        let Some(rows) = graph.estimate_subsets() else { return Ok(None) };
         let splits = graph.best_splits(&rows);
         Ok(splits.last().copied().flatten().map(|_| JoinGraph { outputs, splits, ..graph }))
     }
 
     /// Adds a plan's inputs and predicates to the graph, and returns its columns; `None` if there are too many inputs.
     fn add(&mut self, plan: &Plan) -> Result<Option<Vec<Expr>>> {
-        if let Some(projection) = plan.downcast_ref::<ProjectionExec>().filter(|projection| is_thin(projection)) {
-            let Some(below) = recursion::step(|| self.add(projection.input()))? else { return Ok(None) };
-            return projection.expr().iter().map(|kept| numbered(&kept.expr, &below)).collect::<Result<_>>().map(Some);
+        if let Some(projection) =
+            plan.downcast_ref::<ProjectionExec>().filter(|projection| is_trivial_projection(projection))
+        {
+            let Some(below) = recursion::grow_stack(|| self.add(projection.input()))? else { return Ok(None) };
+            return projection
+                .expr()
+                .iter()
+                .map(|kept| to_global_columns(&kept.expr, &below))
+                .collect::<Result<_>>()
+                .map(Some);
         }
         let Some(join) = inner_join(plan) else {
             if self.inputs.len() == INPUTS_MAX {
@@ -111,18 +118,18 @@ impl JoinGraph {
             self.inputs.push(Arc::clone(plan));
             return Ok(Some((first..self.columns.len()).map(|number| self.column(number, number)).collect()));
         };
-        let Some(left) = recursion::step(|| self.add(join.left()))? else { return Ok(None) };
-        let Some(right) = recursion::step(|| self.add(join.right()))? else { return Ok(None) };
+        let Some(left) = recursion::grow_stack(|| self.add(join.left()))? else { return Ok(None) };
+        let Some(right) = recursion::grow_stack(|| self.add(join.right()))? else { return Ok(None) };
         let column =
             |(side, at): (JoinSide, usize)| Arc::clone(if side == JoinSide::Left { &left[at] } else { &right[at] });
         for (own, other) in join.on() {
-            self.keys.push([numbered(own, &left)?, numbered(other, &right)?]);
+            self.keys.push([to_global_columns(own, &left)?, to_global_columns(other, &right)?]);
         }
         if let Some(filter) = join.filter() {
             let columns: Vec<_> = filter.column_indices().iter().map(|of| column((of.side, of.index))).collect();
-            self.filters.push(numbered(filter.expression(), &columns)?);
+            self.filters.push(to_global_columns(filter.expression(), &columns)?);
         }
-        Ok(Some((0..plan.schema().fields().len()).map(|at| column(origin_of(join, at))).collect()))
+        Ok(Some((0..plan.schema().fields().len()).map(|at| column(join_column_origin(join, at))).collect()))
     }
 
     /// A reference to global column `number` at position `index`.
@@ -131,22 +138,22 @@ impl JoinGraph {
     }
 
     /// Rewrites the global column numbers of an expression to positions in `columns`.
-    fn over(&self, expr: &Expr, columns: &[usize]) -> Result<Expr> {
-        with_columns(expr, |number| Ok(self.column(number, place_of(number, columns)?)))
+    fn localize(&self, expr: &Expr, columns: &[usize]) -> Result<Expr> {
+        map_columns(expr, |number| Ok(self.column(number, position_of(number, columns)?)))
     }
 
-    fn inputs_of(&self, expr: &Expr) -> Inputs {
+    fn inputs_of(&self, expr: &Expr) -> InputSet {
         collect_columns(expr).iter().fold(0, |inputs, column| inputs | self.columns[column.index()].1)
     }
 
     /// The estimated row count for each set of inputs; `None` if all tables are small or statistics are missing.
-    fn rows_of_sets(&self) -> Option<Vec<f64>> {
-        let inputs = self.inputs.iter().map(Estimate::of).collect::<Option<Vec<_>>>()?;
-        let all = Estimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
+    fn estimate_subsets(&self) -> Option<Vec<f64>> {
+        let inputs = self.inputs.iter().map(PlanEstimate::of).collect::<Option<Vec<_>>>()?;
+        let all = PlanEstimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
         if all.columns.iter().all(|column| column.table_rows < ROWS_MIN) {
             return None;
         }
-        let mut pairs = BTreeMap::<Inputs, Vec<(ColumnEstimate, ColumnEstimate)>>::new();
+        let mut pairs = BTreeMap::<InputSet, Vec<(ColumnEstimate, ColumnEstimate)>>::new();
         for key in &self.keys {
             let mut ends = key.each_ref().map(|end| (self.inputs_of(end), all.column(end)));
             // A key without statistics may have few distinct values, so that a join on it alone explodes.
@@ -157,16 +164,16 @@ impl JoinGraph {
             pairs.entry(ends[0].0 | ends[1].0).or_default().push((ends[0].1, ends[1].1));
         }
         let factors = inputs.iter().enumerate().map(|(at, input)| (1 << at, input.rows));
-        let factors = factors.chain(pairs.iter().map(|(pair, keys)| (*pair, share_of_pairs(keys))));
+        let factors = factors.chain(pairs.iter().map(|(pair, keys)| (*pair, join_selectivity(keys))));
         let factors: Vec<_> =
-            factors.chain(self.filters.iter().map(|of| (self.inputs_of(of), UNKNOWN_SHARE))).collect();
-        let rows = |set: Inputs| factors.iter().filter(|(of, _)| of & !set == 0).map(|(_, by)| by).product::<f64>();
+            factors.chain(self.filters.iter().map(|of| (self.inputs_of(of), DEFAULT_SELECTIVITY))).collect();
+        let rows = |set: InputSet| factors.iter().filter(|(of, _)| of & !set == 0).map(|(_, by)| by).product::<f64>();
         Some((0..1 << inputs.len()).map(|set| rows(set).max(1.0)).collect())
     }
 
     /// Finds the cheapest split of each set from the costs of its subsets.
-    fn best_splits(&self, rows: &[f64]) -> Vec<Option<Inputs>> {
-        let pairs: Vec<Inputs> =
+    fn best_splits(&self, rows: &[f64]) -> Vec<Option<InputSet>> {
+        let pairs: Vec<InputSet> =
             self.keys.iter().map(|[one, other]| self.inputs_of(one) | self.inputs_of(other)).collect();
         let (mut costs, mut splits) = (vec![f64::INFINITY; rows.len()], vec![None; rows.len()]);
         for set in 1..rows.len() {
@@ -185,37 +192,37 @@ impl JoinGraph {
     }
 
     /// Builds the joins in their best order. `input` and `join` may replace each input or join with an equivalent plan.
-    pub(super) fn joined(
+    pub(super) fn build_joins(
         &self,
         input: impl Fn(&Plan) -> Result<Plan>,
         join: impl Fn(HashJoinExec) -> Result<Plan>,
     ) -> Result<Plan> {
         let all = self.join_set(self.splits.len() - 1, &input, &join)?;
-        let schema = self.whole.schema();
+        let schema = self.original.schema();
         let outputs = self.outputs.iter().zip(schema.fields());
         let outputs =
-            outputs.map(|(expr, field)| Ok(ProjectionExpr::new(self.over(expr, &all.columns)?, field.name())));
+            outputs.map(|(expr, field)| Ok(ProjectionExpr::new(self.localize(expr, &all.columns)?, field.name())));
         let plan: Plan = Arc::new(ProjectionExec::try_new(outputs.collect::<Result<Vec<_>>>()?, all.plan)?);
         // A join merges the metadata of its sides, in which the order may matter.
-        Ok(if plan.schema() == schema { plan } else { Arc::clone(&self.whole) })
+        Ok(if plan.schema() == schema { plan } else { Arc::clone(&self.original) })
     }
 
     fn join_set(
         &self,
-        set: Inputs,
+        set: InputSet,
         input: &dyn Fn(&Plan) -> Result<Plan>,
         join: &dyn Fn(HashJoinExec) -> Result<Plan>,
-    ) -> Result<Joined> {
+    ) -> Result<NumberedPlan> {
         let Some(part) = self.splits[set] else {
             let columns = (0..self.columns.len()).filter(|number| self.columns[*number].1 == set).collect();
-            return Ok(Joined { plan: input(&self.inputs[set.trailing_zeros() as usize])?, columns });
+            return Ok(NumberedPlan { plan: input(&self.inputs[set.trailing_zeros() as usize])?, columns });
         };
         let rest = set & !part;
         let (left, right) = (self.join_set(part, input, join)?, self.join_set(rest, input, join)?);
         let mut on = Vec::new();
         for [one, other] in self.keys.iter().flat_map(|[one, other]| [[one, other], [other, one]]) {
             if self.inputs_of(one) & part != 0 && self.inputs_of(other) & rest != 0 {
-                on.push((self.over(one, &left.columns)?, self.over(other, &right.columns)?));
+                on.push((self.localize(one, &left.columns)?, self.localize(other, &right.columns)?));
             }
         }
         let both = [&left.columns[..], &right.columns[..]].concat();
@@ -230,32 +237,38 @@ impl JoinGraph {
             .with_filter(filter)
             .with_projection(Some(kept))
             .with_partition_mode(PartitionMode::CollectLeft);
-        Ok(Joined { plan: join(built.build()?)?, columns })
+        Ok(NumberedPlan { plan: join(built.build()?)?, columns })
     }
 
     /// The columns needed above the join of `set`: outputs, and columns of predicates that involve other inputs.
-    fn needed_above(&self, set: Inputs) -> BTreeSet<usize> {
+    fn needed_above(&self, set: InputSet) -> BTreeSet<usize> {
         let conditions = self.keys.iter().map(|key| &key[..]).chain(self.filters.chunks(1));
         let open = conditions.filter(|exprs| exprs.iter().any(|expr| self.inputs_of(expr) & !set != 0));
         open.flatten().chain(&self.outputs).flat_map(collect_columns).map(|column| column.index()).collect()
     }
 
     /// The predicates that first become applicable at the join of `part` and `rest`.
-    fn filter_between(&self, part: Inputs, rest: Inputs, left: &Joined, right: &Joined) -> Result<Option<JoinFilter>> {
-        let is_applied = |inputs: Inputs, set: Inputs| inputs & !set == 0 && !set.is_power_of_two();
+    fn filter_between(
+        &self,
+        part: InputSet,
+        rest: InputSet,
+        left: &NumberedPlan,
+        right: &NumberedPlan,
+    ) -> Result<Option<JoinFilter>> {
+        let is_applied = |inputs: InputSet, set: InputSet| inputs & !set == 0 && !set.is_power_of_two();
         let is_due = |inputs| is_applied(inputs, part | rest) && !is_applied(inputs, part) && !is_applied(inputs, rest);
         let due = self.filters.iter().filter(|filter| is_due(self.inputs_of(filter)));
         let Some(filter) = conjunction_opt(due.cloned()) else { return Ok(None) };
         let named: BTreeSet<usize> = collect_columns(&filter).iter().map(Column::index).collect();
-        let places = |side: &Joined| -> Vec<usize> {
+        let positions = |side: &NumberedPlan| -> Vec<usize> {
             (0..side.columns.len()).filter(|at| named.contains(&side.columns[*at])).collect()
         };
-        let (lefts, rights) = (places(left), places(right));
+        let (lefts, rights) = (positions(left), positions(right));
         let columns = lefts.iter().map(|at| left.columns[*at]).chain(rights.iter().map(|at| right.columns[*at]));
         let columns: Vec<usize> = columns.collect();
         let schema = Schema::new(columns.iter().map(|number| Arc::clone(&self.columns[*number].0)).collect::<Vec<_>>());
         let indices = JoinFilter::build_column_indices(lefts, rights);
-        Ok(Some(JoinFilter::new(self.over(&filter, &columns)?, indices, Arc::new(schema))))
+        Ok(Some(JoinFilter::new(self.localize(&filter, &columns)?, indices, Arc::new(schema))))
     }
 }
 
@@ -269,7 +282,7 @@ fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
 }
 
 /// True if a projection only selects columns, or casts the columns of a join, as for keys of different types.
-fn is_thin(projection: &ProjectionExec) -> bool {
+fn is_trivial_projection(projection: &ProjectionExec) -> bool {
     let is_cast = |expr: &Expr| expr.downcast_ref::<CastExpr>().is_some_and(|cast| cast.expr().is::<Column>());
     let mut joins = projection.input();
     while let Some(below) = joins.downcast_ref::<ProjectionExec>() {
@@ -279,19 +292,19 @@ fn is_thin(projection: &ProjectionExec) -> bool {
 }
 
 /// Rewrites an expression over a plan's columns to global column numbers, given those of the plan's `columns`.
-fn numbered(expr: &Expr, columns: &[Expr]) -> Result<Expr> {
-    with_columns(expr, |at| Ok(Arc::clone(&columns[at])))
+fn to_global_columns(expr: &Expr, columns: &[Expr]) -> Result<Expr> {
+    map_columns(expr, |at| Ok(Arc::clone(&columns[at])))
 }
 
-fn place_of(number: usize, columns: &[usize]) -> Result<usize> {
+fn position_of(number: usize, columns: &[usize]) -> Result<usize> {
     let missing = || DataFusionError::Internal("a join lacks a column that is needed above it".to_owned());
     columns.iter().position(|column| *column == number).ok_or_else(missing)
 }
 
 /// Replaces each column reference with `column(index)`.
-fn with_columns(expr: &Expr, column: impl Fn(usize) -> Result<Expr>) -> Result<Expr> {
+fn map_columns(expr: &Expr, column: impl Fn(usize) -> Result<Expr>) -> Result<Expr> {
     let replaced = Arc::clone(expr).transform_up(|expr| {
-        Ok(match index_of(&expr) {
+        Ok(match column_index(&expr) {
             Some(at) => Transformed::yes(column(at)?),
             None => Transformed::no(expr),
         })

@@ -15,17 +15,17 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::join_graph::JoinGraph;
-use crate::plan::cardinality::{Estimate, ROWS_MIN};
+use crate::plan::cardinality::{PlanEstimate, ROWS_MIN};
 use crate::recursion;
 
 /// Up to this many rows, building the hash table in every task is cheaper than an extra stage.
-const FEW_ROWS: f64 = 20_000.0;
+const CHEAP_BUILD_ROWS: f64 = 20_000.0;
 
 /// The minimum fraction of probe-side rows that is assumed to pass the key filter.
-const PROBED_SHARE_MIN: f64 = 0.05;
+const PROBE_FRACTION_MIN: f64 = 0.05;
 
 /// The assumed size in bytes of a variable-length value.
-const TEXT_BYTES: usize = 32;
+const VARIABLE_WIDTH_BYTES: usize = 32;
 
 /// The optimizer rule. It runs after DataFusion's join selection, and before distribution is enforced.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct JoinOrder;
 
 impl PhysicalOptimizerRule for JoinOrder {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if options.optimizer.join_reordering { ordered(&plan, options) } else { Ok(plan) }
+        if options.optimizer.join_reordering { reorder_joins(&plan, options) } else { Ok(plan) }
     }
 
     fn name(&self) -> &str {
@@ -45,36 +45,42 @@ impl PhysicalOptimizerRule for JoinOrder {
     }
 }
 
-fn ordered(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-    let below = |input: &Arc<dyn ExecutionPlan>| recursion::step(|| ordered(input, options));
+fn reorder_joins(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let below = |input: &Arc<dyn ExecutionPlan>| recursion::grow_stack(|| reorder_joins(input, options));
     if let Some(graph) = JoinGraph::of(plan)? {
-        return graph.joined(below, |join| with_sides(&join, options)?.map_or_else(|| Ok(Arc::new(join) as _), Ok));
+        return graph
+            .build_joins(below, |join| choose_build_side(&join, options)?.map_or_else(|| Ok(Arc::new(join) as _), Ok));
     }
     let children = plan.children().into_iter().map(below).collect::<Result<Vec<_>>>()?;
     if children.is_empty() {
         return Ok(Arc::clone(plan));
     }
     let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
-    let chosen = plan.downcast_ref::<HashJoinExec>().map(|join| with_sides(join, options)).transpose()?;
+    let chosen = plan.downcast_ref::<HashJoinExec>().map(|join| choose_build_side(join, options)).transpose()?;
     Ok(chosen.flatten().unwrap_or(plan))
 }
 
 /// Makes the smaller input the build side, and chooses the partition mode; `None` if the join is unchanged.
-fn with_sides(join: &HashJoinExec, options: &ConfigOptions) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let Some((left, right)) = Estimate::of(join.left()).zip(Estimate::of(join.right())) else { return Ok(None) };
+fn choose_build_side(join: &HashJoinExec, options: &ConfigOptions) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some((left, right)) = PlanEstimate::of(join.left()).zip(PlanEstimate::of(join.right())) else {
+        return Ok(None);
+    };
     let is_small = left.columns.iter().chain(&right.columns).all(|column| column.table_rows < ROWS_MIN);
     if is_small || join.null_aware {
         return Ok(None);
     }
-    let rows = Estimate::of_join(join, &left, &right).rows;
+    let rows = PlanEstimate::of_join(join, &left, &right).rows;
     if right.rows < left.rows && join.join_type().supports_swap() {
-        return join.swap_inputs(mode(join.right(), right.rows, left.rows, rows, options)).map(Some);
+        return join.swap_inputs(choose_partition_mode(join.right(), right.rows, left.rows, rows, options)).map(Some);
     }
-    join.builder().with_partition_mode(mode(join.left(), left.rows, right.rows, rows, options)).build_exec().map(Some)
+    join.builder()
+        .with_partition_mode(choose_partition_mode(join.left(), left.rows, right.rows, rows, options))
+        .build_exec()
+        .map(Some)
 }
 
 /// Broadcasts the build side if it is small, and if a hash table in every task costs less than shuffling both sides.
-fn mode(
+fn choose_partition_mode(
     build: &Arc<dyn ExecutionPlan>,
     built: f64,
     probed: f64,
@@ -84,11 +90,11 @@ fn mode(
     let (optimizer, tasks) = (&options.optimizer, options.execution.target_partitions);
     let schema = build.schema();
     let width: usize =
-        schema.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum();
+        schema.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(VARIABLE_WIDTH_BYTES)).sum();
     let is_small = built < optimizer.hash_join_single_partition_threshold_rows as f64
         && built * (width as f64) < optimizer.hash_join_single_partition_threshold as f64;
-    let exchanged = built + joined.clamp(probed * PROBED_SHARE_MIN, probed);
-    let is_cheaper = built <= FEW_ROWS || built * (tasks as f64 - 1.0) <= 2.0 * exchanged;
+    let exchanged = built + joined.clamp(probed * PROBE_FRACTION_MIN, probed);
+    let is_cheaper = built <= CHEAP_BUILD_ROWS || built * (tasks as f64 - 1.0) <= 2.0 * exchanged;
     let is_collected = is_small && is_cheaper || tasks == 1 || !optimizer.repartition_joins;
     if is_collected { PartitionMode::CollectLeft } else { PartitionMode::Partitioned }
 }

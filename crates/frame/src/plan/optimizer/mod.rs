@@ -38,19 +38,19 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 
 use super::low_memory::LowMemoryConfig;
 use super::single_partition::SinglePartitionExec;
-use super::stages::limited;
+use super::stages::with_local_limit;
 use super::statement::Statement;
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
 use crate::exec::value_size::{BoundedCapacities, with_checked_projections};
 use crate::read::parquet_adapter::with_row_selections;
 use crate::recursion;
 use crate::semantics::{
-    ForOneWindow, GuardedArithmetic, InexactFloatBounds, NanSafePruning, OutsideJoinedCases, SoundOrderings, SoundTopK,
-    compute_shared_ctes,
+    CaseSafeProjectionPushdown, GuardedArithmetic, InexactFloatBounds, NanSafePruning, SingleWindowLimitPushdown,
+    SoundOrderings, SoundTopK, compute_shared_ctes,
 };
 use crate::write::exec::WriteExec;
 use crate::write::existing;
-use crate::write::partitioned::name_nulls;
+use crate::write::partitioned::stringify_partition_values;
 use duplicate_columns::WithBarriers;
 use join_order::JoinOrder;
 use row_filters::RowFilters;
@@ -68,29 +68,34 @@ impl QueryPlanner for MeshPlanner {
         logical: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let levels = recursion::levels(logical)?;
+        let levels = recursion::plan_depth(logical)?;
         let plan = match existing::check_target(logical, session).await? {
-            Some((copy, old)) => {
-                existing::replacing(recursion::statement(levels, planned(&copy, session)).await?, old)?
-            }
+            Some((copy, old)) => existing::with_replacement(
+                recursion::with_statement_stack(levels, plan_within_memory(&copy, session)).await?,
+                old,
+            )?,
             None => {
-                let explained = existing::explained(logical)?;
-                recursion::statement(levels, planned(explained.as_ref().unwrap_or(logical), session)).await?
+                let explained = existing::strip_option_from_explain(logical)?;
+                recursion::with_statement_stack(
+                    levels,
+                    plan_within_memory(explained.as_ref().unwrap_or(logical), session),
+                )
+                .await?
             }
         };
         if plan.is::<AnalyzeExec>() {
             plan.apply(|node| {
-                let Some(placed) = node.downcast_ref::<MeshExec>() else { return Ok(TreeNodeRecursion::Continue) };
-                placed.statement().measure();
+                let Some(distributed) = node.downcast_ref::<MeshExec>() else { return Ok(TreeNodeRecursion::Continue) };
+                distributed.statement().enable_metrics();
                 Ok(TreeNodeRecursion::Jump)
             })?;
         }
-        name_nulls(plan, logical, session)
+        stringify_partition_values(plan, logical, session)
     }
 }
 
 /// Creates the physical plan, and replans in low-memory mode if the input is large for the workers' memory.
-async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+async fn plan_within_memory(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
     let with_shared_ctes = compute_shared_ctes(logical, session).await?;
     let logical = with_shared_ctes.as_ref().unwrap_or(logical);
     let planner = DefaultPhysicalPlanner::default();
@@ -117,17 +122,17 @@ pub(crate) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
         *rule = Arc::new(WithBarriers(Arc::clone(rule)));
     }
     for rule in rules.iter_mut().filter(|rule| rule.name() == "LimitPushPastWindows") {
-        *rule = Arc::new(ForOneWindow(Arc::clone(rule)));
+        *rule = Arc::new(SingleWindowLimitPushdown(Arc::clone(rule)));
     }
     for rule in rules.iter_mut().filter(|rule| rule.name() == "ProjectionPushdown") {
-        *rule = Arc::new(OutsideJoinedCases(Arc::clone(rule)));
+        *rule = Arc::new(CaseSafeProjectionPushdown(Arc::clone(rule)));
     }
-    let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |place| place + 1);
+    let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |index| index + 1);
     rules.insert(after, Arc::new(JoinOrder));
     rules.insert(after + 1, Arc::new(SplitJoins));
     let before = rules.iter().position(|rule| rule.name() == "EnsureRequirements").unwrap_or(rules.len());
     rules.insert(before, Arc::new(SoundOrderings));
-    let after = rules.iter().position(|rule| rule.name() == "LimitAggregation").map_or(rules.len(), |place| place + 1);
+    let after = rules.iter().position(|rule| rule.name() == "LimitAggregation").map_or(rules.len(), |index| index + 1);
     rules.insert(after, Arc::new(SoundTopK));
     rules.insert(0, Arc::new(GuardedArithmetic));
     rules.insert(0, Arc::new(InexactFloatBounds));
@@ -145,7 +150,7 @@ pub(crate) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
 struct SplitJoins;
 
 /// True if the output depends on which left rows have no match.
-fn tells_of_unmatched_left(join: JoinType) -> bool {
+fn depends_on_unmatched_left(join: JoinType) -> bool {
     matches!(join, JoinType::Left | JoinType::Full | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark)
 }
 
@@ -160,7 +165,7 @@ impl SplitJoins {
         }
         if let Some(join) = plan.downcast_ref::<HashJoinExec>()
             && *join.partition_mode() == PartitionMode::CollectLeft
-            && tells_of_unmatched_left(*join.join_type())
+            && depends_on_unmatched_left(*join.join_type())
         {
             if !join.null_aware {
                 let partitioned = join.builder().with_partition_mode(PartitionMode::Partitioned).recompute_properties();
@@ -169,7 +174,7 @@ impl SplitJoins {
             return with_single_right(&plan, Arc::clone(join.left()), Arc::clone(join.right()));
         }
         if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>()
-            && tells_of_unmatched_left(*join.join_type())
+            && depends_on_unmatched_left(*join.join_type())
         {
             return with_single_right(&plan, Arc::clone(join.left()), Arc::clone(join.right()));
         }
@@ -210,38 +215,39 @@ struct OntoMesh {
 }
 
 impl OntoMesh {
-    fn place(
+    fn distribute(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         options: &ConfigOptions,
         statement: &Arc<Statement>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         match WriteExec::try_new(&plan, &self.session, options, statement) {
-            Ok(Some(placed)) => return Ok(Arc::new(placed)),
+            Ok(Some(distributed)) => return Ok(Arc::new(distributed)),
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!("the client writes the files: {}", reason(&error));
+                tracing::warn!("the client writes the files: {}", summarize_error(&error));
                 tracing::debug!(%error, "the plan of a write cannot be sent to workers");
             }
         }
-        if is_clients(&plan) {
+        if runs_in_client(&plan) {
             let gathers = plan.is::<SortPreservingMergeExec>() || plan.is::<CoalescePartitionsExec>();
             let rows = plan.fetch().filter(|_| gathers);
             // The first child of a node with subqueries needs their results, so it runs last.
             let mut children = plan.children();
             children.rotate_left(1);
-            let placed = children.into_iter().map(|child| self.place(limited(child, rows), options, statement));
-            let mut placed = placed.collect::<Result<Vec<_>>>()?;
-            placed.rotate_right(1);
-            return replace_children_if_necessary(Arc::clone(&plan), placed);
+            let distributed =
+                children.into_iter().map(|child| self.distribute(with_local_limit(child, rows), options, statement));
+            let mut distributed = distributed.collect::<Result<Vec<_>>>()?;
+            distributed.rotate_right(1);
+            return replace_children_if_necessary(Arc::clone(&plan), distributed);
         }
         if !needs_workers(&plan) {
             return with_checked_projections(plan);
         }
         match MeshExec::try_new(&plan, &self.session, options, statement) {
-            Ok(placed) => Ok(Arc::new(placed)),
+            Ok(distributed) => Ok(Arc::new(distributed)),
             Err(error) => {
-                tracing::warn!("the query runs in the client: {}", reason(&error));
+                tracing::warn!("the query runs in the client: {}", summarize_error(&error));
                 tracing::debug!(%error, "the plan of a query cannot be sent to workers");
                 with_checked_projections(with_row_selections(plan)?)
             }
@@ -251,7 +257,7 @@ impl OntoMesh {
 
 /// True if this node runs in the client, with its input on the cluster. Scalar subqueries run before the main plan,
 /// which is sent with their results.
-fn is_clients(plan: &Arc<dyn ExecutionPlan>) -> bool {
+fn runs_in_client(plan: &Arc<dyn ExecutionPlan>) -> bool {
     if plan.is::<DataSinkExec>() || plan.is::<ScalarSubqueryExec>() {
         return true;
     }
@@ -259,7 +265,7 @@ fn is_clients(plan: &Arc<dyn ExecutionPlan>) -> bool {
         return plan.children().iter().any(|child| child.output_partitioning().partition_count() > 1);
     }
     let is_thin = plan.is::<GlobalLimitExec>() || plan.is::<ProjectionExec>();
-    is_thin && plan.output_partitioning().partition_count() == 1 && plan.children().into_iter().all(is_clients)
+    is_thin && plan.output_partitioning().partition_count() == 1 && plan.children().into_iter().all(runs_in_client)
 }
 
 /// True if the plan reads a table, files or a table function. Workers are not needed for constants, for the work table
@@ -274,10 +280,12 @@ fn needs_workers(plan: &Arc<dyn ExecutionPlan>) -> bool {
 }
 
 /// Summarizes in one line why workers cannot run a plan. DataFusion's errors may contain the whole plan.
-fn reason(error: &DataFusionError) -> String {
+fn summarize_error(error: &DataFusionError) -> String {
     const CHARS_MAX: usize = 200;
     let text = match error {
-        DataFusionError::Context(reason, _) | DataFusionError::NotImplemented(reason) => reason.clone(),
+        DataFusionError::Context(summarize_error, _) | DataFusionError::NotImplemented(summarize_error) => {
+            summarize_error.clone()
+        }
         error => error.strip_backtrace(),
     };
     text.lines().next().unwrap_or_default().chars().take(CHARS_MAX).collect()
@@ -285,7 +293,7 @@ fn reason(error: &DataFusionError) -> String {
 
 impl PhysicalOptimizerRule for OntoMesh {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        self.place(plan, options, &Arc::default())
+        self.distribute(plan, options, &Arc::default())
     }
 
     fn name(&self) -> &str {
@@ -303,7 +311,7 @@ mod tests {
 
     use super::*;
     use crate::codec::encode;
-    use crate::plan::stages::cut;
+    use crate::plan::stages::split_into_stages;
 
     const RECURSIVE: &str =
         "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 9) SELECT sum(n) FROM r";
@@ -328,10 +336,10 @@ mod tests {
     #[tokio::test]
     async fn the_reason_for_a_query_in_the_client_is_one_line_without_the_plan() {
         let error = encode(&plan("SHOW TABLES").await).unwrap_err();
-        assert_eq!(reason(&error), "workers cannot run StreamingTableExec");
-        let error = cut(&plan(RECURSIVE).await, |_| Ok(0)).unwrap_err();
-        assert_eq!(reason(&error), "workers cannot run recursive queries");
+        assert_eq!(summarize_error(&error), "workers cannot run StreamingTableExec");
+        let error = split_into_stages(&plan(RECURSIVE).await, |_| Ok(0)).unwrap_err();
+        assert_eq!(summarize_error(&error), "workers cannot run recursive queries");
         let error = DataFusionError::Internal(format!("Plan: {}", "x".repeat(1_000)));
-        assert_eq!(reason(&error).chars().count(), 200);
+        assert_eq!(summarize_error(&error).chars().count(), 200);
     }
 }

@@ -80,7 +80,7 @@ fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<O
     let is_plain = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
     let Some(filter) = source.filter().filter(|_| is_plain) else { return Ok(None) };
     // The filter above the scan would evaluate a volatile predicate again, and drop more rows.
-    if !has_one_of(&filter, keys)? || is_volatile(&filter) {
+    if !contains_filter_id(&filter, keys)? || is_volatile(&filter) {
         return Ok(None);
     }
     let source = source.clone().with_pushdown_filters(true);
@@ -88,7 +88,7 @@ fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<O
     Ok(Some(DataSourceExec::from_data_source(scan)))
 }
 
-fn has_one_of(filter: &Arc<dyn PhysicalExpr>, keys: &[u64]) -> Result<bool> {
+fn contains_filter_id(filter: &Arc<dyn PhysicalExpr>, keys: &[u64]) -> Result<bool> {
     let mut has = false;
     filter.apply(|expr| {
         has |= expr.expression_id().is_some_and(|id| keys.contains(&id));
@@ -156,19 +156,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_probe_side_of_a_filtered_table_is_compared_row_by_row() {
+    async fn a_filtered_build_side_enables_row_filtering() {
         let (context, _folder) = session().await;
         assert_eq!(filtered_files(&optimized(plan(&context, FILTERED).await)), ["sold.parquet"]);
     }
 
     #[tokio::test]
-    async fn the_probe_side_of_a_whole_table_is_not() {
+    async fn an_unfiltered_build_side_does_not_enable_row_filtering() {
         let (context, _folder) = session().await;
         assert!(filtered_files(&optimized(plan(&context, WHOLE).await)).is_empty());
     }
 
     #[tokio::test]
-    async fn a_scan_in_another_stage_than_the_join_is_not() {
+    async fn a_scan_in_another_stage_gets_no_row_filtering() {
         let (context, _folder) = session().await;
         let exchanged = plan(&context, FILTERED).await.transform_up(|node| {
             if scan_of(&node).is_none_or(|scan| scan.0 != "sold.parquet") {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn workers_get_the_choice() {
+    async fn row_filtering_survives_encoding() {
         let (context, _folder) = session().await;
         let plan = optimized(plan(&context, FILTERED).await);
         let sent = encode(&plan).unwrap().decode(&context.task_ctx()).unwrap();

@@ -28,7 +28,7 @@ impl OptimizerRule for SemiJoinsFirst {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let moved = match &plan {
-            LogicalPlan::Join(join) => moved(join)?,
+            LogicalPlan::Join(join) => push_down_semi_join(join)?,
             _ => None,
         };
         Ok(moved.map_or_else(|| Transformed::no(plan), Transformed::yes))
@@ -36,8 +36,8 @@ impl OptimizerRule for SemiJoinsFirst {
 }
 
 /// Pushes the semi join down; `None` if it cannot move.
-fn moved(semi: &Join) -> Result<Option<LogicalPlan>> {
-    if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !keeps_few_groups(&semi.right) {
+fn push_down_semi_join(semi: &Join) -> Result<Option<LogicalPlan>> {
+    if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !is_filtered_aggregate(&semi.right) {
         return Ok(None);
     }
     // The join of a prepared `INTERSECT ALL` has yet to count the duplicates of its own input.
@@ -49,30 +49,30 @@ fn moved(semi: &Join) -> Result<Option<LogicalPlan>> {
     if keys.is_empty() || keys.iter().any(|key| key.relation.is_none()) {
         return Ok(None);
     }
-    below_joins(&semi.left, semi, &keys)
+    push_below_joins(&semi.left, semi, &keys)
 }
 
 /// True for an aggregate with a `HAVING` filter.
-fn keeps_few_groups(plan: &LogicalPlan) -> bool {
+fn is_filtered_aggregate(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Projection(projection) => keeps_few_groups(&projection.input),
-        LogicalPlan::SubqueryAlias(alias) => keeps_few_groups(&alias.input),
-        LogicalPlan::Filter(filter) => are_groups(&filter.input),
+        LogicalPlan::Projection(projection) => is_filtered_aggregate(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => is_filtered_aggregate(&alias.input),
+        LogicalPlan::Filter(filter) => is_aggregate(&filter.input),
         _ => false,
     }
 }
 
-fn are_groups(plan: &LogicalPlan) -> bool {
+fn is_aggregate(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Projection(projection) => are_groups(&projection.input),
-        LogicalPlan::SubqueryAlias(alias) => are_groups(&alias.input),
+        LogicalPlan::Projection(projection) => is_aggregate(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => is_aggregate(&alias.input),
         LogicalPlan::Aggregate(_) => true,
         _ => false,
     }
 }
 
 /// The plan with the semi join below at least one inner join; `None` if there is none that it can pass.
-fn below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Option<LogicalPlan>> {
+fn push_below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Option<LogicalPlan>> {
     match plan {
         LogicalPlan::Projection(projection) => {
             let passes_on =
@@ -80,7 +80,7 @@ fn below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Opti
             if !keys.iter().all(|key| passes_on(key)) {
                 return Ok(None);
             }
-            let Some(input) = below_joins(&projection.input, semi, keys)? else { return Ok(None) };
+            let Some(input) = push_below_joins(&projection.input, semi, keys)? else { return Ok(None) };
             let projection = Projection::try_new(projection.expr.clone(), Arc::new(input))?;
             Ok(Some(LogicalPlan::Projection(projection)))
         }
@@ -92,7 +92,7 @@ fn below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Opti
                 (false, true) => &mut join.right,
                 _ => return Ok(None),
             };
-            *side = Arc::new(reduced(side, semi, keys)?);
+            *side = Arc::new(apply_semi_join(side, semi, keys)?);
             Ok(Some(LogicalPlan::Join(join)))
         }
         _ => Ok(None),
@@ -100,8 +100,8 @@ fn below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Opti
 }
 
 /// Applies the semi join to `plan`, as far down as possible.
-fn reduced(plan: &Arc<LogicalPlan>, semi: &Join, keys: &[&Column]) -> Result<LogicalPlan> {
-    if let Some(below) = below_joins(plan, semi, keys)? {
+fn apply_semi_join(plan: &Arc<LogicalPlan>, semi: &Join, keys: &[&Column]) -> Result<LogicalPlan> {
+    if let Some(below) = push_below_joins(plan, semi, keys)? {
         return Ok(below);
     }
     let join = Join::try_new(

@@ -26,11 +26,11 @@ use parking_lot::Mutex;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::dynamic_filters::without_idle_filters;
+use super::dynamic_filters::remove_unused_dynamic_filters;
 use super::explain::QueryMetrics;
 use super::repeatable::is_repeatable;
-use super::stages::{body, tasks_of};
-use crate::codec::round_trip::check;
+use super::stages::{stage_body, task_count};
+use crate::codec::round_trip::check_round_trip;
 use crate::codec::{self, EncodedPlan};
 use crate::exec::exchange::ExchangeSourceExec;
 use crate::exec::stored::StoredExec;
@@ -62,7 +62,7 @@ pub(crate) struct QueryStage {
 impl QueryStage {
     /// The plan that the tasks run: without the repartition at its root.
     pub(crate) fn body(&self) -> &Arc<dyn ExecutionPlan> {
-        body(&self.plan)
+        stage_body(&self.plan)
     }
 
     /// The number of parts in each output, without the part for metrics.
@@ -94,7 +94,7 @@ pub(crate) struct Statement {
     stages: Mutex<Vec<Arc<QueryStage>>>,
     /// The outputs that other plans of the statement have yet to read. A plan holds the lock while it submits its
     /// stages, so that concurrent plans see each other's outputs.
-    pub(crate) kept: tokio::sync::Mutex<KeptOutputs>,
+    pub(crate) kept: tokio::sync::Mutex<SharedOutputs>,
     /// Filled as stages finish, if metrics are enabled.
     pub(crate) metrics: Arc<QueryMetrics>,
     is_measured: AtomicBool,
@@ -106,12 +106,12 @@ impl Statement {
     /// # Errors
     /// A node of the plan cannot be sent to workers.
     pub(crate) fn add(&self, plan: Arc<dyn ExecutionPlan>, context: &TaskContext) -> Result<u32> {
-        let plan = without_idle_filters(plan)?;
+        let plan = remove_unused_dynamic_filters(plan)?;
         let stored = plan.downcast_ref::<StoredExec>().map(|stored| Arc::clone(&stored.outputs));
         let encoded = if stored.is_some() { EncodedPlan::none() } else { codec::encode(&plan)? };
         if stored.is_none() {
             // Equal encodings imply equal plans only if the encoding is lossless.
-            check(&plan, &encoded, context)?;
+            check_round_trip(&plan, &encoded, context)?;
         }
         let same = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
         if let Some(same) = same
@@ -124,7 +124,7 @@ impl Statement {
             inputs.extend(node.downcast_ref::<ExchangeSourceExec>().map(|source| source.exchange));
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let tasks = tasks_of(&plan);
+        let tasks = task_count(&plan);
         let (readers, plans) = (Mutex::default(), AtomicUsize::new(0));
         let mut stages = self.stages.lock();
         let number = stages.len() as u32;
@@ -160,7 +160,7 @@ impl Statement {
     }
 
     /// Makes the tasks of all stages report metrics.
-    pub(crate) fn measure(&self) {
+    pub(crate) fn enable_metrics(&self) {
         self.is_measured.store(true, Ordering::Relaxed);
     }
 
@@ -189,13 +189,13 @@ impl PlanStages {
     }
 
     pub(crate) fn get(&self, number: u32) -> Option<&Arc<QueryStage>> {
-        let place = self.all.binary_search_by_key(&number, |stage| stage.number).ok()?;
-        self.all.get(place)
+        let index = self.all.binary_search_by_key(&number, |stage| stage.number).ok()?;
+        self.all.get(index)
     }
 
     /// Claims the shared outputs that this plan reads. Returns them with the stages that remain to be submitted, in
     /// dependency order.
-    pub(crate) fn begin(&self, kept: &mut KeptOutputs) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
+    pub(crate) fn claim_shared_outputs(&self, kept: &mut SharedOutputs) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
         let (mut outputs, mut missing) = (StageOutputs::new(), Vec::new());
         let mut read: BTreeSet<u32> = self.last().map(|last| last.number).into_iter().collect();
         for stage in self.all.iter().rev() {
@@ -217,13 +217,13 @@ impl PlanStages {
 /// The outputs that several plans of a statement read. They are held until the last consumer claims them, or the
 /// statement is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct KeptOutputs {
+pub(crate) struct SharedOutputs {
     /// For each stage, its outputs and the number of remaining consumers. An entry stays at zero consumers, so that a
     /// re-executed plan scans its tables again.
     stages: BTreeMap<u32, (Vec<Future<Parts>>, usize)>,
 }
 
-impl KeptOutputs {
+impl SharedOutputs {
     /// Keeps the outputs of a stage that was just submitted, if other plans read them.
     pub(crate) fn keep(&mut self, stage: &QueryStage, outputs: &[Future<Parts>]) {
         let others = stage.plans.load(Ordering::Relaxed).saturating_sub(1);

@@ -76,7 +76,7 @@ async fn a_view_is_computed_once_for_a_frame_that_is_persisted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn random_numbers_are_other_ones_in_each_place() {
+async fn volatile_stages_are_not_shared() {
     let cluster = Cluster::local(1).await.unwrap();
     let frames = session(&cluster).await;
     let numbers = "(SELECT k, random() AS n FROM t)";

@@ -13,9 +13,9 @@ use starling_client::Cluster;
 
 use super::CsvTableError;
 
-use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile};
+use super::partitioning::{FileLocation, FilePart, RemoteObject, TableFile};
 use super::source;
-use super::table::where_it_is;
+use super::table::on_file_holders;
 use starling_bag::csv_files::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
 use starling_files::csv_parse::Marks;
 
@@ -36,14 +36,14 @@ const REQUESTS: usize = 8;
 
 /// The offsets at which a file can be split.
 #[derive(Debug, Default)]
-pub(super) struct Cuts {
+pub(super) struct SplitPoints {
     /// The ends of records, in order. Empty if the file must not be cut.
     ends: Vec<u64>,
     /// The reason why the file is not cut, if that is unexpected.
     pub(super) warning: Option<String>,
 }
 
-impl Cuts {
+impl SplitPoints {
     /// The byte ranges of file number `file` of the table. Its header ends at `data_start`.
     pub(super) fn pieces(&self, file: usize, data_start: u64, len: u64) -> impl Iterator<Item = FilePart> + Clone + '_ {
         // A range that began before the end of the header would read the header as a row.
@@ -53,12 +53,12 @@ impl Cuts {
         starts.zip(ends).map(move |(start, end)| FilePart { file, start, end }).filter(|part| part.start < part.end)
     }
 
-    pub(super) fn of(name: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Cuts {
+    pub(super) fn of(name: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> SplitPoints {
         match trusted_ends(name, marks, block_bytes, scans) {
-            Ok(ends) => Cuts { ends, warning: None },
+            Ok(ends) => SplitPoints { ends, warning: None },
             Err(warning) => {
                 tracing::warn!("{warning}");
-                Cuts { ends: Vec::new(), warning: Some(warning) }
+                SplitPoints { ends: Vec::new(), warning: Some(warning) }
             }
         }
     }
@@ -66,19 +66,19 @@ impl Cuts {
 
 /// The split points that a client has computed.
 #[derive(Default)]
-pub(super) struct CutsCache(Mutex<HashMap<(FilePlace, Marks, u64), Arc<Cuts>>>);
+pub(super) struct SplitPointCache(Mutex<HashMap<(FileLocation, Marks, u64), Arc<SplitPoints>>>);
 
 /// The largest number of files in the cache.
-const FILES_KEPT: usize = 16_384;
+const CACHED_FILES_MAX: usize = 16_384;
 
-impl CutsCache {
-    fn get(&self, key: &(FilePlace, Marks, u64)) -> Option<Arc<Cuts>> {
+impl SplitPointCache {
+    fn get(&self, key: &(FileLocation, Marks, u64)) -> Option<Arc<SplitPoints>> {
         self.0.lock().get(key).cloned()
     }
 
-    fn put(&self, key: (FilePlace, Marks, u64), cuts: &Arc<Cuts>) {
+    fn put(&self, key: (FileLocation, Marks, u64), cuts: &Arc<SplitPoints>) {
         let mut cache = self.0.lock();
-        if cache.len() >= FILES_KEPT {
+        if cache.len() >= CACHED_FILES_MAX {
             cache.clear();
         }
         cache.insert(key, Arc::clone(cuts));
@@ -86,40 +86,40 @@ impl CutsCache {
 }
 
 /// The split points of `file`, for ranges of at least `bytes_min` bytes.
-pub(super) async fn cuts(
+pub(super) async fn find_split_points(
     cluster: &Cluster,
     context: &TaskContext,
     file: &TableFile,
     bytes_min: u64,
     reuse: bool,
-) -> Result<Arc<Cuts>, CsvTableError> {
+) -> Result<Arc<SplitPoints>, CsvTableError> {
     let len = file.place.len();
     let block_bytes = (len / BLOCKS).clamp(bytes_min.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX / 16), BLOCK_BYTES_MAX);
     if !file.compression.is_none() || !file.dialect.is_cuttable() || len <= bytes_min.max(block_bytes) {
         return Ok(Arc::default());
     }
     let marks = file.dialect.marks;
-    let cache = cluster.extension(CutsCache::default);
+    let cache = cluster.extension(SplitPointCache::default);
     let key = (file.place.clone(), marks, block_bytes);
     if reuse && let Some(cuts) = cache.get(&key) {
         return Ok(cuts);
     }
-    let together = (TASK_BYTES / block_bytes).max(1);
-    let firsts = (0..len.div_ceil(block_bytes)).step_by(together as usize);
+    let blocks_per_task = (TASK_BYTES / block_bytes).max(1);
+    let firsts = (0..len.div_ceil(block_bytes)).step_by(blocks_per_task as usize);
     let scans = match &file.place {
-        FilePlace::Local(stamp) => {
+        FileLocation::Local(stamp) => {
             let tasks: Vec<_> = firsts
-                .map(|first| scan_task::task(stamp.clone(), marks, block_bytes, first, together))
-                .map(|scan| cluster.submit(where_it_is(cluster, scan, stamp)))
+                .map(|first| scan_task::task(stamp.clone(), marks, block_bytes, first, blocks_per_task))
+                .map(|scan| cluster.submit(on_file_holders(cluster, scan, stamp)))
                 .collect();
             cluster.gather(&tasks).await?.concat()
         }
-        FilePlace::Remote(object) => {
-            let scans = firsts.map(|first| scan_object(context, object, marks, block_bytes, first, together));
+        FileLocation::Remote(object) => {
+            let scans = firsts.map(|first| scan_object(context, object, marks, block_bytes, first, blocks_per_task));
             stream::iter(scans).buffered(REQUESTS).try_concat().await?
         }
     };
-    let cuts = Arc::new(Cuts::of(&file.place.name(), marks, block_bytes, &scans));
+    let cuts = Arc::new(SplitPoints::of(&file.place.name(), marks, block_bytes, &scans));
     cache.put(key, &cuts);
     Ok(cuts)
 }
@@ -133,12 +133,12 @@ async fn scan_object(
     first: u64,
     count: u64,
 ) -> Result<Vec<BlockScan>, CsvTableError> {
-    let refused = |source| CsvTableError::Store { url: format!("{}{}", object.store, object.path), source };
+    let to_error = |source| CsvTableError::Store { url: format!("{}{}", object.store, object.path), source };
     let start = first * block_bytes;
     let end = (start + count * block_bytes).min(object.len);
     let mut scanner = BlocksScanner::new(marks, block_bytes, start..end);
-    let mut pieces = source::get(context, object, Some(start..end)).await.map_err(refused)?;
-    while let Some(piece) = pieces.try_next().await.map_err(refused)? {
+    let mut pieces = source::read_object(context, object, Some(start..end)).await.map_err(to_error)?;
+    while let Some(piece) = pieces.try_next().await.map_err(to_error)? {
         scanner.update(&piece);
     }
     let changed = || CsvError::Changed { path: format!("{}{}", object.store, object.path) }.into();

@@ -22,7 +22,7 @@ use starling_files::csv_parse::{Form, Splitter, with_point, without_thousands};
 
 /// The error for a string that does not fit the column's type.
 #[derive(Debug)]
-pub(crate) struct NoValue;
+pub(crate) struct InvalidValue;
 
 /// The reason why a column cannot be finished.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl From<ArrowError> for TextColumnError {
 /// An Arrow column that is being built.
 pub(crate) trait TextColumn: Send {
     /// Appends the value of a string that is not empty.
-    fn push(&mut self, text: &[u8]) -> Result<(), NoValue>;
+    fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue>;
 
     /// Unescapes a field, and appends its value. `scratch` is a buffer for that.
     fn push_escaped(
@@ -50,7 +50,7 @@ pub(crate) trait TextColumn: Send {
         field: &[u8],
         form: Form,
         scratch: &mut Vec<u8>,
-    ) -> Result<(), NoValue> {
+    ) -> Result<(), InvalidValue> {
         scratch.clear();
         splitter.unescape(field, form, scratch);
         self.push(scratch)
@@ -75,15 +75,15 @@ pub(crate) trait TextColumn: Send {
 ///
 /// # Errors
 /// Values of the type cannot be read from text.
-pub(crate) fn column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextColumn>, ArrowError> {
+pub(crate) fn new_text_column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextColumn>, ArrowError> {
     use DataType as T;
     fn parsed<P: ArrowPrimitiveType + Parser>(data_type: &DataType, rows: usize) -> Box<dyn TextColumn> {
         primitive::<P>(data_type, rows, |text| P::parse(std::str::from_utf8(text).ok()?))
     }
     Ok(match data_type {
-        T::Null => Box::new(Nulls { rows: 0 }),
+        T::Null => Box::new(NullColumn { rows: 0 }),
         T::Boolean => {
-            Box::new(Booleans { values: BooleanBufferBuilder::new(rows), nulls: NullBufferBuilder::new(rows) })
+            Box::new(BooleanColumn { values: BooleanBufferBuilder::new(rows), nulls: NullBufferBuilder::new(rows) })
         }
         T::Int8 => parsed::<Int8Type>(data_type, rows),
         T::Int16 => parsed::<Int16Type>(data_type, rows),
@@ -117,12 +117,12 @@ pub(crate) fn column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextCo
         T::Decimal64(precision, scale) => decimals::<Decimal64Type>(data_type, rows, *precision, *scale),
         T::Decimal128(precision, scale) => decimals::<Decimal128Type>(data_type, rows, *precision, *scale),
         T::Decimal256(precision, scale) => decimals::<Decimal256Type>(data_type, rows, *precision, *scale),
-        T::Utf8 => Box::new(Texts::new(rows, None)),
-        T::LargeUtf8 | T::Utf8View => Box::new(Texts::new(rows, Some(data_type.clone()))),
+        T::Utf8 => Box::new(StringColumn::new(rows, None)),
+        T::LargeUtf8 | T::Utf8View => Box::new(StringColumn::new(rows, Some(data_type.clone()))),
         T::Dictionary(key, value) if key.is_dictionary_key_type() && **value == T::Utf8 => {
-            Box::new(Texts::new(rows, Some(data_type.clone())))
+            Box::new(StringColumn::new(rows, Some(data_type.clone())))
         }
-        other => return Err(ArrowError::NotYetImplemented(format!("there is no CSV text for values of type {other}"))),
+        other => return Err(ArrowError::NotYetImplemented(format!("values of type {other} cannot be read from CSV"))),
     })
 }
 
@@ -136,10 +136,10 @@ pub(crate) fn with_local_numbers(
     if !data_type.is_numeric() || !has_commas && thousands.is_none() {
         return column;
     }
-    Box::new(LocalNumbers { column, has_commas, thousands, text: Vec::new(), number: Vec::new() })
+    Box::new(LocalizedNumberColumn { column, has_commas, thousands, text: Vec::new(), number: Vec::new() })
 }
 
-struct LocalNumbers {
+struct LocalizedNumberColumn {
     column: Box<dyn TextColumn>,
     has_commas: bool,
     thousands: Option<u8>,
@@ -147,8 +147,8 @@ struct LocalNumbers {
     number: Vec<u8>,
 }
 
-impl TextColumn for LocalNumbers {
-    fn push(&mut self, text: &[u8]) -> Result<(), NoValue> {
+impl TextColumn for LocalizedNumberColumn {
+    fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue> {
         let decimal = if self.has_commas { b',' } else { b'.' };
         let has_thousands =
             self.thousands.is_some_and(|separator| without_thousands(text, separator, decimal, &mut self.text));
@@ -156,7 +156,7 @@ impl TextColumn for LocalNumbers {
         if !self.has_commas {
             return self.column.push(text);
         }
-        if with_point(text, &mut self.number) { self.column.push(&self.number) } else { Err(NoValue) }
+        if with_point(text, &mut self.number) { self.column.push(&self.number) } else { Err(InvalidValue) }
     }
 
     fn push_null(&mut self) {
@@ -177,7 +177,7 @@ fn primitive<P: ArrowPrimitiveType>(
     rows: usize,
     parse: impl Fn(&[u8]) -> Option<P::Native> + Send + 'static,
 ) -> Box<dyn TextColumn> {
-    Box::new(Primitives::<P, _> {
+    Box::new(PrimitiveColumn::<P, _> {
         values: Vec::with_capacity(rows),
         nulls: NullBufferBuilder::new(rows),
         rows,
@@ -236,7 +236,7 @@ fn short_integer(text: &[u8]) -> Option<i64> {
     Some(if negative { -value } else { value })
 }
 
-struct Primitives<P: ArrowPrimitiveType, F> {
+struct PrimitiveColumn<P: ArrowPrimitiveType, F> {
     values: Vec<P::Native>,
     nulls: NullBufferBuilder,
     rows: usize,
@@ -244,9 +244,9 @@ struct Primitives<P: ArrowPrimitiveType, F> {
     parse: F,
 }
 
-impl<P: ArrowPrimitiveType, F: Fn(&[u8]) -> Option<P::Native> + Send> TextColumn for Primitives<P, F> {
-    fn push(&mut self, text: &[u8]) -> Result<(), NoValue> {
-        self.values.push((self.parse)(text).ok_or(NoValue)?);
+impl<P: ArrowPrimitiveType, F: Fn(&[u8]) -> Option<P::Native> + Send> TextColumn for PrimitiveColumn<P, F> {
+    fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue> {
+        self.values.push((self.parse)(text).ok_or(InvalidValue)?);
         self.nulls.append_non_null();
         Ok(())
     }
@@ -270,19 +270,19 @@ impl<P: ArrowPrimitiveType, F: Fn(&[u8]) -> Option<P::Native> + Send> TextColumn
     }
 }
 
-struct Booleans {
+struct BooleanColumn {
     values: BooleanBufferBuilder,
     nulls: NullBufferBuilder,
 }
 
-impl TextColumn for Booleans {
-    fn push(&mut self, text: &[u8]) -> Result<(), NoValue> {
+impl TextColumn for BooleanColumn {
+    fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue> {
         let value = if text.eq_ignore_ascii_case(b"true") {
             true
         } else if text.eq_ignore_ascii_case(b"false") {
             false
         } else {
-            return Err(NoValue);
+            return Err(InvalidValue);
         };
         self.values.append(value);
         self.nulls.append_non_null();
@@ -307,13 +307,13 @@ impl TextColumn for Booleans {
 }
 
 /// A column without any text in its sample. It can only hold NULLs.
-struct Nulls {
+struct NullColumn {
     rows: usize,
 }
 
-impl TextColumn for Nulls {
-    fn push(&mut self, _: &[u8]) -> Result<(), NoValue> {
-        Err(NoValue)
+impl TextColumn for NullColumn {
+    fn push(&mut self, _: &[u8]) -> Result<(), InvalidValue> {
+        Err(InvalidValue)
     }
 
     fn push_null(&mut self) {
@@ -330,7 +330,7 @@ impl TextColumn for Nulls {
 }
 
 /// A column of strings. Their bytes are appended to one buffer, which is validated as UTF-8 at the end.
-struct Texts {
+struct StringColumn {
     bytes: Vec<u8>,
     offsets: Vec<i32>,
     nulls: NullBufferBuilder,
@@ -339,23 +339,23 @@ struct Texts {
     cast_to: Option<DataType>,
 }
 
-impl Texts {
-    fn new(rows: usize, cast_to: Option<DataType>) -> Texts {
+impl StringColumn {
+    fn new(rows: usize, cast_to: Option<DataType>) -> StringColumn {
         let mut offsets = Vec::with_capacity(rows + 1);
         offsets.push(0);
-        Texts { bytes: Vec::new(), offsets, nulls: NullBufferBuilder::new(rows), rows, cast_to }
+        StringColumn { bytes: Vec::new(), offsets, nulls: NullBufferBuilder::new(rows), rows, cast_to }
     }
 
-    fn end(&mut self) -> Result<(), NoValue> {
+    fn end(&mut self) -> Result<(), InvalidValue> {
         // Batches end long before their strings reach 2 GiB, so only a single string can be too large.
-        self.offsets.push(i32::try_from(self.bytes.len()).map_err(|_| NoValue)?);
+        self.offsets.push(i32::try_from(self.bytes.len()).map_err(|_| InvalidValue)?);
         self.nulls.append_non_null();
         Ok(())
     }
 }
 
-impl TextColumn for Texts {
-    fn push(&mut self, text: &[u8]) -> Result<(), NoValue> {
+impl TextColumn for StringColumn {
+    fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue> {
         self.bytes.extend_from_slice(text);
         self.end()
     }
@@ -366,7 +366,7 @@ impl TextColumn for Texts {
         field: &[u8],
         form: Form,
         _scratch: &mut Vec<u8>,
-    ) -> Result<(), NoValue> {
+    ) -> Result<(), InvalidValue> {
         splitter.unescape(field, form, &mut self.bytes);
         self.end()
     }
@@ -420,8 +420,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decimal_with_too_many_digits_is_no_value() {
-        let is_value = |text: &str| column(&DataType::Decimal128(20, 4), 1).unwrap().push(text.as_bytes()).is_ok();
+    fn a_decimal_with_too_many_digits_is_invalid() {
+        let is_value =
+            |text: &str| new_text_column(&DataType::Decimal128(20, 4), 1).unwrap().push(text.as_bytes()).is_ok();
         let long = "1".repeat(260);
         assert!(["1.5e+003", "-1e-300", &format!("001.{long}")].into_iter().all(is_value));
         assert!(!["1e65536", &long, &format!("0.{long}e0")].into_iter().any(is_value));

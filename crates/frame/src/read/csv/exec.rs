@@ -46,7 +46,7 @@ pub struct CsvScanExec {
 
 /// The encoded form of the plan.
 #[derive(Serialize, Deserialize)]
-struct Wire {
+struct EncodedScan {
     format: Format,
     /// The schema as Arrow IPC.
     schema: Vec<u8>,
@@ -86,7 +86,7 @@ impl CsvScanExec {
     }
 
     /// The same scan with an additional last column: the name of each row's file, which `input_file_name()` returns.
-    fn naming_files(&self) -> Result<CsvScanExec> {
+    fn with_file_name_column(&self) -> Result<CsvScanExec> {
         let columns = self.table.schema.fields().len();
         let mut schema = SchemaBuilder::from(self.table.schema.as_ref());
         schema.push(Field::new(FILE_NAME_COLUMN, DataType::Utf8, true));
@@ -159,7 +159,7 @@ impl CsvScanExec {
     pub fn encode(&self) -> Result<Vec<u8>> {
         let mut schema = Vec::new();
         StreamWriter::try_new(&mut schema, &self.table.schema)?.finish()?;
-        let wire = Wire {
+        let wire = EncodedScan {
             format: self.table.format.clone(),
             schema,
             file_columns: self.table.file_columns,
@@ -178,15 +178,15 @@ impl CsvScanExec {
     /// # Errors
     /// The bytes do not come from [`encode`](CsvScanExec::encode).
     pub fn decode(bytes: &[u8], _context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        let (mut wire, rest) =
-            postcard::take_from_bytes::<Wire>(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let (mut wire, rest) = postcard::take_from_bytes::<EncodedScan>(bytes)
+            .map_err(|error| DataFusionError::External(Box::new(error)))?;
         wire.format.is_strict = rest == [STRICT_MARK];
         let schema = Arc::new(try_schema_from_ipc_buffer(&wire.schema)?);
         let columns = schema.fields().len();
-        let out_of = |number: &usize| *number >= columns;
-        let parts_of =
+        let is_out_of_range = |number: &usize| *number >= columns;
+        let has_invalid_parts =
             wire.partitions.iter().flatten().any(|part| part.file >= wire.files.len() || part.start > part.end);
-        if wire.file_columns > columns || wire.projection.iter().flatten().any(out_of) || parts_of {
+        if wire.file_columns > columns || wire.projection.iter().flatten().any(is_out_of_range) || has_invalid_parts {
             return internal_err!("the encoding of a CSV scan is malformed");
         }
         let table = TableSpec { format: wire.format, schema, file_columns: wire.file_columns, files: wire.files };
@@ -244,11 +244,11 @@ impl ExecutionPlan for CsvScanExec {
 
     /// Adds the column of file names for `input_file_name()`, since only a scan knows them.
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let asks = |column: &ProjectionExpr| expr_references_scalar_udf::<InputFileNameFunc>(&column.expr);
-        if !projection.expr().iter().any(asks) {
+        let uses_file_name = |column: &ProjectionExpr| expr_references_scalar_udf::<InputFileNameFunc>(&column.expr);
+        if !projection.expr().iter().any(uses_file_name) {
             return Ok(None);
         }
-        let scan = self.naming_files()?;
+        let scan = self.with_file_name_column()?;
         let name: Arc<dyn PhysicalExpr> = Arc::new(Column::new(FILE_NAME_COLUMN, scan.schema().fields().len() - 1));
         let columns = projection.expr().iter().map(|column| {
             let expr = Arc::clone(&column.expr).transform_up(|expr| {

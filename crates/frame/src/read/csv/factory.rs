@@ -44,12 +44,12 @@ impl TableProviderFactory for CsvTableFactory {
         }
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the session's client has been shut down"))?;
-        let (mut options, theirs) = options(state, &command.options)?;
+        let (mut options, datafusion_options) = options(state, &command.options)?;
         (options.schema, options.partition_columns) = declared_columns(command)?;
         let is_declared = options.schema.is_some();
-        let format = Arc::new(CsvFormat::default().with_options(theirs));
-        match CsvTable::opened(&cluster, command.locations.clone(), options).await {
-            Ok(table) => Ok(Arc::new(table.declared(command, format))),
+        let format = Arc::new(CsvFormat::default().with_options(datafusion_options));
+        match CsvTable::try_open(&cluster, command.locations.clone(), options).await {
+            Ok(table) => Ok(Arc::new(table.with_declaration(command, format))),
             // No file exists yet, but rows can be inserted later.
             Err(CsvTableError::Files(FilesError::Nowhere { .. }) | CsvTableError::File(CsvError::NotFound { .. }))
                 if is_declared =>
@@ -62,24 +62,25 @@ impl TableProviderFactory for CsvTableFactory {
 }
 
 /// The options that DataFusion does not have.
-const OURS: [&str; 8] =
+const EXTRA_OPTIONS: [&str; 8] =
     ["on_bad_row", "nulls", "null_values", "union_by_name", "encoding", "decimal", "thousands", "types"];
 
 /// Parses the options of a statement, for our reader and for DataFusion's writer.
 pub(crate) fn options(state: &dyn Session, given: &HashMap<String, String>) -> Result<(CsvReadOptions, CsvOptions)> {
-    let is_ours = |name: &str| OURS.contains(&name.strip_prefix("format.").unwrap_or(name));
-    let (ours, theirs): (HashMap<String, String>, HashMap<String, String>) =
+    let is_ours = |name: &str| EXTRA_OPTIONS.contains(&name.strip_prefix("format.").unwrap_or(name));
+    let (ours, datafusion_options): (HashMap<String, String>, HashMap<String, String>) =
         given.clone().into_iter().partition(|(name, _)| is_ours(name));
     let mut table_options = state.default_table_options();
     table_options.set_config_format(ConfigFileType::CSV);
-    table_options.alter_with_string_hash_map(&theirs)?;
+    table_options.alter_with_string_hash_map(&datafusion_options)?;
     let mut options = CsvReadOptions::of(&table_options.csv, state.config_options().catalog.has_header)?;
-    options.find_delimiter = !theirs.contains_key("format.delimiter") && !theirs.contains_key("delimiter");
+    options.find_delimiter =
+        !datafusion_options.contains_key("format.delimiter") && !datafusion_options.contains_key("delimiter");
     for (name, value) in &ours {
         options.set(name, value)?;
     }
-    let theirs = CsvOptions { has_header: Some(options.has_header), ..table_options.csv };
-    Ok((options, theirs))
+    let datafusion_options = CsvOptions { has_header: Some(options.has_header), ..table_options.csv };
+    Ok((options, datafusion_options))
 }
 
 impl CsvReadOptions {
@@ -87,23 +88,23 @@ impl CsvReadOptions {
     ///
     /// # Errors
     /// An option is not supported here.
-    pub fn of(theirs: &CsvOptions, has_header: bool) -> Result<CsvReadOptions> {
+    pub fn of(datafusion_options: &CsvOptions, has_header: bool) -> Result<CsvReadOptions> {
         let default = CsvReadOptions::default();
-        if theirs.null_regex.is_some() {
+        if datafusion_options.null_regex.is_some() {
             return plan_err!("null_regex is not supported; name the strings that are NULL in the option nulls");
         }
-        if theirs.terminator.is_some_and(|end| !matches!(end, b'\n' | b'\r')) {
+        if datafusion_options.terminator.is_some_and(|end| !matches!(end, b'\n' | b'\r')) {
             return plan_err!("the terminator may be a newline or a carriage return: records end with either, or both");
         }
-        let compression = theirs.compression.is_compressed().then(|| theirs.compression.into());
+        let compression = datafusion_options.compression.is_compressed().then(|| datafusion_options.compression.into());
         Ok(CsvReadOptions {
-            has_header: theirs.has_header.unwrap_or(has_header),
-            delimiter: theirs.delimiter,
-            quote: theirs.quote,
-            escape: theirs.escape,
-            comment: theirs.comment,
-            schema_infer_max_rec: theirs.schema_infer_max_rec.unwrap_or(default.schema_infer_max_rec),
-            truncated_rows: theirs.truncated_rows.unwrap_or(false),
+            has_header: datafusion_options.has_header.unwrap_or(has_header),
+            delimiter: datafusion_options.delimiter,
+            quote: datafusion_options.quote,
+            escape: datafusion_options.escape,
+            comment: datafusion_options.comment,
+            schema_infer_max_rec: datafusion_options.schema_infer_max_rec.unwrap_or(default.schema_infer_max_rec),
+            truncated_rows: datafusion_options.truncated_rows.unwrap_or(false),
             compression,
             ..default
         })

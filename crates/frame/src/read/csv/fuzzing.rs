@@ -4,9 +4,9 @@ use datafusion::arrow::datatypes::DataType;
 use starling_files::csv_parse::Dialect;
 use starling_fuzzing::decoder;
 
-use super::columns::column;
+use super::columns::new_text_column;
 use super::stray_quotes::QuoteChecker;
-use super::value_types::kind_of;
+use super::value_types::infer_value_type;
 
 decoder!(
     csv_field,
@@ -31,11 +31,11 @@ fn csv_field(bytes: &[u8]) {
         return;
     }
     let text = String::from_utf8_lossy(bytes);
-    let inferred = kind_of(&text).keeping_digits(&text).data_type();
+    let inferred = infer_value_type(&text).keeping_digits(&text).data_type();
     for data_type in [inferred, DataType::Int32, DataType::Float64, DataType::Decimal128(20, 4), DataType::Date32] {
-        let Ok(mut column) = column(&data_type, 1) else { continue };
-        if column.push(bytes).is_ok() {
-            drop(column.finish());
+        let Ok(mut new_text_column) = new_text_column(&data_type, 1) else { continue };
+        if new_text_column.push(bytes).is_ok() {
+            drop(new_text_column.finish());
         }
     }
 }

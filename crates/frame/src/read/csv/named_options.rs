@@ -26,12 +26,12 @@ impl CsvReadOptions {
     /// [`CsvTableError::Option`] if the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<bool, CsvTableError> {
         let name = name.strip_prefix("format.").unwrap_or(name);
-        let refused = |expected| CsvTableError::Option { name: name.to_owned(), value: value.to_owned(), expected };
-        let character = || character(value).ok_or_else(|| refused("one ASCII character"));
+        let to_error = |expected| CsvTableError::Option { name: name.to_owned(), value: value.to_owned(), expected };
+        let character = || character(value).ok_or_else(|| to_error("one ASCII character"));
         let is_true = || match value.to_ascii_lowercase().as_str() {
             "true" => Ok(true),
             "false" => Ok(false),
-            _ => Err(refused("true or false")),
+            _ => Err(to_error("true or false")),
         };
         match name {
             "delimiter" => {
@@ -43,29 +43,29 @@ impl CsvReadOptions {
             "comment" => self.comment = Some(character()?),
             "decimal" => match value {
                 "." | "," => self.decimal = Some(character()?),
-                _ => return Err(refused("a point or a comma")),
+                _ => return Err(to_error("a point or a comma")),
             },
             "thousands" => match value {
                 "." | "," | " " | "'" => self.thousands = Some(character()?),
-                _ => return Err(refused("a comma, a point, a space or an apostrophe")),
+                _ => return Err(to_error("a comma, a point, a space or an apostrophe")),
             },
             "encoding" => self.encoding = Some(value.to_owned()),
             "nulls" | "null_values" => self.null_values = value.split(',').map(str::to_owned).collect(),
             "types" => {
                 self.types = types(value)
-                    .ok_or_else(|| refused("names of columns, each with a type: zip text, price double"))?;
+                    .ok_or_else(|| to_error("names of columns, each with a type: zip text, price double"))?;
             }
             "has_header" => self.has_header = is_true()?,
             "truncated_rows" => self.truncated_rows = is_true()?,
             "union_by_name" => self.union_by_name = is_true()?,
             "schema_infer_max_rec" => {
-                self.schema_infer_max_rec = value.parse().map_err(|_| refused("a number of records"))?;
+                self.schema_infer_max_rec = value.parse().map_err(|_| to_error("a number of records"))?;
             }
             "on_bad_row" => {
                 self.on_bad_row = match value.to_ascii_lowercase().as_str() {
                     "fail" => OnBadRow::Fail,
                     "skip" => OnBadRow::Skip,
-                    _ => return Err(refused("fail or skip")),
+                    _ => return Err(to_error("fail or skip")),
                 };
             }
             _ => return Ok(false),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CsvTableError;
 
-use super::type_inference::{Decimals, Numerals};
+use super::type_inference::{DecimalSeparator, NumberFormat};
 pub use starling_bag::csv_files::OnBadRow;
 use starling_files::csv_parse::{ENCODING_NAMES, Encoding, Given, Marks};
 
@@ -167,13 +167,13 @@ impl Format {
     }
 
     /// The number format of a file with this delimiter.
-    pub(super) fn numerals(&self, delimiter: u8) -> Numerals {
+    pub(super) fn number_format(&self, delimiter: u8) -> NumberFormat {
         let decimals = match (self.decimal, self.thousands) {
-            (Some(b','), _) | (None, Some(b'.')) => Decimals::Comma,
-            (None, None | Some(b' ' | b'\'')) if delimiter != b',' => Decimals::Found,
-            _ => Decimals::Point,
+            (Some(b','), _) | (None, Some(b'.')) => DecimalSeparator::Comma,
+            (None, None | Some(b' ' | b'\'')) if delimiter != b',' => DecimalSeparator::Inferred,
+            _ => DecimalSeparator::Point,
         };
-        Numerals { decimals, thousands: self.thousands }
+        NumberFormat { decimals, thousands: self.thousands }
     }
 
     pub(super) fn marks(&self) -> Marks {

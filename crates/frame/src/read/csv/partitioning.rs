@@ -14,7 +14,7 @@ use starling_files::csv_parse::{Dialect, Encoding};
 
 /// The location and version of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum FilePlace {
+pub(super) enum FileLocation {
     /// On the disk of the node that reads it.
     Local(FileStamp),
     /// In an object store.
@@ -33,30 +33,30 @@ pub(super) struct RemoteObject {
     pub(super) etag: Option<String>,
 }
 
-impl FilePlace {
+impl FileLocation {
     /// The path or URL that the user knows.
     pub(super) fn name(&self) -> String {
         match self {
-            FilePlace::Local(stamp) => stamp.path.clone(),
-            FilePlace::Remote(object) => format!("{}{}", object.store, object.path),
+            FileLocation::Local(stamp) => stamp.path.clone(),
+            FileLocation::Remote(object) => format!("{}{}", object.store, object.path),
         }
     }
 
     /// DataFusion's name: the path in the file's store.
     pub(super) fn location(&self) -> String {
         match self {
-            FilePlace::Local(stamp) => match Path::from_absolute_path(&stamp.path) {
+            FileLocation::Local(stamp) => match Path::from_absolute_path(&stamp.path) {
                 Ok(path) => path.to_string(),
                 Err(_) => stamp.path.trim_start_matches('/').to_owned(),
             },
-            FilePlace::Remote(object) => object.path.clone(),
+            FileLocation::Remote(object) => object.path.clone(),
         }
     }
 
     pub(super) fn len(&self) -> u64 {
         match self {
-            FilePlace::Local(stamp) => stamp.len,
-            FilePlace::Remote(object) => object.len,
+            FileLocation::Local(stamp) => stamp.len,
+            FileLocation::Remote(object) => object.len,
         }
     }
 }
@@ -64,7 +64,7 @@ impl FilePlace {
 /// A file of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableFile {
-    pub(super) place: FilePlace,
+    pub(super) place: FileLocation,
     pub(super) compression: Compression,
     /// The syntax of the file.
     pub(super) dialect: Dialect,
@@ -135,7 +135,7 @@ impl TableSpec {
 
 /// Converts a value from a path to its column's type.
 pub(super) fn partition_value(
-    place: &FilePlace,
+    place: &FileLocation,
     column: &str,
     data_type: &datafusion::arrow::datatypes::DataType,
     value: Option<String>,
@@ -151,7 +151,10 @@ pub(super) fn partition_value(
 
 /// Distributes pieces to up to `count` partitions, in order and with about the same number of bytes. Adjacent pieces of
 /// a file become one part.
-pub(super) fn deal(pieces: impl IntoIterator<Item = FilePart> + Clone, count: usize) -> Vec<Vec<FilePart>> {
+pub(super) fn distribute_ranges(
+    pieces: impl IntoIterator<Item = FilePart> + Clone,
+    count: usize,
+) -> Vec<Vec<FilePart>> {
     let total: u128 = pieces.clone().into_iter().map(|piece| u128::from(piece.nbytes())).sum();
     let mut partitions: Vec<Vec<FilePart>> = vec![Vec::new(); count.max(1)];
     let mut before = 0_u128;

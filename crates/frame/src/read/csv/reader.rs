@@ -1,6 +1,6 @@
 //! Parses the bytes of a range into Arrow batches.
 //!
-//! The caller fills [`BatchReader::room`] and polls for the next batch. Only projected fields are copied from that
+//! The caller fills [`BatchReader::buffer_space`] and polls for the next batch. Only projected fields are copied from that
 //! buffer into columns. This module does no I/O.
 
 use std::ops::Range;
@@ -12,7 +12,7 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
 use memchr::{memchr_iter, memmem};
 
-use super::columns::{TextColumn, TextColumnError, column, with_local_numbers};
+use super::columns::{TextColumn, TextColumnError, new_text_column, with_local_numbers};
 use super::options::{Format, OnBadRow};
 use super::row_error::{RowFault, RowFaultKind};
 use super::strict::{StrictFields, is_blank_line};
@@ -44,7 +44,7 @@ pub(super) enum BatchProgress {
 }
 
 /// True if a string means NULL, perhaps with spaces around it.
-fn is_named(null_values: &[Vec<u8>], text: &[u8]) -> bool {
+fn is_null_value(null_values: &[Vec<u8>], text: &[u8]) -> bool {
     null_values.iter().any(|null| null == text || null == text.trim_ascii())
 }
 
@@ -52,7 +52,7 @@ fn is_named(null_values: &[Vec<u8>], text: &[u8]) -> bool {
 fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
     let Ok(text) = std::str::from_utf8(text) else { return false };
     let spelled = respelled(text);
-    if spelled.is_empty() || is_named(null_values, spelled.as_bytes()) {
+    if spelled.is_empty() || is_null_value(null_values, spelled.as_bytes()) {
         column.push_null();
         return true;
     }
@@ -109,18 +109,23 @@ pub(super) struct BatchReaderConfig<'a> {
 }
 
 impl BatchReader {
-    pub(super) fn new(reading: BatchReaderConfig<'_>, buffer: Vec<u8>) -> Result<BatchReader, ArrowError> {
-        let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = reading;
+    pub(super) fn new(config: BatchReaderConfig<'_>, buffer: Vec<u8>) -> Result<BatchReader, ArrowError> {
+        let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = config;
         // A small limit needs little capacity.
-        let rows = batch_size.min(reading.limit).min(8192);
+        let rows = batch_size.min(config.limit).min(8192);
         let (mut columns, mut outputs, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
         for (number, origin) in origins.iter().enumerate() {
-            if let ColumnOrigin::File(place) = origin {
+            if let ColumnOrigin::File(file_column) = origin {
                 let data_type = schema.field(number).data_type();
-                let has_commas = reading.commas.contains(place);
-                columns.push(with_local_numbers(column(data_type, rows)?, data_type, has_commas, format.thousands));
+                let has_commas = config.commas.contains(file_column);
+                columns.push(with_local_numbers(
+                    new_text_column(data_type, rows)?,
+                    data_type,
+                    has_commas,
+                    format.thousands,
+                ));
                 outputs.push(number);
-                wanted.push(*place);
+                wanted.push(*file_column);
             }
         }
         let types = outputs.iter().map(|output| schema.field(*output).data_type());
@@ -131,7 +136,7 @@ impl BatchReader {
             null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
             skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
             truncated_rows: format.truncated_rows,
-            expected: reading.columns,
+            expected: config.columns,
             marks: dialect.marks,
             schema,
             origins,
@@ -139,16 +144,16 @@ impl BatchReader {
             outputs,
             row_offsets: Vec::with_capacity(rows),
             batch_size: batch_size.max(1),
-            limit: reading.limit,
+            limit: config.limit,
             scratch: Vec::new(),
             offset,
-            lines: reading.counts_lines.then_some(0),
+            lines: config.counts_lines.then_some(0),
             bad_rows: 0,
         })
     }
 
     /// The buffer for the next bytes.
-    pub(super) fn room(&mut self) -> &mut [u8] {
+    pub(super) fn buffer_space(&mut self) -> &mut [u8] {
         let consumed = self.records.consumed();
         if let Some(lines) = &mut self.lines {
             *lines += memchr_iter(b'\n', consumed).count() as u64;
@@ -229,7 +234,7 @@ impl BatchReader {
         let late_quote = [self.marks.delimiter, b' ', self.marks.quote];
         let has_late_quote = memmem::find(&self.records.text()[bytes.clone()], &late_quote).is_some();
         let kind = match kind {
-            RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::LateQuote,
+            RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::SpaceBeforeQuote,
             kind => kind,
         };
         Err(self.fault(bytes.start, kind))
@@ -251,7 +256,7 @@ impl BatchReader {
             }
             let field = &bytes[span.start..span.end];
             let pushed = if span.form == Form::Plain {
-                if field.is_empty() || is_named(&self.null_values, field) {
+                if field.is_empty() || is_null_value(&self.null_values, field) {
                     column.push_null();
                     continue;
                 }
@@ -261,7 +266,7 @@ impl BatchReader {
             } else {
                 self.scratch.clear();
                 splitter.unescape(field, span.form, &mut self.scratch);
-                if is_named(&self.null_values, &self.scratch) {
+                if is_null_value(&self.null_values, &self.scratch) {
                     column.push_null();
                     continue;
                 }

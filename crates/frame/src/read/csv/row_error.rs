@@ -24,7 +24,7 @@ pub(super) enum RowFaultKind {
         found: usize,
     },
     /// The field count is wrong because a quote follows a space, and so does not open a quoted field.
-    LateQuote,
+    SpaceBeforeQuote,
     Value {
         column: usize,
         text: String,
@@ -48,7 +48,7 @@ impl RowFault {
         match self.kind {
             RowFaultKind::Unclosed => CsvError::Unclosed { path, line }.into(),
             RowFaultKind::FieldCount { expected, found } => CsvError::FieldCount { path, line, expected, found }.into(),
-            RowFaultKind::LateQuote => {
+            RowFaultKind::SpaceBeforeQuote => {
                 let message = "a space is between a separator and a quote, so the field is not quoted; remove such \
                                spaces from the file";
                 CsvError::Row { path, line, message: message.to_owned() }.into()

@@ -25,8 +25,8 @@ impl TableColumns {
     pub(super) fn project(self, kept: &[usize]) -> TableColumns {
         let fields: Vec<_> = kept.iter().map(|index| Arc::clone(&self.schema.fields()[*index])).collect();
         let mappings = self.mappings.iter().map(|mapping| {
-            unless_same(
-                kept.iter().map(|index| mapping.as_ref().map_or(Some(*index), |places| places[*index])).collect(),
+            unless_identity(
+                kept.iter().map(|index| mapping.as_ref().map_or(Some(*index), |indices| indices[*index])).collect(),
             )
         });
         let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
@@ -35,7 +35,7 @@ impl TableColumns {
 }
 
 /// The columns of a table of these files. Warnings are added to `notes`.
-pub(super) fn columns(
+pub(super) fn merge_columns(
     found: &[FoundCsvFile],
     samples: &[Sample],
     options: &CsvReadOptions,
@@ -43,25 +43,25 @@ pub(super) fn columns(
 ) -> Result<TableColumns, CsvTableError> {
     let schema = match &options.schema {
         Some(schema) if !options.union_by_name || !options.has_header => {
-            return in_order(found, samples, schema, options.has_header);
+            return map_by_position(found, samples, schema, options.has_header);
         }
         Some(schema) => Arc::clone(schema),
-        None => Arc::new(inferred(found, samples, options, notes)?),
+        None => Arc::new(infer_merged_schema(found, samples, options, notes)?),
     };
     let mapping = |sample: &Sample| {
         let place = |field: &Arc<Field>| sample.columns.iter().position(|(name, _)| name == field.name());
-        unless_same(schema.fields().iter().map(place).collect())
+        unless_identity(schema.fields().iter().map(place).collect())
     };
     Ok(TableColumns { mappings: samples.iter().map(mapping).collect(), schema })
 }
 
-fn unless_same(mapping: Vec<Option<usize>>) -> Option<Vec<Option<usize>>> {
+fn unless_identity(mapping: Vec<Option<usize>>) -> Option<Vec<Option<usize>>> {
     let is_same = mapping.iter().enumerate().all(|(number, place)| *place == Some(number));
     (!is_same).then_some(mapping)
 }
 
 /// Maps a schema's columns by their position in the first file, ignoring their names.
-fn in_order(
+fn map_by_position(
     found: &[FoundCsvFile],
     samples: &[Sample],
     schema: &SchemaRef,
@@ -78,25 +78,25 @@ fn in_order(
             return Err(CsvTableError::ColumnCount { path: file.place.name(), expected, found: count });
         }
         let place = |(name, _): &(String, InferredType)| sample.columns.iter().position(|(other, _)| other == name);
-        let places: Option<Vec<usize>> = first.iter().take(expected).map(place).collect();
-        let places = places.filter(|_| has_header).map(|places| places.into_iter().map(Some).collect());
-        mappings.push(places.and_then(unless_same));
+        let indices: Option<Vec<usize>> = first.iter().take(expected).map(place).collect();
+        let indices = indices.filter(|_| has_header).map(|indices| indices.into_iter().map(Some).collect());
+        mappings.push(indices.and_then(unless_identity));
     }
     Ok(TableColumns { schema: Arc::clone(schema), mappings })
 }
 
 /// Infers the columns of the files, in the order in which they first appear.
-fn inferred(
+fn infer_merged_schema(
     found: &[FoundCsvFile],
     samples: &[Sample],
     options: &CsvReadOptions,
     notes: &mut Vec<String>,
 ) -> Result<Schema, CsvTableError> {
     let mut table: Vec<(String, InferredType, usize)> = Vec::new();
-    let mut places: HashMap<&str, usize> = HashMap::new();
+    let mut indices: HashMap<&str, usize> = HashMap::new();
     for (number, sample) in samples.iter().enumerate() {
         let path = || found.get(number).map_or_else(String::new, |file| file.place.name());
-        let is_other = |(name, _): &(String, InferredType)| !places.contains_key(name.as_str());
+        let is_other = |(name, _): &(String, InferredType)| !indices.contains_key(name.as_str());
         if number > 0 && !options.union_by_name && sample.columns.iter().all(is_other) {
             return Err(CsvTableError::Columns {
                 path: path(),
@@ -106,8 +106,8 @@ fn inferred(
             });
         }
         for (name, kind) in &sample.columns {
-            let Some((_, merged, first)) = places.get(name.as_str()).and_then(|place| table.get_mut(*place)) else {
-                places.insert(name, table.len());
+            let Some((_, merged, first)) = indices.get(name.as_str()).and_then(|place| table.get_mut(*place)) else {
+                indices.insert(name, table.len());
                 table.push((name.clone(), *kind, number));
                 continue;
             };
@@ -138,7 +138,7 @@ fn inferred(
             (None, kind) => kind.data_type(),
         }
     };
-    if let Some((column, _)) = options.types.iter().find(|(column, _)| !places.contains_key(column.as_str())) {
+    if let Some((column, _)) = options.types.iter().find(|(column, _)| !indices.contains_key(column.as_str())) {
         let known = table.into_iter().map(|(name, ..)| name).collect();
         return Err(CsvTableError::NoColumn { column: column.clone(), known });
     }

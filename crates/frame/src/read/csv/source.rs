@@ -22,11 +22,11 @@ use object_store::{GetOptions, GetRange, ObjectStore};
 
 use super::CsvTableError;
 use super::options::Compression;
-use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec};
+use super::partitioning::{FileLocation, FilePart, RemoteObject, TableFile, TableSpec};
 use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
 use super::row_error::RowFault;
 use crate::read::decompress;
-use crate::read::utf8::in_utf8;
+use crate::read::utf8::transcode_to_utf8;
 use starling_bag::csv_files::{CsvError, FileStamp};
 
 /// One partition of a scan.
@@ -136,8 +136,8 @@ impl PartitionReader {
         let Some(file) = table.files.get(part.file) else { return Ok(false) };
         let is_whole = !file.is_text();
         let input = match &file.place {
-            FilePlace::Local(stamp) => open_local(stamp, file, part)?,
-            FilePlace::Remote(object) => open_remote(&self.context, object, file, part).await?,
+            FileLocation::Local(stamp) => open_local(stamp, file, part)?,
+            FileLocation::Remote(object) => open_remote(&self.context, object, file, part).await?,
         };
         let reading = BatchReaderConfig {
             format: &table.format,
@@ -158,7 +158,7 @@ impl PartitionReader {
 
     fn close(&mut self) -> Result<()> {
         let Some(open) = self.open.take() else { return Ok(()) };
-        if let Some(TableFile { place: FilePlace::Local(stamp), .. }) = self.scan.table.files.get(open.file)
+        if let Some(TableFile { place: FileLocation::Local(stamp), .. }) = self.scan.table.files.get(open.file)
             && let PartInput::Plain(_, file) | PartInput::Streamed(_, _, file) = &open.input
         {
             stamp.check(file).map_err(CsvTableError::from)?;
@@ -173,13 +173,13 @@ impl PartitionReader {
             return DataFusionError::Internal("a CSV scan has no file with this index".to_owned());
         };
         let line = match &file.place {
-            FilePlace::Local(stamp) => match stamp.open(0, 0) {
+            FileLocation::Local(stamp) => match stamp.open(0, 0) {
                 Err(changed) => return CsvTableError::from(changed).into(),
                 Ok(_) if file.is_text() => stamp.line_at(fault.offset),
                 Ok(_) => fault.line + 1,
             },
-            FilePlace::Remote(object) if file.is_text() => remote_line_at(&self.context, object, fault.offset).await,
-            FilePlace::Remote(_) => fault.line + 1,
+            FileLocation::Remote(object) if file.is_text() => remote_line_at(&self.context, object, fault.offset).await,
+            FileLocation::Remote(_) => fault.line + 1,
         };
         let column = |number: usize| {
             let field = self.scan.schema.field(number);
@@ -193,11 +193,11 @@ impl OpenPart {
     /// Reads more bytes into the batch reader's buffer.
     async fn fill(&mut self, table: &TableSpec) -> Result<usize> {
         let nbytes = match &mut self.input {
-            PartInput::Plain(input, _) => read(input, self.rows.room()),
-            PartInput::Streamed(compression, input, _) => match read(input, self.rows.room()) {
+            PartInput::Plain(input, _) => read_retrying(input, self.rows.buffer_space()),
+            PartInput::Streamed(compression, input, _) => match read_retrying(input, self.rows.buffer_space()) {
                 Err(source) => {
                     let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
-                    return Err(decompress::failed(compression.file_type(), &path, source));
+                    return Err(decompress::decompression_error(compression.file_type(), &path, source));
                 }
                 nbytes => nbytes,
             },
@@ -208,9 +208,9 @@ impl OpenPart {
                         None => break,
                     }
                 }
-                let room = self.rows.room();
-                let nbytes = piece.len().min(room.len());
-                piece.copy_to_slice(&mut room[..nbytes]);
+                let buffer_space = self.rows.buffer_space();
+                let nbytes = piece.len().min(buffer_space.len());
+                piece.copy_to_slice(&mut buffer_space[..nbytes]);
                 Ok(nbytes)
             }
         };
@@ -223,9 +223,9 @@ impl OpenPart {
     }
 }
 
-fn read(input: &mut impl Read, room: &mut [u8]) -> io::Result<usize> {
+fn read_retrying(input: &mut impl Read, buffer_space: &mut [u8]) -> io::Result<usize> {
     loop {
-        match input.read(room) {
+        match input.read(buffer_space) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             outcome => return outcome,
         }
@@ -240,7 +240,7 @@ fn open_local(stamp: &FileStamp, table_file: &TableFile, part: FilePart) -> Resu
         return Ok(PartInput::Plain(input, file));
     }
     let compression = table_file.compression;
-    let unpacked = decompress::unpack(compression.file_type(), &stamp.path, input)?;
+    let unpacked = decompress::decompress_reader(compression.file_type(), &stamp.path, input)?;
     Ok(PartInput::Streamed(compression, table_file.dialect.encoding.text(unpacked), file))
 }
 
@@ -251,47 +251,47 @@ async fn open_remote(
     part: FilePart,
 ) -> Result<PartInput> {
     let range = if file.is_text() { Some(part.start..part.end) } else { None };
-    let bytes = get(context, object, range).await?;
+    let bytes = read_object(context, object, range).await?;
     let name = format!("{}{}", object.store, object.path);
-    let bytes = decompress::unpack_stream(file.compression.file_type(), name, bytes)?;
-    Ok(PartInput::Remote(in_utf8(file.dialect.encoding.transcoder(), bytes), Bytes::new()))
+    let bytes = decompress::decompress_stream(file.compression.file_type(), name, bytes)?;
+    Ok(PartInput::Remote(transcode_to_utf8(file.dialect.encoding.transcoder(), bytes), Bytes::new()))
 }
 
 /// Reads an object. Fails if it has changed.
-pub(super) async fn get(
+pub(super) async fn read_object(
     context: &TaskContext,
     object: &RemoteObject,
     range: Option<std::ops::Range<u64>>,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
-    let store = store(context, object)?;
-    get_from(store, object, range).await
+    let store = object_store_of(context, object)?;
+    read_object_from(store, object, range).await
 }
 
-fn store(context: &TaskContext, object: &RemoteObject) -> Result<Arc<dyn ObjectStore>> {
+fn object_store_of(context: &TaskContext, object: &RemoteObject) -> Result<Arc<dyn ObjectStore>> {
     context.runtime_env().object_store(ObjectStoreUrl::parse(&object.store)?)
 }
 
 /// Reads an object from `store`. Fails if it has changed.
-pub(super) async fn get_from(
+pub(super) async fn read_object_from(
     store: Arc<dyn ObjectStore>,
     object: &RemoteObject,
     range: Option<std::ops::Range<u64>>,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     let name = format!("{}{}", object.store, object.path);
-    let refused = |error: object_store::Error, name: String| -> DataFusionError {
+    let to_error = |error: object_store::Error, name: String| -> DataFusionError {
         match error {
             object_store::Error::Precondition { .. } => CsvTableError::from(CsvError::Changed { path: name }).into(),
             error => CsvTableError::Store { url: name, source: error.into() }.into(),
         }
     };
-    let path = Path::parse(&object.path).map_err(|error| refused(error.into(), name.clone()))?;
+    let path = Path::parse(&object.path).map_err(|error| to_error(error.into(), name.clone()))?;
     let options =
         GetOptions { range: range.map(GetRange::Bounded), if_match: object.etag.clone(), ..GetOptions::default() };
-    let got = store.get_opts(&path, options).await.map_err(|error| refused(error, name.clone()))?;
+    let got = store.get_opts(&path, options).await.map_err(|error| to_error(error, name.clone()))?;
     if got.meta.size != object.len {
         return Err(CsvTableError::from(CsvError::Changed { path: name }).into());
     }
-    Ok(got.into_stream().map_err(move |error| refused(error, name.clone())).boxed())
+    Ok(got.into_stream().map_err(move |error| to_error(error, name.clone())).boxed())
 }
 
 /// The physical line of the byte at `offset`, counted from 1. It reads the object up to there, so call it only for
@@ -299,7 +299,7 @@ pub(super) async fn get_from(
 async fn remote_line_at(context: &TaskContext, object: &RemoteObject, offset: u64) -> u64 {
     let mut lines = 1;
     if offset > 0
-        && let Ok(mut pieces) = get(context, object, Some(0..offset)).await
+        && let Ok(mut pieces) = read_object(context, object, Some(0..offset)).await
     {
         while let Ok(Some(piece)) = pieces.try_next().await {
             lines += memchr_iter(b'\n', &piece).count() as u64;

@@ -7,7 +7,7 @@ use csv::ByteRecord;
 use memchr::{memchr, memchr_iter, memchr2};
 use starling_files::csv_parse::{Dialect, Marks};
 
-use super::value_types::{InferredType, kind_of};
+use super::value_types::{InferredType, infer_value_type};
 
 /// The number of bytes that are checked after the sample, which has no records if the user gives a schema.
 const AFTER_SAMPLE_BYTES: u64 = 1 << 20;
@@ -113,7 +113,7 @@ pub(super) enum QuotedNewlines {
 
 impl QuotedNewlines {
     /// Adds the record that begins in this line.
-    pub(super) fn see(&mut self, record: &ByteRecord, delimiter: u8, line: u64) {
+    pub(super) fn observe(&mut self, record: &ByteRecord, delimiter: u8, line: u64) {
         if *self == QuotedNewlines::AreText || memchr(b'\n', record.as_slice()).is_none() {
             return;
         }
@@ -130,7 +130,7 @@ fn looks_like_rows(record: &ByteRecord, delimiter: u8) -> bool {
     let text = record.iter().collect::<Vec<_>>().join(&delimiter);
     let shape = |line: &[u8]| {
         let mut fields = line.split(|byte| *byte == delimiter);
-        (kind_of(&String::from_utf8_lossy(fields.next().unwrap_or_default())), 1 + fields.count())
+        (infer_value_type(&String::from_utf8_lossy(fields.next().unwrap_or_default())), 1 + fields.count())
     };
     let (first_type, _) = shape(&text);
     // Lines of prose often have one comma.

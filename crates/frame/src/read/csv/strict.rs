@@ -6,7 +6,7 @@ use memchr::memchr;
 use starling_bag::csv_files::CsvError;
 use starling_files::csv_parse::{Dialect, Encoding};
 
-use super::columns::{NoValue, TextColumn};
+use super::columns::{InvalidValue, TextColumn};
 use super::options::Format;
 use super::tasks::Sample;
 
@@ -75,13 +75,13 @@ impl StrictFields {
 
     /// Appends an unescaped field to `column`, which has this index among those that are read.
     #[inline]
-    pub(super) fn push(&mut self, index: usize, column: &mut dyn TextColumn, text: &[u8]) -> Result<(), NoValue> {
+    pub(super) fn push(&mut self, index: usize, column: &mut dyn TextColumn, text: &[u8]) -> Result<(), InvalidValue> {
         let (byte, bit) = filter_entry(text);
         if self.null_lengths[byte] & bit != 0 && self.nulls.iter().any(|null| null == text) {
             column.push_null();
             return Ok(());
         }
-        if self.checks[index].accepts(text) { column.push(text) } else { Err(NoValue) }
+        if self.checks[index].accepts(text) { column.push(text) } else { Err(InvalidValue) }
     }
 }
 

@@ -26,20 +26,22 @@ use starling_runtime::task::Call;
 use starling_frame_common::FrameError;
 
 use super::CsvTableError;
-use super::boundaries::{Cuts, cuts};
+use super::boundaries::{SplitPoints, find_split_points};
 use super::exec::CsvScanExec;
 use super::options::{Compression, CsvReadOptions, Format};
-use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};
+use super::partitioning::{
+    FileLocation, FilePart, RemoteObject, TableFile, TableSpec, distribute_ranges, partition_value,
+};
 use super::sample_cache::{CACHED_BYTES_MIN, SampleCache, SampleKey, fingerprint_file};
 use super::schema_merge;
 use super::source;
 use super::strict;
 use super::tasks::{self, Sample};
-use crate::files::together;
+use crate::files::group_by_placement;
 use crate::read::decompress;
 use crate::read::hive::{self, PartitionPath};
 use crate::read::tables::{
-    Declaration, ExactFile, Insertion, as_declared, is_hidden, list, relative_path, string_columns,
+    Declaration, ExactFile, Insertion, as_declared, is_hidden, list_location, relative_path, string_columns,
 };
 use crate::session::Frames;
 use starling_bag::csv_files::{CsvError, FileStamp};
@@ -50,7 +52,7 @@ use starling_files::paths::absolute;
 const FILES_AT_ONCE: usize = 64;
 
 /// With a limit of up to this many rows, a query reads the files from their start, unsplit and in one partition.
-const ROWS_FEW: usize = 10_000;
+const SMALL_LIMIT_ROWS: usize = 10_000;
 
 /// A table of CSV files.
 pub struct CsvTable {
@@ -89,10 +91,10 @@ impl CsvTable {
         paths: Vec<String>,
         options: CsvReadOptions,
     ) -> Result<Arc<CsvTable>, FrameError> {
-        Ok(Arc::new(CsvTable::opened(cluster, paths, options).await?))
+        Ok(Arc::new(CsvTable::try_open(cluster, paths, options).await?))
     }
 
-    pub(super) async fn opened(
+    pub(super) async fn try_open(
         cluster: &Cluster,
         paths: Vec<String>,
         options: CsvReadOptions,
@@ -164,7 +166,7 @@ impl CsvTable {
     }
 
     /// The table as this statement declares it.
-    pub(super) fn declared(self, command: &CreateExternalTable, format: Arc<dyn FileFormat>) -> CsvTable {
+    pub(super) fn with_declaration(self, command: &CreateExternalTable, format: Arc<dyn FileFormat>) -> CsvTable {
         let schema = Arc::new(Schema::new(as_declared(command, self.schema.fields())));
         CsvTable { declaration: Declaration::of(command), inserted: Some((format, schema)), ..self }
     }
@@ -192,7 +194,7 @@ impl CsvTable {
         let is_given = |column: &String| options.types.iter().any(|(name, _)| name == column);
         let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_given(column));
         let mut notes: Vec<String> = notes.map(|(_, note)| note.clone()).collect();
-        let columns = schema_merge::columns(&found, &samples, options, &mut notes)?;
+        let columns = schema_merge::merge_columns(&found, &samples, options, &mut notes)?;
         let mut partition_columns = partition_columns(&found, options)?;
         let paths: Vec<PartitionPath> = found.iter().map(|file| file.partitions.clone()).collect();
         let read = hive::resolve_stored(&columns.schema, &mut partition_columns, &paths);
@@ -239,7 +241,7 @@ impl CsvTable {
     }
 
     /// The table's files. They are searched again if rows may have been inserted.
-    async fn spec_now(&self, cluster: &Cluster) -> Result<Arc<TableSpec>> {
+    async fn current_spec(&self, cluster: &Cluster) -> Result<Arc<TableSpec>> {
         if !self.is_written.load(Ordering::Relaxed) {
             return Ok(self.spec());
         }
@@ -252,15 +254,15 @@ impl CsvTable {
     /// The location to which inserted rows go.
     fn url(&self) -> Result<ListingTableUrl> {
         let [path] = &self.paths[..] else {
-            return plan_err!("rows can be inserted into a table of one directory, and this one has several locations");
+            return plan_err!("cannot insert into a table with several locations: use a table of one directory");
         };
         if path.contains(['*', '?', '[']) {
-            return plan_err!("rows can be inserted into a table of a directory, and this one is of a pattern: {path}");
+            return plan_err!("cannot insert into a table of the pattern {path}: use a table of one directory");
         }
         let local = path.strip_prefix("file://").unwrap_or(path);
-        let is_file = |place: &FilePlace| match place {
-            FilePlace::Local(stamp) => stamp.path == absolute(local),
-            FilePlace::Remote(_) => place.name() == *path,
+        let is_file = |place: &FileLocation| match place {
+            FileLocation::Local(stamp) => stamp.path == absolute(local),
+            FileLocation::Remote(_) => place.name() == *path,
         };
         match self.spec().files.iter().any(|file| is_file(&file.place)) {
             true => ListingTableUrl::parse(path),
@@ -319,17 +321,17 @@ impl CsvTable {
         let (context, partitions) = (&state.task_ctx(), state.config().target_partitions());
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
-        let spec = self.prune(state, self.spec_now(&cluster).await?, filters)?;
+        let spec = self.prune(state, self.current_spec(&cluster).await?, filters)?;
         let files = &spec.files;
         let bytes_min = self.options.partition_bytes_min;
-        let whole = Arc::<Cuts>::default();
+        let whole = Arc::<SplitPoints>::default();
         let may_cut = partitions > 1 && state.config_options().optimizer.repartition_file_scans;
-        let cuts = if !may_cut || limit.is_some_and(|rows| rows <= ROWS_FEW) {
+        let cuts = if !may_cut || limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             vec![whole; files.len()]
         } else {
             let mut found = Vec::with_capacity(files.len());
             for file in files {
-                found.push(cuts(&cluster, context, file, bytes_min, self.options.reuse_cuts).boxed());
+                found.push(find_split_points(&cluster, context, file, bytes_min, self.options.reuse_cuts).boxed());
             }
             stream::iter(found).buffered(FILES_AT_ONCE).try_collect().await?
         };
@@ -338,12 +340,12 @@ impl CsvTable {
         let pieces: Vec<FilePart> =
             pieces.flat_map(|(number, (cuts, file))| cuts.pieces(number, file.data_start, file.place.len())).collect();
         let most = usize::try_from(nbytes(&spec) / bytes_min.max(1)).unwrap_or(usize::MAX).max(1);
-        let partitions = if limit.is_some_and(|rows| rows <= ROWS_FEW) { 1 } else { partitions.min(most) };
-        let parts = split_by_placement(&cluster, &spec, deal(pieces, partitions));
+        let partitions = if limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) { 1 } else { partitions.min(most) };
+        let parts = split_by_placement(&cluster, &spec, distribute_ranges(pieces, partitions));
         CsvScanExec::new(spec, parts, projection.cloned(), limit)
     }
 
-    fn warn(&self, cuts: &[Arc<Cuts>]) {
+    fn warn(&self, cuts: &[Arc<SplitPoints>]) {
         let mut warnings = self.warnings.lock();
         for warning in cuts.iter().filter_map(|cuts| cuts.warning.as_ref()) {
             if !warnings.contains(warning) {
@@ -362,13 +364,13 @@ fn nbytes(spec: &TableSpec) -> u64 {
 fn split_by_placement(cluster: &Cluster, spec: &TableSpec, partitions: Vec<Vec<FilePart>>) -> Vec<Vec<FilePart>> {
     let frames = Frames::of(cluster);
     let placement = |part: &FilePart| match &spec.files.get(part.file)?.place {
-        FilePlace::Local(stamp) => frames.files().placement(&stamp.path),
-        FilePlace::Remote(_) => None,
+        FileLocation::Local(stamp) => frames.files().placement(&stamp.path),
+        FileLocation::Remote(_) => None,
     };
     let placements = |part: FilePart| (placement(&part), part);
     let split = |parts: Vec<FilePart>| match parts.is_empty() {
         true => vec![parts],
-        false => together(parts.into_iter().map(placements)),
+        false => group_by_placement(parts.into_iter().map(placements)),
     };
     partitions.into_iter().flat_map(split).collect()
 }
@@ -437,28 +439,28 @@ impl TableProvider for CsvTable {
 
 /// A file of the table, with the columns from its path.
 pub(super) struct FoundCsvFile {
-    pub(super) place: FilePlace,
+    pub(super) place: FileLocation,
     partitions: PartitionPath,
 }
 
 impl FoundCsvFile {
     fn of_exact(file: ExactFile) -> FoundCsvFile {
         let place = match &file.on_disk {
-            Some(on_disk) => local_place(on_disk),
-            None => remote_place(&file.url, file.meta),
+            Some(on_disk) => local_location(on_disk),
+            None => remote_location(&file.url, file.meta),
         };
         FoundCsvFile { place, partitions: PartitionPath::parse("") }
     }
 }
 
-fn local_place(file: &MeshFile) -> FilePlace {
+fn local_location(file: &MeshFile) -> FileLocation {
     let modified = file.modified();
     let or_older = file.copies.iter().any(|copy| copy.modified != modified);
-    FilePlace::Local(FileStamp { path: file.path.clone(), len: file.size(), modified, or_older })
+    FileLocation::Local(FileStamp { path: file.path.clone(), len: file.size(), modified, or_older })
 }
 
-fn remote_place(url: &ListingTableUrl, object: object_store::ObjectMeta) -> FilePlace {
-    FilePlace::Remote(RemoteObject {
+fn remote_location(url: &ListingTableUrl, object: object_store::ObjectMeta) -> FileLocation {
+    FileLocation::Remote(RemoteObject {
         store: url.object_store().as_str().to_owned(),
         path: object.location.as_ref().to_owned(),
         len: object.size,
@@ -488,7 +490,7 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
         }
     };
     let found = listing.files.iter().filter(is_table_file).map(|file| FoundCsvFile {
-        place: local_place(file),
+        place: local_location(file),
         partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
     });
     let found: Vec<FoundCsvFile> = found.collect();
@@ -500,7 +502,7 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
 }
 
 /// Restricts a call to the nodes that have the file.
-pub(super) fn where_it_is<R>(cluster: &Cluster, call: Call<R>, file: &FileStamp) -> Call<R> {
+pub(super) fn on_file_holders<R>(cluster: &Cluster, call: Call<R>, file: &FileStamp) -> Call<R> {
     match Frames::of(cluster).files().placement(&file.path) {
         Some(nodes) => call.workers(nodes.iter().map(NodeId::hex)),
         None => call,
@@ -512,29 +514,29 @@ async fn find_objects(
     url: &str,
     options: &CsvReadOptions,
 ) -> Result<Vec<FoundCsvFile>, CsvTableError> {
-    let refused = |source| CsvTableError::Store { url: url.to_owned(), source };
+    let to_error = |source| CsvTableError::Store { url: url.to_owned(), source };
     // In an HTTP URL a `?` begins the query.
     let wildcards: &[char] = if url.starts_with("http") { &['*', '['] } else { &['*', '[', '?'] };
     let listed = match url.find(wildcards).and_then(|place| url[..place].rfind('/')) {
         None => ListingTableUrl::parse(url),
         Some(slash) => ListingTableUrl::parse(&url[..=slash]).and_then(|base| base.with_glob(&url[slash + 1..])),
     };
-    let listed = listed.map_err(refused)?;
+    let listed = listed.map_err(to_error)?;
     let state = Frames::of(cluster).context().state();
-    let store = state.runtime_env().object_store(&listed).map_err(refused)?;
+    let store = state.runtime_env().object_store(&listed).map_err(to_error)?;
     let is_wanted = |name: &str| listed.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
-    let objects = list(&*store, &listed, None, &is_wanted).await.map_err(refused)?.files;
+    let objects = list_location(&*store, &listed, None, &is_wanted).await.map_err(to_error)?.files;
     if objects.is_empty() {
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
     }
     let found = |object: object_store::ObjectMeta| {
         let partitions = PartitionPath::parse(relative_path(&listed, &object));
-        FoundCsvFile { place: remote_place(&listed, object), partitions }
+        FoundCsvFile { place: remote_location(&listed, object), partitions }
     };
     Ok(objects.into_iter().map(found).collect())
 }
 
-fn compression(place: &FilePlace, options: &CsvReadOptions) -> Compression {
+fn compression(place: &FileLocation, options: &CsvReadOptions) -> Compression {
     options.compression.map_or_else(|| Compression::of_name(&place.name()), Compression::of)
 }
 
@@ -548,12 +550,12 @@ async fn sample_all(
     let context = Frames::of(cluster).context().task_ctx();
     let mut samples = Vec::with_capacity(files.len());
     for file in files {
-        samples.push(sample(cluster, &context, file, format, options, records).boxed());
+        samples.push(sample_cached(cluster, &context, file, format, options, records).boxed());
     }
     stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await
 }
 
-async fn sample(
+async fn sample_cached(
     cluster: &Cluster,
     context: &TaskContext,
     file: &FoundCsvFile,
@@ -568,9 +570,9 @@ async fn sample(
     let cache = cluster.extension(SampleCache::default);
     let is_cached = options.reuse_cuts && file.place.len() >= CACHED_BYTES_MIN;
     let fingerprint = match &file.place {
-        FilePlace::Local(stamp) if is_cached => {
+        FileLocation::Local(stamp) if is_cached => {
             let task = fingerprint_file::task(stamp.clone());
-            Some(cluster.submit(where_it_is(cluster, task, stamp)).result().await?)
+            Some(cluster.submit(on_file_holders(cluster, task, stamp)).result().await?)
         }
         _ => None,
     };
@@ -579,11 +581,11 @@ async fn sample(
         return Ok(sample);
     }
     let sample = match &file.place {
-        FilePlace::Local(stamp) => {
+        FileLocation::Local(stamp) => {
             let task = tasks::sample_file::task(stamp.clone(), format.clone(), compression, records);
-            cluster.submit(where_it_is(cluster, task, stamp)).result().await?
+            cluster.submit(on_file_holders(cluster, task, stamp)).result().await?
         }
-        FilePlace::Remote(object) => sample_object(context, object, compression, format, records).await?,
+        FileLocation::Remote(object) => sample_object(context, object, compression, format, records).await?,
     };
     if is_cached {
         cache.put(key, &sample);
@@ -599,15 +601,15 @@ async fn sample_object(
     format: &Format,
     records: usize,
 ) -> Result<Sample, CsvTableError> {
-    let name = FilePlace::Remote(object.clone()).name();
-    let refused = |source| CsvTableError::Store { url: name.clone(), source };
-    let pieces = source::get(context, object, None).await.map_err(refused)?;
-    let mut pieces = decompress::unpack_stream(compression.file_type(), name.clone(), pieces).map_err(refused)?;
+    let name = FileLocation::Remote(object.clone()).name();
+    let to_error = |source| CsvTableError::Store { url: name.clone(), source };
+    let pieces = source::read_object(context, object, None).await.map_err(to_error)?;
+    let mut pieces = decompress::decompress_stream(compression.file_type(), name.clone(), pieces).map_err(to_error)?;
     let mut bytes: Vec<u8> = Vec::new();
     let mut enough = 1 << 20;
     loop {
         let mut at_end = true;
-        while let Some(piece) = pieces.try_next().await.map_err(refused)? {
+        while let Some(piece) = pieces.try_next().await.map_err(to_error)? {
             bytes.extend_from_slice(&piece);
             if bytes.len() >= enough {
                 at_end = false;
@@ -616,7 +618,7 @@ async fn sample_object(
         }
         // The last record may be cut off, so it is left out.
         let whole = if at_end { bytes.as_slice() } else { whole_lines(&bytes) };
-        let sample = tasks::sample(|| Ok(Box::new(whole)), &name, format, records, 0);
+        let sample = tasks::sample_stream(|| Ok(Box::new(whole)), &name, format, records, 0);
         match sample {
             Ok(sample) if at_end || !sample.is_whole => return Ok(sample),
             Err(error) if at_end => return Err(error),

@@ -11,7 +11,7 @@ use super::CsvTableError;
 
 use super::options::{Compression, Format};
 use super::stray_quotes::{QuoteChecker, QuotedNewlines};
-use super::type_inference::{ColumnSample, Decimals, Numerals};
+use super::type_inference::{ColumnSample, DecimalSeparator, NumberFormat};
 use super::value_types::InferredType;
 use super::warnings;
 use crate::read::decompress;
@@ -51,8 +51,8 @@ pub(super) struct Sample {
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The number of evenly spaced probes in a larger file, and the size of each.
-const PLACES: u64 = 64;
-const PLACE_BYTES: u64 = 64 << 10;
+const PROBES: u64 = 64;
+const PROBE_BYTES: u64 = 64 << 10;
 
 /// Samples the first `records` records of a file, then the rest of a small file, or probes throughout a large one. Late
 /// values can widen a numeric or time column, but never make it a string column, since one bad value would do that.
@@ -65,21 +65,21 @@ pub(super) fn sample_file(
 ) -> Result<Sample, CsvTableError> {
     let open = || -> Result<Box<dyn Read + Send>, CsvTableError> {
         let input = file.open(0, file.len)?;
-        let input = decompress::unpack(compression.file_type(), &file.path, input);
+        let input = decompress::decompress_reader(compression.file_type(), &file.path, input);
         input.map_err(|source| CsvTableError::Store { url: file.path.clone(), source })
     };
     let late = if records > 0 && file.len <= WHOLE_BYTES_MAX { usize::MAX } else { 0 };
-    let mut sample = sample(open, &file.path, format, records, late)?;
+    let mut sample = sample_stream(open, &file.path, format, records, late)?;
     let is_text = compression.is_none() && sample.dialect.encoding == Encoding::Utf8;
     if is_text && records > 0 && file.len > WHOLE_BYTES_MAX && !sample.is_whole {
-        look_all_over(file, format, &mut sample)?;
+        probe_file(file, format, &mut sample)?;
     }
     Ok(sample)
 }
 
 /// Samples the first `records` records of the stream that `open` returns, and up to `late` more. It may call `open`
 /// twice.
-pub(super) fn sample<'a>(
+pub(super) fn sample_stream<'a>(
     open: impl Fn() -> Result<Box<dyn Read + Send + 'a>, CsvTableError>,
     path: &str,
     format: &Format,
@@ -115,23 +115,23 @@ fn sample_records(
     records: usize,
     late: usize,
 ) -> Result<SampleOutcome, CsvTableError> {
-    let refused = |source: io::Error| CsvTableError::Arrow { path: path.to_owned(), line: 1, source: source.into() };
+    let to_error = |source: io::Error| CsvTableError::Arrow { path: path.to_owned(), line: 1, source: source.into() };
     let mut first = Vec::new();
-    input.by_ref().take(LOOK_BYTES).read_to_end(&mut first).map_err(refused)?;
+    input.by_ref().take(LOOK_BYTES).read_to_end(&mut first).map_err(to_error)?;
     let (dialect, beginning) = Dialect::look(path, &first, (first.len() as u64) < LOOK_BYTES, given)?;
-    let ends_by_two = memchr::memmem::find(&first, b"\r\n").is_some();
+    let is_crlf = memchr::memmem::find(&first, b"\r\n").is_some();
     let mut text = dialect.encoding.text(Box::new(io::Cursor::new(first).chain(input)));
     let mark = if dialect.encoding == Encoding::Utf8 { dialect.mark } else { 0 };
     let mut head = Vec::new();
-    text.by_ref().take(mark + dialect.head).read_to_end(&mut head).map_err(refused)?;
+    text.by_ref().take(mark + dialect.head).read_to_end(&mut head).map_err(to_error)?;
     let lines_above = memchr::memchr_iter(b'\n', &head).count() as u64;
     // With CRLF, the reader counts the line feed as part of the next line.
-    let lines_before = lines_above + u64::from(ends_by_two);
+    let lines_before = lines_above + u64::from(is_crlf);
 
     let mut reader = dialect.records(QuoteChecker::new(text, &dialect, lines_above + 1));
     let malformed = |error: csv::Error| match error.into_kind() {
-        csv::ErrorKind::Io(source) => refused(source),
-        other => refused(io::Error::other(format!("{other:?}"))),
+        csv::ErrorKind::Io(source) => to_error(source),
+        other => to_error(io::Error::other(format!("{other:?}"))),
     };
     let mut record = ByteRecord::new();
     let mut has_record = reader.read_byte_record(&mut record).map_err(malformed)?;
@@ -154,36 +154,36 @@ fn sample_records(
         numbered(record.len())
     };
 
-    let numerals = format.numerals(dialect.marks.delimiter);
-    let (mut early, mut seen) = (Vec::new(), vec![ColumnSample::default(); names.len()]);
+    let number_format = format.number_format(dialect.marks.delimiter);
+    let (mut early, mut sampled) = (Vec::new(), vec![ColumnSample::default(); names.len()]);
     let mut count = 0;
-    let mut has_whole_letters = names.iter().any(|name| !name.is_ascii());
+    let mut has_valid_non_ascii = names.iter().any(|name| !name.is_ascii());
     // The first line of the empty records at the end, if there are any.
-    let mut nothing_from = None;
+    let mut blank_rows_from = None;
     let mut newlines = QuotedNewlines::Unseen;
     while has_record && count < records.saturating_add(late) {
         if count.is_multiple_of(1024) {
             stop_if_cancelled();
         }
         if count == records {
-            early = std::mem::replace(&mut seen, vec![ColumnSample::default(); names.len()]);
+            early = std::mem::replace(&mut sampled, vec![ColumnSample::default(); names.len()]);
         }
         let line = record.position().map_or(0, csv::Position::line) + lines_before;
-        if let Err(field) = see(&mut seen, &record, format, numerals, line) {
+        if let Err(field) = observe_record(&mut sampled, &record, format, number_format, line) {
             // If other non-ASCII characters are valid UTF-8, the file is UTF-8 and this character is corrupt.
-            let is_western = dialect.encoding == Encoding::Utf8 && !has_whole_letters && could_be_western(field);
+            let is_western = dialect.encoding == Encoding::Utf8 && !has_valid_non_ascii && could_be_western(field);
             if count < records || is_western && given.encoding.is_none() {
                 return Ok(SampleOutcome::NotUtf8 { line, is_western });
             }
             // A broken later record is an error when it is read.
             break;
         }
-        newlines.see(&record, dialect.marks.delimiter, line);
-        has_whole_letters |= !record.as_slice().is_ascii();
+        newlines.observe(&record, dialect.marks.delimiter, line);
+        has_valid_non_ascii |= !record.as_slice().is_ascii();
         if !is_blank(record.as_slice()) {
-            nothing_from = None;
+            blank_rows_from = None;
         } else if record.len() > 1 {
-            nothing_from = nothing_from.or(Some(line));
+            blank_rows_from = blank_rows_from.or(Some(line));
         }
         count += 1;
         has_record = match reader.read_byte_record(&mut record) {
@@ -193,12 +193,12 @@ fn sample_records(
         };
     }
     let is_whole = count < records;
-    let late = if early.is_empty() { Vec::new() } else { std::mem::replace(&mut seen, early) };
-    let mut values = SampledColumns { first: seen, late };
-    values.doubt_points();
+    let late = if early.is_empty() { Vec::new() } else { std::mem::replace(&mut sampled, early) };
+    let mut values = SampledColumns { first: sampled, late };
+    values.reject_ambiguous_points();
     let kinds = values.kinds();
     let known = if records == 0 { beginning.commas } else { Vec::new() };
-    let commas = values.commas(numerals.decimals, &known);
+    let commas = values.commas(number_format.decimals, &known);
 
     // Trailing delimiters in the header do not create columns.
     let is_column = |(name, kind): (&String, &InferredType)| {
@@ -210,11 +210,11 @@ fn sample_records(
     let beginning = warnings::SampledFile {
         path,
         names: &names,
-        seen: &values.first,
+        sampled: &values.first,
         is_western: dialect.encoding.is_western() && format.encoding.is_none(),
         has_given_delimiter: given.delimiter.is_some(),
         are_names_spaced,
-        nothing_from: nothing_from.filter(|_| !has_record),
+        blank_rows_from: blank_rows_from.filter(|_| !has_record),
         stray_quote: reader.into_inner().find_stray(),
         newlines,
     };
@@ -235,28 +235,28 @@ struct SampledColumns {
 
 impl SampledColumns {
     /// If some columns have decimal commas, points in other columns may be thousands separators.
-    fn doubt_points(&mut self) {
-        if self.first.iter().chain(&self.late).any(ColumnSample::shows_commas) {
-            self.first.iter_mut().chain(&mut self.late).for_each(ColumnSample::doubt_points);
+    fn reject_ambiguous_points(&mut self) {
+        if self.first.iter().chain(&self.late).any(ColumnSample::proves_decimal_commas) {
+            self.first.iter_mut().chain(&mut self.late).for_each(ColumnSample::reject_ambiguous_points);
         }
     }
 
     fn kinds(&self) -> Vec<InferredType> {
-        let kind = |(number, seen): (usize, &ColumnSample)| {
-            let kind = seen.kind();
+        let kind = |(number, sampled): (usize, &ColumnSample)| {
+            let kind = sampled.kind();
             self.late.get(number).map_or(kind, |late| kind.widen(late.kind()))
         };
         self.first.iter().enumerate().map(kind).collect()
     }
 
     /// The indices of the columns with decimal commas. `known` are those that dialect detection found.
-    fn commas(&self, decimals: Decimals, known: &[u32]) -> Vec<usize> {
+    fn commas(&self, decimals: DecimalSeparator, known: &[u32]) -> Vec<usize> {
         let has_commas = |number: &usize| match decimals {
-            Decimals::Comma => true,
-            Decimals::Point => false,
-            Decimals::Found => {
+            DecimalSeparator::Comma => true,
+            DecimalSeparator::Point => false,
+            DecimalSeparator::Inferred => {
                 let is_seen =
-                    |seen: &Vec<ColumnSample>| seen.get(*number).is_some_and(ColumnSample::has_decimal_commas);
+                    |sampled: &Vec<ColumnSample>| sampled.get(*number).is_some_and(ColumnSample::has_decimal_commas);
                 is_seen(&self.first) || is_seen(&self.late) || known.iter().any(|column| *column as usize == *number)
             }
         };
@@ -265,33 +265,33 @@ impl SampledColumns {
 }
 
 /// Adds the values of a record. Fails with the first field that is not UTF-8.
-fn see<'a>(
-    seen: &mut [ColumnSample],
+fn observe_record<'a>(
+    sampled: &mut [ColumnSample],
     record: &'a ByteRecord,
     format: &Format,
-    numerals: Numerals,
+    number_format: NumberFormat,
     line: u64,
 ) -> Result<(), &'a [u8]> {
-    if seen.len() > 1 && record.len() == 1 && record.iter().all(is_blank) {
+    if sampled.len() > 1 && record.len() == 1 && record.iter().all(is_blank) {
         return Ok(());
     }
-    for (seen, field) in seen.iter_mut().zip(record) {
+    for (sampled, field) in sampled.iter_mut().zip(record) {
         let text = std::str::from_utf8(field).map_err(|_| field)?;
         if !text.is_empty() && !format.null_values.iter().any(|null| null == text || null == text.trim()) {
-            seen.see(text, numerals, line);
+            sampled.observe(text, number_format, line);
         }
     }
     Ok(())
 }
 
 /// Probes a large file at evenly spaced offsets, for numbers and times that widen its columns.
-fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Result<(), CsvTableError> {
-    let numerals = format.numerals(sample.dialect.marks.delimiter);
+fn probe_file(file: &FileStamp, format: &Format, sample: &mut Sample) -> Result<(), CsvTableError> {
+    let number_format = format.number_format(sample.dialect.marks.delimiter);
     let mut record = ByteRecord::new();
-    for place in 1..=PLACES {
-        let start = file.len / (PLACES + 1) * place;
+    for probe in 1..=PROBES {
+        let start = file.len / (PROBES + 1) * probe;
         let mut bytes = Vec::new();
-        let read = file.open(start, (start + PLACE_BYTES).min(file.len))?.read_to_end(&mut bytes);
+        let read = file.open(start, (start + PROBE_BYTES).min(file.len))?.read_to_end(&mut bytes);
         read.map_err(|source| CsvError::Io { path: file.path.clone(), source })?;
         // The quotes show whether the probe starts within a quoted field.
         let mut scan = BlockScan::default();
@@ -299,10 +299,11 @@ fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Resu
         let first = scan.end(scan.stray_if_outside && !scan.stray_if_inside);
         let text = first.and_then(|first| bytes.get(first as usize..)).unwrap_or_default();
         let mut reader = sample.dialect.records(text);
-        let mut seen = vec![ColumnSample::default(); sample.columns.len()];
+        let mut sampled = vec![ColumnSample::default(); sample.columns.len()];
         let (mut fitting, mut others) = (0, 0);
         while reader.read_byte_record(&mut record).unwrap_or(false) && reader.position().byte() < text.len() as u64 {
-            if record.len() == seen.len() && see(&mut seen, &record, format, numerals, 0).is_ok() {
+            if record.len() == sampled.len() && observe_record(&mut sampled, &record, format, number_format, 0).is_ok()
+            {
                 fitting += 1;
             } else {
                 others += 1;
@@ -311,15 +312,15 @@ fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Resu
         if others * 10 > fitting {
             continue;
         }
-        if !sample.commas.is_empty() || seen.iter().any(ColumnSample::shows_commas) {
-            seen.iter_mut().for_each(ColumnSample::doubt_points);
+        if !sample.commas.is_empty() || sampled.iter().any(ColumnSample::proves_decimal_commas) {
+            sampled.iter_mut().for_each(ColumnSample::reject_ambiguous_points);
         }
-        for (number, seen) in seen.iter().enumerate() {
+        for (number, sampled) in sampled.iter().enumerate() {
             let Some((_, kind)) = sample.columns.get_mut(number).filter(|(_, kind)| *kind != InferredType::Null) else {
                 continue;
             };
-            *kind = kind.widen(seen.kind());
-            if seen.has_decimal_commas() && !sample.commas.contains(&number) {
+            *kind = kind.widen(sampled.kind());
+            if sampled.has_decimal_commas() && !sample.commas.contains(&number) {
                 sample.commas.push(number);
             }
         }

@@ -5,26 +5,26 @@
 
 use std::borrow::Cow;
 
-use super::value_types::{InferredType, kind_of, thousands_are_apart};
+use super::value_types::{InferredType, has_number_separators, infer_value_type};
 use starling_files::csv_parse::{Commas, commas, respelled, without_thousands};
 
 /// The number format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Numerals {
-    pub(super) decimals: Decimals,
+pub(super) struct NumberFormat {
+    pub(super) decimals: DecimalSeparator,
     /// The thousands separator, if the user gave one.
     pub(super) thousands: Option<u8>,
 }
 
 /// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Decimals {
+pub(super) enum DecimalSeparator {
     /// A point.
     Point,
     /// A comma, which the user gave.
     Comma,
     /// A point or a comma, to be inferred from the column's values.
-    Found,
+    Inferred,
 }
 
 /// A string and its line.
@@ -43,10 +43,10 @@ pub(super) struct ColumnSample {
     has_decimal_points: bool,
     has_commas: bool,
     /// True if some number has a comma that could be a decimal or a thousands separator.
-    has_either: bool,
+    has_ambiguous_commas: bool,
     /// The first near miss. `near_miss_count` is their number.
-    odd: Option<LocatedText>,
-    odds: usize,
+    near_miss: Option<LocatedText>,
+    near_miss_count: usize,
     /// The different strings that seem to mean NULL.
     markers: Vec<String>,
     /// The first ordinary string.
@@ -58,49 +58,51 @@ pub(super) struct ColumnSample {
     /// True if a string begins with a space.
     has_spaces: bool,
     /// True if a string begins with a space and a quote.
-    has_late_quotes: bool,
+    has_space_before_quote: bool,
 }
 
 /// A single string is reported as a probable mistake only if the column has at least this many typed values.
 const VALUES_MIN: usize = 3;
 
 /// After this many near misses the column's type is settled.
-const ODDS_MAX: usize = 1000;
+const NEAR_MISSES_MAX: usize = 1000;
 
 impl ColumnSample {
     /// Adds a non-empty field from line `line`.
-    pub(super) fn see(&mut self, written: &str, numerals: Numerals, line: u64) {
-        let decimals = numerals.decimals;
-        let plain = kind_of(written);
-        let spelled = if plain == InferredType::Utf8 { respelled(written) } else { Cow::Borrowed(written) };
-        if spelled.is_empty() {
+    pub(super) fn observe(&mut self, raw: &str, number_format: NumberFormat, line: u64) {
+        let decimals = number_format.decimals;
+        let plain = infer_value_type(raw);
+        let normalized = if plain == InferredType::Utf8 { respelled(raw) } else { Cow::Borrowed(raw) };
+        if normalized.is_empty() {
             self.has_blanks = true;
             return;
         }
         let mut number = Vec::new();
-        let mut joins = |decimal: u8| match numerals.thousands {
-            Some(separator) => without_thousands(spelled.as_bytes(), separator, decimal, &mut number),
+        let mut joins = |decimal: u8| match number_format.thousands {
+            Some(separator) => without_thousands(normalized.as_bytes(), separator, decimal, &mut number),
             None => false,
         };
         let is_joined = match decimals {
-            Decimals::Point => joins(b'.'),
-            Decimals::Comma => joins(b','),
-            Decimals::Found => joins(b'.') || joins(b','),
+            DecimalSeparator::Point => joins(b'.'),
+            DecimalSeparator::Comma => joins(b','),
+            DecimalSeparator::Inferred => joins(b'.') || joins(b','),
         };
-        let text: &str = if is_joined { std::str::from_utf8(&number).unwrap_or(&spelled) } else { &spelled };
-        let mut kind = if text == written { plain } else { kind_of(text) };
+        let text: &str = if is_joined { std::str::from_utf8(&number).unwrap_or(&normalized) } else { &normalized };
+        let mut kind = if text == raw { plain } else { infer_value_type(text) };
         match kind {
-            InferredType::Float64 if text.contains('.') && decimals == Decimals::Comma => kind = InferredType::Utf8,
+            InferredType::Float64 if text.contains('.') && decimals == DecimalSeparator::Comma => {
+                kind = InferredType::Utf8
+            }
             InferredType::Float64 if text.contains('.') => {
                 self.has_decimal_points =
-                    self.has_decimal_points || decimals == Decimals::Point || !may_have_thousands(text);
-                self.point.get_or_insert_with(|| (written.to_owned(), line));
+                    self.has_decimal_points || decimals == DecimalSeparator::Point || !may_have_thousands(text);
+                self.point.get_or_insert_with(|| (raw.to_owned(), line));
             }
-            InferredType::Utf8 if decimals != Decimals::Point => match commas(text.as_bytes()) {
-                Some(Commas::Either) if decimals == Decimals::Found => {
-                    self.has_either = true;
-                    self.see_value(InferredType::Float64);
-                    self.odd.get_or_insert_with(|| (written.to_owned(), line));
+            InferredType::Utf8 if decimals != DecimalSeparator::Point => match commas(text.as_bytes()) {
+                Some(Commas::Either) if decimals == DecimalSeparator::Inferred => {
+                    self.has_ambiguous_commas = true;
+                    self.observe_value(InferredType::Float64);
+                    self.near_miss.get_or_insert_with(|| (raw.to_owned(), line));
                     return;
                 }
                 Some(_) => {
@@ -112,57 +114,59 @@ impl ColumnSample {
             _ => {}
         }
         match kind {
-            InferredType::Utf8 => self.see_text(text, written, line),
-            _ => self.see_value(kind),
+            InferredType::Utf8 => self.observe_string(text, raw, line),
+            _ => self.observe_value(kind),
         }
         let kind = kind.keeping_digits(text);
         self.kind = Some(self.kind.map_or(kind, |seen| seen.merge(kind)));
     }
 
-    fn see_value(&mut self, kind: InferredType) {
+    fn observe_value(&mut self, kind: InferredType) {
         self.typed = Some(self.typed.map_or(kind, |seen| seen.merge(kind)));
         self.count += 1;
     }
 
-    fn see_text(&mut self, text: &str, written: &str, line: u64) {
-        if let Some(behind) = written.strip_prefix(' ') {
+    fn observe_string(&mut self, text: &str, raw: &str, line: u64) {
+        if let Some(rest) = raw.strip_prefix(' ') {
             self.has_spaces = true;
-            self.has_late_quotes |= behind.trim_start().starts_with('"');
+            self.has_space_before_quote |= rest.trim_start().starts_with('"');
         }
         // Two ordinary strings, or very many near misses, settle the type.
-        let is_known = self.text.as_ref().is_some_and(|(first, _)| first == written);
-        if self.has_texts || is_known || self.odds >= ODDS_MAX {
+        let is_known = self.text.as_ref().is_some_and(|(first, _)| first == raw);
+        if self.has_texts || is_known || self.near_miss_count >= NEAR_MISSES_MAX {
             return;
         }
-        match Oddity::of(text) {
-            Some(Oddity::Marker) => {
+        match NearMiss::of(text) {
+            Some(NearMiss::NullMarker) => {
                 if !self.markers.iter().any(|marker| marker == text) {
                     self.markers.push(text.to_owned());
                 }
             }
-            Some(Oddity::Date { has_time: false }) => self.see_value(InferredType::Date32),
-            Some(Oddity::Date { has_time: true }) => {
-                self.see_value(InferredType::Timestamp { digits: 0, has_offset: false });
+            Some(NearMiss::Date { has_time: false }) => self.observe_value(InferredType::Date32),
+            Some(NearMiss::Date { has_time: true }) => {
+                self.observe_value(InferredType::Timestamp { digits: 0, has_offset: false });
             }
-            Some(Oddity::Separators | Oddity::Unit(_) | Oddity::Negative) => self.see_value(InferredType::Float64),
+            Some(NearMiss::Separators | NearMiss::Unit(_) | NearMiss::Negative) => {
+                self.observe_value(InferredType::Float64)
+            }
             None if self.text.is_some() || is_code(text) => {
                 self.has_texts = true;
                 return;
             }
             None => {
-                self.text = Some((written.to_owned(), line));
+                self.text = Some((raw.to_owned(), line));
                 return;
             }
         }
-        self.odds += 1;
-        self.odd.get_or_insert_with(|| (written.to_owned(), line));
+        self.near_miss_count += 1;
+        self.near_miss.get_or_insert_with(|| (raw.to_owned(), line));
     }
 
     pub(super) fn kind(&self) -> InferredType {
         let nothing = if self.has_blanks { InferredType::Utf8 } else { InferredType::Null };
         let kind = self.kind.unwrap_or(nothing);
         let is_number = kind.is_number() || self.kind.is_none();
-        match (self.has_commas, self.has_either) {
+        match (self.has_commas, self.has_ambiguous_commas) {
             (false, false) => kind,
             // With a point and a comma one of them separates thousands, but it is unknown which.
             _ if self.point.is_some() || !is_number => InferredType::Utf8,
@@ -177,20 +181,20 @@ impl ColumnSample {
     }
 
     /// True if the column proves that the file uses decimal commas.
-    pub(super) fn shows_commas(&self) -> bool {
+    pub(super) fn proves_decimal_commas(&self) -> bool {
         self.has_commas && !self.has_texts
     }
 
     /// Makes the column a string column if all its points could be thousands separators, as in `1.200`. Call this if
     /// other columns have decimal commas.
-    pub(super) fn doubt_points(&mut self) {
+    pub(super) fn reject_ambiguous_points(&mut self) {
         if self.point.is_some() && !self.has_decimal_points {
             self.kind = Some(InferredType::Utf8);
         }
     }
 
     /// The value that prevents a numeric or date type, with its line and the type of the other values.
-    pub(super) fn odd(&self) -> Option<(&str, u64, InferredType)> {
+    pub(super) fn blocking_value(&self) -> Option<(&str, u64, InferredType)> {
         let is_notable =
             |kind: &InferredType| !matches!(kind, InferredType::Null | InferredType::Boolean | InferredType::Utf8);
         let kind = self.typed.filter(is_notable)?;
@@ -200,7 +204,7 @@ impl ColumnSample {
         let (text, line) = match &self.text {
             Some(_) if self.count < VALUES_MIN => return None,
             Some(text) => text,
-            None => self.odd.as_ref().or(self.point.as_ref())?,
+            None => self.near_miss.as_ref().or(self.point.as_ref())?,
         };
         Some((text.as_str(), *line, kind))
     }
@@ -217,8 +221,8 @@ impl ColumnSample {
     }
 
     /// True if a quote follows a space, and so is read as part of the value.
-    pub(super) fn has_late_quotes(&self) -> bool {
-        self.has_late_quotes
+    pub(super) fn has_space_before_quote(&self) -> bool {
+        self.has_space_before_quote
     }
 }
 
@@ -234,9 +238,9 @@ fn is_code(text: &str) -> bool {
 
 /// A string that a person would read as a number, a date or NULL, but that does not parse as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Oddity {
+pub(super) enum NearMiss {
     /// A string that means NULL.
-    Marker,
+    NullMarker,
     /// A number with thousands separators, or with another decimal separator.
     Separators,
     /// A number with a currency symbol or a percent sign.
@@ -248,36 +252,38 @@ pub(super) enum Oddity {
 }
 
 /// Strings that people write for missing values.
-const MARKERS: [&str; 14] =
+const NULL_MARKERS: [&str; 14] =
     ["n/a", "na", "#n/a", "null", "(null)", "\\n", "none", "nil", "nan", "-", "--", "?", ".", "missing"];
 
 const UNITS: [char; 6] = ['$', '€', '£', '¥', '₹', '%'];
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
-impl Oddity {
-    pub(super) fn of(text: &str) -> Option<Oddity> {
-        if MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text)) {
-            return Some(Oddity::Marker);
+impl NearMiss {
+    pub(super) fn of(text: &str) -> Option<NearMiss> {
+        if NULL_MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text)) {
+            return Some(NearMiss::NullMarker);
         }
-        if thousands_are_apart(text) {
-            return Some(Oddity::Separators);
+        if has_number_separators(text) {
+            return Some(NearMiss::Separators);
         }
         if is_date(text) {
-            return Some(Oddity::Date { has_time: text.contains(':') });
+            return Some(NearMiss::Date { has_time: text.contains(':') });
         }
         let is_sign =
             |letter: char| letter.is_whitespace() || matches!(letter, '(' | ')' | '-') || UNITS.contains(&letter);
         let number = text.trim_matches(is_sign);
-        if !matches!(kind_of(number), InferredType::Int64 | InferredType::Float64) && !thousands_are_apart(number) {
+        if !matches!(infer_value_type(number), InferredType::Int64 | InferredType::Float64)
+            && !has_number_separators(number)
+        {
             return None;
         }
         let unit = text.chars().find(|letter| UNITS.contains(letter));
         Some(match unit {
-            Some(unit) => Oddity::Unit(unit),
-            None if number.len() < text.len() => Oddity::Negative,
+            Some(unit) => NearMiss::Unit(unit),
+            None if number.len() < text.len() => NearMiss::Negative,
             // A number with another decimal separator.
-            None => Oddity::Separators,
+            None => NearMiss::Separators,
         })
     }
 }
@@ -299,129 +305,129 @@ fn is_date(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn seen(texts: &[&str], decimals: Decimals) -> ColumnSample {
+    fn sample_of(texts: &[&str], decimals: DecimalSeparator) -> ColumnSample {
         let mut seen = ColumnSample::default();
-        let numerals = Numerals { decimals, thousands: None };
-        texts.iter().zip(2..).for_each(|(text, line)| seen.see(text, numerals, line));
+        let number_format = NumberFormat { decimals, thousands: None };
+        texts.iter().zip(2..).for_each(|(text, line)| seen.observe(text, number_format, line));
         seen
     }
 
-    fn found(texts: &[&str]) -> InferredType {
-        seen(texts, Decimals::Found).kind()
+    fn inferred_type(texts: &[&str]) -> InferredType {
+        sample_of(texts, DecimalSeparator::Inferred).kind()
     }
 
     #[test]
-    fn a_leading_zero_makes_a_text() {
+    fn a_leading_zero_makes_a_string() {
         for text in ["007", "-01", "00", "01.5"] {
-            assert_eq!(found(&[text, "12"]), InferredType::Utf8, "{text}");
+            assert_eq!(inferred_type(&[text, "12"]), InferredType::Utf8, "{text}");
         }
-        assert_eq!(found(&["0", "-0", "10"]), InferredType::Int64);
-        assert_eq!(found(&["0", "0.5", ".5"]), InferredType::Float64);
+        assert_eq!(inferred_type(&["0", "-0", "10"]), InferredType::Int64);
+        assert_eq!(inferred_type(&["0", "0.5", ".5"]), InferredType::Float64);
     }
 
     #[test]
     fn offsets_stay_and_mixed_times_are_texts() {
         let time = |digits, has_offset| InferredType::Timestamp { digits, has_offset };
-        assert_eq!(found(&["2024-03-31T00:30:00+01:00", "2024-03-31 00:30:00.5Z"]), time(3, true));
-        assert_eq!(found(&["2024-03-31T00:30:00", "2024-03-31"]), time(0, false));
-        assert_eq!(found(&["2024-03-31T00:30:00", "2024-03-31T00:30:00Z"]), InferredType::Utf8);
-        assert_eq!(found(&["2024-03-31T00:30:00 o'clock"]), InferredType::Utf8);
+        assert_eq!(inferred_type(&["2024-03-31T00:30:00+01:00", "2024-03-31 00:30:00.5Z"]), time(3, true));
+        assert_eq!(inferred_type(&["2024-03-31T00:30:00", "2024-03-31"]), time(0, false));
+        assert_eq!(inferred_type(&["2024-03-31T00:30:00", "2024-03-31T00:30:00Z"]), InferredType::Utf8);
+        assert_eq!(inferred_type(&["2024-03-31T00:30:00 o'clock"]), InferredType::Utf8);
     }
 
     #[test]
-    fn what_is_spelled_another_way_without_a_doubt_has_its_type() {
-        assert_eq!(found(&[" 12", "7 ", " "]), InferredType::Int64);
-        assert_eq!(found(&["\u{2212}0.75", "12.5"]), InferredType::Float64);
-        assert_eq!(found(&["2024/2/1", "2024-02-01"]), InferredType::Date32);
-        assert_eq!(found(&["2024-02-01 08:30"]), InferredType::Timestamp { digits: 0, has_offset: false });
-        assert_eq!(found(&[" true"]), InferredType::Boolean);
-        assert_eq!(found(&[" ", "  "]), InferredType::Utf8);
+    fn unambiguous_nonstandard_formats_are_typed() {
+        assert_eq!(inferred_type(&[" 12", "7 ", " "]), InferredType::Int64);
+        assert_eq!(inferred_type(&["\u{2212}0.75", "12.5"]), InferredType::Float64);
+        assert_eq!(inferred_type(&["2024/2/1", "2024-02-01"]), InferredType::Date32);
+        assert_eq!(inferred_type(&["2024-02-01 08:30"]), InferredType::Timestamp { digits: 0, has_offset: false });
+        assert_eq!(inferred_type(&[" true"]), InferredType::Boolean);
+        assert_eq!(inferred_type(&[" ", "  "]), InferredType::Utf8);
     }
 
     #[test]
-    fn a_comma_is_before_decimals_if_the_column_shows_it() {
-        assert_eq!(found(&["3,94", "4", "1,200"]), InferredType::Float64);
-        assert_eq!(found(&["1,200", "900"]), InferredType::Utf8);
-        assert_eq!(found(&["1,5", "2.5"]), InferredType::Utf8);
-        assert_eq!(found(&["2,5", "x"]), InferredType::Utf8);
-        assert_eq!(seen(&["3,94"], Decimals::Point).kind(), InferredType::Utf8);
-        assert_eq!(seen(&["1,200", "900"], Decimals::Comma).kind(), InferredType::Float64);
-        assert_eq!(seen(&["1,200", "1.5"], Decimals::Comma).kind(), InferredType::Utf8);
+    fn a_decimal_comma_is_inferred_from_the_column() {
+        assert_eq!(inferred_type(&["3,94", "4", "1,200"]), InferredType::Float64);
+        assert_eq!(inferred_type(&["1,200", "900"]), InferredType::Utf8);
+        assert_eq!(inferred_type(&["1,5", "2.5"]), InferredType::Utf8);
+        assert_eq!(inferred_type(&["2,5", "x"]), InferredType::Utf8);
+        assert_eq!(sample_of(&["3,94"], DecimalSeparator::Point).kind(), InferredType::Utf8);
+        assert_eq!(sample_of(&["1,200", "900"], DecimalSeparator::Comma).kind(), InferredType::Float64);
+        assert_eq!(sample_of(&["1,200", "1.5"], DecimalSeparator::Comma).kind(), InferredType::Utf8);
     }
 
     #[test]
-    fn a_point_may_be_between_thousands_where_others_have_commas() {
+    fn a_point_is_ambiguous_if_other_columns_have_decimal_commas() {
         let doubted = |texts: &[&str]| {
-            let mut seen = seen(texts, Decimals::Found);
-            seen.doubt_points();
-            (seen.kind(), seen.odd().map(|(text, line, _)| (text.to_owned(), line)))
+            let mut seen = sample_of(texts, DecimalSeparator::Inferred);
+            seen.reject_ambiguous_points();
+            (seen.kind(), seen.blocking_value().map(|(text, line, _)| (text.to_owned(), line)))
         };
         assert_eq!(doubted(&["3", "1.200"]), (InferredType::Utf8, Some(("1.200".to_owned(), 3))));
         assert_eq!(doubted(&["1.200", "2.5"]), (InferredType::Float64, None));
         assert_eq!(doubted(&["3", "4"]), (InferredType::Int64, None));
-        assert!(seen(&["1,5"], Decimals::Found).shows_commas());
-        assert!(!seen(&["1,5", "x", "y"], Decimals::Found).shows_commas());
+        assert!(sample_of(&["1,5"], DecimalSeparator::Inferred).proves_decimal_commas());
+        assert!(!sample_of(&["1,5", "x", "y"], DecimalSeparator::Inferred).proves_decimal_commas());
     }
 
     #[test]
-    fn thousands_are_apart_only_if_that_is_said() {
+    fn thousands_separators_need_an_option() {
         let kind = |text: &str, decimals, thousands| {
             let mut seen = ColumnSample::default();
-            seen.see(text, Numerals { decimals, thousands }, 2);
+            seen.observe(text, NumberFormat { decimals, thousands }, 2);
             seen.kind()
         };
-        assert_eq!(kind("1,200.50", Decimals::Point, Some(b',')), InferredType::Float64);
-        assert_eq!(kind("1,200", Decimals::Point, Some(b',')), InferredType::Int64);
-        assert_eq!(kind("1.200,50", Decimals::Comma, Some(b'.')), InferredType::Float64);
-        assert_eq!(kind("1\u{a0}200,50", Decimals::Found, Some(b' ')), InferredType::Float64);
-        assert_eq!(kind("1 200.50", Decimals::Found, Some(b' ')), InferredType::Float64);
-        assert_eq!(kind("1,200.50", Decimals::Point, None), InferredType::Utf8);
+        assert_eq!(kind("1,200.50", DecimalSeparator::Point, Some(b',')), InferredType::Float64);
+        assert_eq!(kind("1,200", DecimalSeparator::Point, Some(b',')), InferredType::Int64);
+        assert_eq!(kind("1.200,50", DecimalSeparator::Comma, Some(b'.')), InferredType::Float64);
+        assert_eq!(kind("1\u{a0}200,50", DecimalSeparator::Inferred, Some(b' ')), InferredType::Float64);
+        assert_eq!(kind("1 200.50", DecimalSeparator::Inferred, Some(b' ')), InferredType::Float64);
+        assert_eq!(kind("1,200.50", DecimalSeparator::Point, None), InferredType::Utf8);
     }
 
     #[test]
-    fn what_keeps_a_column_from_being_numbers_is_told() {
-        let odd = |texts: &[&str]| {
-            let seen = seen(texts, Decimals::Found);
-            seen.odd().map(|(text, line, kind)| (text.to_owned(), line, kind))
+    fn the_value_that_prevents_a_numeric_type_is_reported() {
+        let near_miss = |texts: &[&str]| {
+            let seen = sample_of(texts, DecimalSeparator::Inferred);
+            seen.blocking_value().map(|(text, line, kind)| (text.to_owned(), line, kind))
         };
         let expected = |text: &str, line, kind| Some((text.to_owned(), line, kind));
-        assert_eq!(odd(&["34", "N/A", "-"]), expected("N/A", 3, InferredType::Int64));
-        assert_eq!(odd(&["1,200.50", "80.00"]), expected("1,200.50", 2, InferredType::Float64));
-        assert_eq!(odd(&["1,200"]), expected("1,200", 2, InferredType::Float64));
-        assert_eq!(odd(&["2024-02-01", "?"]), expected("?", 3, InferredType::Date32));
-        assert_eq!(odd(&["31/01/2024", "1/2/2024"]), expected("31/01/2024", 2, InferredType::Date32));
-        assert_eq!(odd(&["$5", "$7.50"]), expected("$5", 2, InferredType::Float64));
-        assert_eq!(odd(&["5", "(7)", "(8)"]), expected("(7)", 3, InferredType::Float64));
+        assert_eq!(near_miss(&["34", "N/A", "-"]), expected("N/A", 3, InferredType::Int64));
+        assert_eq!(near_miss(&["1,200.50", "80.00"]), expected("1,200.50", 2, InferredType::Float64));
+        assert_eq!(near_miss(&["1,200"]), expected("1,200", 2, InferredType::Float64));
+        assert_eq!(near_miss(&["2024-02-01", "?"]), expected("?", 3, InferredType::Date32));
+        assert_eq!(near_miss(&["31/01/2024", "1/2/2024"]), expected("31/01/2024", 2, InferredType::Date32));
+        assert_eq!(near_miss(&["$5", "$7.50"]), expected("$5", 2, InferredType::Float64));
+        assert_eq!(near_miss(&["5", "(7)", "(8)"]), expected("(7)", 3, InferredType::Float64));
         // A single string may be a mistake, but several make a column of strings.
-        assert_eq!(odd(&["1", "2", "3", "Total"]), expected("Total", 5, InferredType::Int64));
-        assert_eq!(odd(&["1", "2", "3", "4a", "4b"]), None);
-        assert_eq!(odd(&["34", "N/A", "unknown"]), None);
-        assert_eq!(odd(&["10115", "80331", "20095", "01067"]), None);
-        assert_eq!(odd(&["a", "-"]), None);
-        assert_eq!(odd(&["3", "4"]), None);
-        assert_eq!(odd(&["-", "-"]), None);
+        assert_eq!(near_miss(&["1", "2", "3", "Total"]), expected("Total", 5, InferredType::Int64));
+        assert_eq!(near_miss(&["1", "2", "3", "4a", "4b"]), None);
+        assert_eq!(near_miss(&["34", "N/A", "unknown"]), None);
+        assert_eq!(near_miss(&["10115", "80331", "20095", "01067"]), None);
+        assert_eq!(near_miss(&["a", "-"]), None);
+        assert_eq!(near_miss(&["3", "4"]), None);
+        assert_eq!(near_miss(&["-", "-"]), None);
     }
 
     #[test]
-    fn texts_that_are_something_else_to_a_person_are_known() {
+    fn near_misses_are_classified() {
         let known = [
-            ("#N/A", Oddity::Marker),
-            ("1 234,25", Oddity::Separators),
-            ("12,50 €", Oddity::Unit('€')),
-            ("$-0.75", Oddity::Unit('$')),
-            ("45%", Oddity::Unit('%')),
-            ("(0.75)", Oddity::Negative),
-            ("0.75-", Oddity::Negative),
-            ("31.12.2024", Oddity::Date { has_time: false }),
-            ("12/31/2024 08:30", Oddity::Date { has_time: true }),
-            ("1 Feb 2024", Oddity::Date { has_time: false }),
-            ("March 3, 2024", Oddity::Date { has_time: false }),
+            ("#N/A", NearMiss::NullMarker),
+            ("1 234,25", NearMiss::Separators),
+            ("12,50 €", NearMiss::Unit('€')),
+            ("$-0.75", NearMiss::Unit('$')),
+            ("45%", NearMiss::Unit('%')),
+            ("(0.75)", NearMiss::Negative),
+            ("0.75-", NearMiss::Negative),
+            ("31.12.2024", NearMiss::Date { has_time: false }),
+            ("12/31/2024 08:30", NearMiss::Date { has_time: true }),
+            ("1 Feb 2024", NearMiss::Date { has_time: false }),
+            ("March 3, 2024", NearMiss::Date { has_time: false }),
         ];
         for (text, oddity) in known {
-            assert_eq!(Oddity::of(text), Some(oddity), "{text}");
+            assert_eq!(NearMiss::of(text), Some(oddity), "{text}");
         }
         for text in ["x", "", "12a", "10-20", "978-3-16", "31/31/2024", "1.2.3", "+49 30 1234567", "08:30"] {
-            assert_eq!(Oddity::of(text), None, "{text}");
+            assert_eq!(NearMiss::of(text), None, "{text}");
         }
     }
 }

@@ -101,8 +101,8 @@ impl InferredType {
                 true => InferredType::LongNumber,
                 false => InferredType::RoundedFloat64,
             },
-            (InferredType::Date32, time @ InferredType::Timestamp { has_offset: false, .. })
-            | (time @ InferredType::Timestamp { has_offset: false, .. }, InferredType::Date32) => time,
+            (InferredType::Date32, time_type @ InferredType::Timestamp { has_offset: false, .. })
+            | (time_type @ InferredType::Timestamp { has_offset: false, .. }, InferredType::Date32) => time_type,
             (
                 InferredType::Timestamp { digits, has_offset },
                 InferredType::Timestamp { digits: others, has_offset: other_has_offset },
@@ -123,7 +123,7 @@ impl InferredType {
 }
 
 /// True for a number with thousands separators or a decimal comma.
-pub(super) fn thousands_are_apart(text: &str) -> bool {
+pub(super) fn has_number_separators(text: &str) -> bool {
     const SEPARATORS: [char; 4] = [',', '.', '\'', ' '];
     const NUMBER_BYTES_MAX: usize = 40;
     if text.len() > NUMBER_BYTES_MAX {
@@ -141,7 +141,7 @@ pub(super) fn thousands_are_apart(text: &str) -> bool {
 }
 
 /// The type of a single value.
-pub(super) fn kind_of(text: &str) -> InferredType {
+pub(super) fn infer_value_type(text: &str) -> InferredType {
     let bytes = text.as_bytes();
     match bytes.first() {
         Some(b'0'..=b'9' | b'-' | b'.') => {}
@@ -158,7 +158,7 @@ pub(super) fn kind_of(text: &str) -> InferredType {
     if text == "-inf" {
         return InferredType::Float64;
     }
-    number(bytes).or_else(|| time(text)).unwrap_or(InferredType::Utf8)
+    number_type(bytes).or_else(|| time_type(text)).unwrap_or(InferredType::Utf8)
 }
 
 /// The number of digits at the start.
@@ -166,7 +166,7 @@ fn digits(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-fn number(bytes: &[u8]) -> Option<InferredType> {
+fn number_type(bytes: &[u8]) -> Option<InferredType> {
     let unsigned = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let whole = digits(unsigned);
     let has_leading_zero = whole > 1 && unsigned.first() == Some(&b'0');
@@ -176,9 +176,9 @@ fn number(bytes: &[u8]) -> Option<InferredType> {
         return Some(if has_leading_zero || is_long { InferredType::Utf8 } else { InferredType::Int64 });
     }
     let mut decimals = 0;
-    if let Some(behind) = rest.strip_prefix(b".") {
-        decimals = digits(behind);
-        rest = &behind[decimals..];
+    if let Some(after) = rest.strip_prefix(b".") {
+        decimals = digits(after);
+        rest = &after[decimals..];
     }
     if whole + decimals == 0 {
         return None;
@@ -200,7 +200,7 @@ fn number(bytes: &[u8]) -> Option<InferredType> {
 }
 
 /// Parses a date, or a date and a time separated by `T` or a space.
-fn time(text: &str) -> Option<InferredType> {
+fn time_type(text: &str) -> Option<InferredType> {
     let fits = |text: &[u8], form: &[u8]| {
         let is_as = |(byte, form): (&u8, &u8)| if *form == b'0' { byte.is_ascii_digit() } else { byte == form };
         text.len() == form.len() && text.iter().zip(form).all(is_as)
@@ -215,9 +215,9 @@ fn time(text: &str) -> Option<InferredType> {
     }
     let mut zone = text.get(19..)?;
     let mut fraction = 0;
-    if let Some(behind) = zone.strip_prefix('.') {
-        fraction = digits(behind.as_bytes());
-        zone = &behind[fraction..];
+    if let Some(after) = zone.strip_prefix('.') {
+        fraction = digits(after.as_bytes());
+        zone = &after[fraction..];
         if !(1..=9).contains(&fraction) {
             return None;
         }
@@ -241,7 +241,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(500))]
 
         #[test]
-        fn a_text_is_what_arrow_takes_it_for(
+        fn inferred_types_match_arrow(
             text in "-?[0-9]{0,3}\\.?[0-9]{0,2}([eE][-+]?[0-9]{0,2})?|[0-9]{18,20}|2024-0[0-9]-1[0-9]([T ]1[0-9]:00:00(\\.[0-9]{0,10})?)?|[tT]rue|inf|[-.,eE:T0-9 ]{1,12}",
         ) {
             let has_leading_zero = text.trim_start_matches('-').starts_with('0') && text.trim_start_matches('-').len() > 1;
@@ -249,7 +249,7 @@ mod tests {
             let file = format!("a,b\n\"{text}\",x\n");
             let (schema, _) = Format::default().with_header(true).infer_schema(file.as_bytes(), None).unwrap();
             let theirs = schema.field(0).data_type();
-            prop_assert_eq!(&kind_of(&text).data_type(), theirs, "{}", text);
+            prop_assert_eq!(&infer_value_type(&text).data_type(), theirs, "{}", text);
         }
     }
 }

@@ -3,16 +3,16 @@
 use datafusion::common::utils::quote_identifier;
 
 use super::stray_quotes::QuotedNewlines;
-use super::type_inference::{ColumnSample, Oddity};
+use super::type_inference::{ColumnSample, NearMiss};
 use super::value_types::InferredType;
 use starling_files::csv_parse::{respelled, western_note};
 
 /// The findings from sampling a file.
 pub(super) struct SampledFile<'a> {
     pub(super) path: &'a str,
-    /// The names of the columns. `samples` has their values.
+    /// The names of the columns. `sampled` has their values.
     pub(super) names: &'a [String],
-    pub(super) seen: &'a [ColumnSample],
+    pub(super) sampled: &'a [ColumnSample],
     /// True if the encoding was guessed.
     pub(super) is_western: bool,
     /// True if the user gave the separator.
@@ -20,7 +20,7 @@ pub(super) struct SampledFile<'a> {
     /// True if each name but the first begins with a space.
     pub(super) are_names_spaced: bool,
     /// The line from which on all records are empty.
-    pub(super) nothing_from: Option<u64>,
+    pub(super) blank_rows_from: Option<u64>,
     /// The line of the first quote that neither begins nor ends a field.
     pub(super) stray_quote: Option<u64>,
     pub(super) newlines: QuotedNewlines,
@@ -29,8 +29,8 @@ pub(super) struct SampledFile<'a> {
 impl SampledFile<'_> {
     /// The warnings, each with the name of its column, or an empty name.
     pub(super) fn notes(&self) -> Vec<(String, String)> {
-        let columns = self.names.iter().zip(self.seen);
-        let of_columns = columns.filter_map(|(name, seen)| Some((name.clone(), self.text_column(name, seen)?)));
+        let columns = self.names.iter().zip(self.sampled);
+        let of_columns = columns.filter_map(|(name, sampled)| Some((name.clone(), self.text_column(name, sampled)?)));
         let of_file = [self.guessed_encoding(), self.single_column(), self.spaces(), self.quotes(), self.empty_end()];
         of_file.into_iter().flatten().map(|note| (String::new(), note)).chain(of_columns).collect()
     }
@@ -56,10 +56,10 @@ impl SampledFile<'_> {
     fn spaces(&self) -> Option<String> {
         let path = self.path;
         let column = |has: fn(&ColumnSample) -> bool| {
-            let mut columns = self.names.iter().zip(self.seen);
-            columns.find(|(_, seen)| has(seen)).map(|(name, _)| name)
+            let mut columns = self.names.iter().zip(self.sampled);
+            columns.find(|(_, sampled)| has(sampled)).map(|(name, _)| name)
         };
-        if let Some(name) = column(ColumnSample::has_late_quotes) {
+        if let Some(name) = column(ColumnSample::has_space_before_quote) {
             return Some(format!(
                 "the quotes in column {name} of {path} are text, since a space precedes them; remove the spaces after \
                  separators from the file"
@@ -75,7 +75,7 @@ impl SampledFile<'_> {
     /// A quote probably moves text into other fields or rows.
     fn quotes(&self) -> Option<String> {
         // Quotes after spaces have a warning of their own.
-        let stray = self.stray_quote.filter(|_| !self.seen.iter().any(ColumnSample::has_late_quotes));
+        let stray = self.stray_quote.filter(|_| !self.sampled.iter().any(ColumnSample::has_space_before_quote));
         let (line, problem) = match (self.newlines, stray) {
             (QuotedNewlines::JoinRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
             (_, line) => (line?, "a stray quote, so fields may be shifted or lose their quotes"),
@@ -89,7 +89,7 @@ impl SampledFile<'_> {
 
     /// The last rows are empty, as in a sheet that is longer than its table.
     fn empty_end(&self) -> Option<String> {
-        let (line, name) = self.nothing_from.zip(self.names.first())?;
+        let (line, name) = self.blank_rows_from.zip(self.names.first())?;
         Some(format!(
             "{} ends in rows of nothing but separators, from line {line} on, which are rows of NULLs; leave them out \
              with WHERE {} IS NOT NULL",
@@ -99,8 +99,8 @@ impl SampledFile<'_> {
     }
 
     /// A column of strings looks like one of numbers, dates or times.
-    fn text_column(&self, column: &str, seen: &ColumnSample) -> Option<String> {
-        let (text, line, kind) = seen.odd()?;
+    fn text_column(&self, column: &str, sampled: &ColumnSample) -> Option<String> {
+        let (text, line, kind) = sampled.blocking_value()?;
         let (what, data_type) = match kind {
             InferredType::Date32 => ("dates", "date"),
             InferredType::Timestamp { .. } => ("times", "timestamp"),
@@ -108,22 +108,22 @@ impl SampledFile<'_> {
             _ => ("numbers", "double"),
         };
         let name = quote_identifier(column);
-        let remedy = match Oddity::of(&respelled(text)) {
-            Some(Oddity::Separators) => {
+        let remedy = match NearMiss::of(&respelled(text)) {
+            Some(NearMiss::Separators) => {
                 "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
             }
-            Some(Oddity::Marker) => {
-                format!("if such strings mean NULL, say so: option nulls={}", seen.markers())
+            Some(NearMiss::NullMarker) => {
+                format!("if such strings mean NULL, say so: option nulls={}", sampled.markers())
             }
-            Some(Oddity::Unit(unit)) => {
+            Some(NearMiss::Unit(unit)) => {
                 format!("convert it to numbers in the query, such as CAST(replace({name}, '{unit}', '') AS double)")
             }
-            Some(Oddity::Negative) => "write negative numbers with a leading minus sign".to_owned(),
-            Some(Oddity::Date { has_time: false }) => {
+            Some(NearMiss::Negative) => "write negative numbers with a leading minus sign".to_owned(),
+            Some(NearMiss::Date { has_time: false }) => {
                 let form = date_format(text);
                 format!("convert it to dates in the query, with their format: to_date({name}, '{form}')")
             }
-            Some(Oddity::Date { has_time: true }) => {
+            Some(NearMiss::Date { has_time: true }) => {
                 let form = date_format(text);
                 let time = if text.matches(':').count() > 1 { "%H:%M:%S" } else { "%H:%M" };
                 format!(
@@ -133,7 +133,7 @@ impl SampledFile<'_> {
             None => format!(
                 "if it means NULL, say so: option nulls={}; if its row is not a record, leave that out: options \
              types={column} {data_type} and on_bad_row=skip",
-                seen.markers()
+                sampled.markers()
             ),
         };
         Some(format!(

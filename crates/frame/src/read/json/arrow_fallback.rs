@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::ReaderBuilder;
 
-use super::mismatch::{JsonColumnError, JsonMisfit, LateMisfits};
+use super::mismatch::{JsonColumnError, JsonMismatch, LateMismatches};
 use super::value::JsonValue;
 
 /// Buffers the JSON text of values, which Arrow then decodes in one pass.
@@ -23,8 +23,8 @@ impl ArrowColumn {
         ArrowColumn { data_type: data_type.clone(), texts: Vec::new(), ends: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, written: &str) {
-        self.texts.extend_from_slice(written.as_bytes());
+    pub(super) fn push(&mut self, raw: &str) {
+        self.texts.extend_from_slice(raw.as_bytes());
         self.texts.push(b'\n');
         self.ends.push(self.texts.len());
     }
@@ -50,10 +50,10 @@ impl ArrowColumn {
         }
     }
 
-    pub(super) fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+    pub(super) fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         let array = match self.array(&self.texts, self.ends.len()) {
             Ok(array) => Ok(array),
-            Err(error) => self.without_misfits(error, late),
+            Err(error) => self.decode_one_by_one(error, late),
         };
         self.texts.clear();
         self.ends.clear();
@@ -61,22 +61,22 @@ impl ArrowColumn {
     }
 
     /// Decodes the values one by one, with NULL for each mismatch. `error` is the error of the bulk decode.
-    fn without_misfits(&self, error: ArrowError, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+    fn decode_one_by_one(&self, error: ArrowError, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         let mut fitting = ArrowColumn::new(&self.data_type);
-        let (mut start, mut misfits) = (0, 0);
+        let (mut start, mut mismatches) = (0, 0);
         for (row, end) in self.ends.iter().enumerate() {
             let text = String::from_utf8_lossy(self.texts.get(start..*end).unwrap_or_default());
             start = *end;
             let value = JsonValue::new(&text);
             if self.array(text.as_bytes(), 1).is_ok() {
-                fitting.push(value.written());
+                fitting.push(value.raw());
                 continue;
             }
-            late.misfit(row, JsonMisfit::of(value, &self.data_type))?;
+            late.mismatch(row, JsonMismatch::of(value, &self.data_type))?;
             fitting.push("null");
-            misfits += 1;
+            mismatches += 1;
         }
-        if misfits == 0 {
+        if mismatches == 0 {
             return Err(JsonColumnError::Arrow(error));
         }
         Ok(fitting.array(&fitting.texts, fitting.ends.len())?)

@@ -13,10 +13,10 @@ use datafusion::arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
 
 use super::arrow_fallback::ArrowColumn;
-use super::mismatch::{JsonColumnError, JsonMisfit, LateMisfits, MisfitReason};
+use super::mismatch::{JsonColumnError, JsonMismatch, LateMismatches, MismatchReason};
 use super::non_finite::is_non_finite;
 use super::value::{JsonKind, JsonValue};
-use crate::read::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_column};
+use crate::read::csv::columns::{InvalidValue, TextColumn, TextColumnError, new_text_column as text_column};
 
 /// The source of the columns' types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,31 +36,31 @@ pub(super) enum JsonColumn {
 }
 
 impl JsonColumn {
-    pub(super) fn new(data_type: &DataType, typed: TypeOrigin, rows: usize) -> Result<JsonColumn, ArrowError> {
+    pub(super) fn new(data_type: &DataType, type_origin: TypeOrigin, rows: usize) -> Result<JsonColumn, ArrowError> {
         use DataType as T;
         Ok(match data_type {
             T::List(items) => JsonColumn::List(ListColumn {
-                items: Box::new(JsonColumn::new(items.data_type(), typed, rows)?),
+                items: Box::new(JsonColumn::new(items.data_type(), type_origin, rows)?),
                 field: Arc::clone(items),
                 offsets: vec![0],
                 nulls: NullBufferBuilder::new(rows),
             }),
             T::Struct(fields) => {
                 let wanted = (0..fields.len()).collect::<Vec<_>>();
-                JsonColumn::Object(ObjectColumn::new(fields, &wanted, typed, rows)?)
+                JsonColumn::Object(ObjectColumn::new(fields, &wanted, type_origin, rows)?)
             }
             T::Null | T::Boolean | T::Float16 | T::Float32 | T::Float64 | T::Utf8 | T::LargeUtf8 | T::Utf8View => {
-                JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?)
+                JsonColumn::Scalar(ScalarColumn::new(data_type, type_origin, rows)?)
             }
             T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) => {
-                JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?)
+                JsonColumn::Scalar(ScalarColumn::new(data_type, type_origin, rows)?)
             }
-            other if other.is_integer() => JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?),
+            other if other.is_integer() => JsonColumn::Scalar(ScalarColumn::new(data_type, type_origin, rows)?),
             other => JsonColumn::Arrow(ArrowColumn::new(other)),
         })
     }
 
-    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
         if value.kind() == JsonKind::Null {
             self.push_null();
             return Ok(());
@@ -70,7 +70,7 @@ impl JsonColumn {
             JsonColumn::List(column) => column.push(value),
             JsonColumn::Object(column) => column.append(value),
             JsonColumn::Arrow(column) => {
-                column.push(value.written());
+                column.push(value.raw());
                 Ok(())
             }
         }
@@ -130,17 +130,17 @@ impl JsonColumn {
     }
 
     /// Like `truncate`, but also removes the nested values of a partly appended row.
-    fn take_back(&mut self, rows: usize) {
+    fn roll_back(&mut self, rows: usize) {
         self.truncate(rows);
         match self {
-            JsonColumn::List(column) => column.items.take_back(column.offsets.last().map_or(0, |end| *end as usize)),
-            JsonColumn::Object(column) => column.columns.iter_mut().for_each(|(_, column)| column.take_back(rows)),
+            JsonColumn::List(column) => column.items.roll_back(column.offsets.last().map_or(0, |end| *end as usize)),
+            JsonColumn::Object(column) => column.columns.iter_mut().for_each(|(_, column)| column.roll_back(rows)),
             JsonColumn::Scalar(_) | JsonColumn::Arrow(_) => {}
         }
     }
 
     /// Returns the array of all values. The column is empty afterwards and can be reused.
-    pub(super) fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+    pub(super) fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         match self {
             JsonColumn::Scalar(column) => column.finish(),
             JsonColumn::List(column) => column.finish(late),
@@ -153,47 +153,45 @@ impl JsonColumn {
 /// A column of scalars, which are parsed as in CSV.
 pub(super) struct ScalarColumn {
     data_type: DataType,
-    typed: TypeOrigin,
+    type_origin: TypeOrigin,
     texts: Box<dyn TextColumn>,
     rows: usize,
 }
 
 impl ScalarColumn {
-    fn new(data_type: &DataType, typed: TypeOrigin, rows: usize) -> Result<ScalarColumn, ArrowError> {
-        Ok(ScalarColumn { data_type: data_type.clone(), typed, texts: text_column(data_type, rows)?, rows: 0 })
+    fn new(data_type: &DataType, type_origin: TypeOrigin, rows: usize) -> Result<ScalarColumn, ArrowError> {
+        Ok(ScalarColumn { data_type: data_type.clone(), type_origin, texts: text_column(data_type, rows)?, rows: 0 })
     }
 
-    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
         let pushed = match (value.kind(), &self.data_type) {
             (JsonKind::Text, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => match value.text() {
                 Some(text) => self.texts.push(text.as_bytes()),
-                None => Err(NoValue),
+                None => Err(InvalidValue),
             },
-            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => {
-                self.texts.push(value.written().as_bytes())
-            }
-            (JsonKind::Boolean, DataType::Boolean) => self.texts.push(value.written().as_bytes()),
-            (_, DataType::Boolean | DataType::Null) => Err(NoValue),
+            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => self.texts.push(value.raw().as_bytes()),
+            (JsonKind::Boolean, DataType::Boolean) => self.texts.push(value.raw().as_bytes()),
+            (_, DataType::Boolean | DataType::Null) => Err(InvalidValue),
             (JsonKind::Number, data_type) => {
-                let written = whole(value.written(), data_type);
+                let raw = as_integer_text(value.raw(), data_type);
                 // Reject numbers that would be rounded: fractions in a decimal column, long integers in a float column.
-                let is_cut = match data_type {
-                    _ if self.typed == TypeOrigin::Given => false,
-                    DataType::Float64 => is_digits(&written) && !is_exact(&written),
-                    data_type => data_type.is_decimal() && !is_digits(&written),
+                let is_lossy = match data_type {
+                    _ if self.type_origin == TypeOrigin::Given => false,
+                    DataType::Float64 => is_digits(&raw) && !is_exact(&raw),
+                    data_type => data_type.is_decimal() && !is_digits(&raw),
                 };
-                if is_cut { Err(NoValue) } else { self.texts.push(written.as_bytes()) }
+                if is_lossy { Err(InvalidValue) } else { self.texts.push(raw.as_bytes()) }
             }
             (JsonKind::Text, data_type) if data_type.is_floating() && is_non_finite(value) => {
-                self.texts.push(value.written().trim_matches('"').as_bytes())
+                self.texts.push(value.raw().trim_matches('"').as_bytes())
             }
-            (JsonKind::Text, _) if self.typed == TypeOrigin::Given => match value.text() {
+            (JsonKind::Text, _) if self.type_origin == TypeOrigin::Given => match value.text() {
                 Some(text) if !text.is_empty() => self.texts.push(text.as_bytes()),
-                _ => Err(NoValue),
+                _ => Err(InvalidValue),
             },
-            _ => Err(NoValue),
+            _ => Err(InvalidValue),
         };
-        pushed.map_err(|NoValue| JsonMisfit::of(value, &self.data_type))?;
+        pushed.map_err(|InvalidValue| JsonMismatch::of(value, &self.data_type))?;
         self.rows += 1;
         Ok(())
     }
@@ -211,24 +209,24 @@ impl ScalarColumn {
 }
 
 /// True if a float can represent this whole number exactly.
-fn is_exact(written: &str) -> bool {
-    written.len() <= 15 || written.parse::<f64>().is_ok_and(|float| written.parse() == Ok(float as i128))
+fn is_exact(raw: &str) -> bool {
+    raw.len() <= 15 || raw.parse::<f64>().is_ok_and(|float| raw.parse() == Ok(float as i128))
 }
 
-fn is_digits(written: &str) -> bool {
-    written.strip_prefix('-').unwrap_or(written).bytes().all(|byte| byte.is_ascii_digit())
+fn is_digits(raw: &str) -> bool {
+    raw.strip_prefix('-').unwrap_or(raw).bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Rewrites a number such as `1.0` or `1e3` as an integer, if the column is an integer column and this is lossless.
-fn whole<'a>(written: &'a str, data_type: &DataType) -> Cow<'a, str> {
+fn as_integer_text<'a>(raw: &'a str, data_type: &DataType) -> Cow<'a, str> {
     /// Up to this value floats represent all integers.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
-    if !data_type.is_integer() || is_digits(written) {
-        return Cow::Borrowed(written);
+    if !data_type.is_integer() || is_digits(raw) {
+        return Cow::Borrowed(raw);
     }
-    match written.parse::<f64>() {
+    match raw.parse::<f64>() {
         Ok(number) if number.fract() == 0.0 && number.abs() < EXACT_MAX => Cow::Owned((number as i64).to_string()),
-        _ => Cow::Borrowed(written),
+        _ => Cow::Borrowed(raw),
     }
 }
 
@@ -240,34 +238,35 @@ pub(super) struct ListColumn {
 }
 
 impl ListColumn {
-    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
-        let misfit = || JsonMisfit::of(value, &DataType::List(Arc::clone(&self.field)));
+    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
+        let mismatch = || JsonMismatch::of(value, &DataType::List(Arc::clone(&self.field)));
         if value.kind() != JsonKind::List {
-            return Err(misfit());
+            return Err(mismatch());
         }
         let mut end = self.offsets.last().copied().unwrap_or_default();
         for item in value.items() {
             if item.kind() == JsonKind::Null && !self.field.is_nullable() {
-                return Err(JsonMisfit { column: String::new(), reason: MisfitReason::Null });
+                return Err(JsonMismatch { column: String::new(), reason: MismatchReason::Null });
             }
             self.items.push(item)?;
-            end = end.checked_add(1).ok_or_else(|| JsonMisfit::of(value, &DataType::List(Arc::clone(&self.field))))?;
+            end =
+                end.checked_add(1).ok_or_else(|| JsonMismatch::of(value, &DataType::List(Arc::clone(&self.field))))?;
         }
         self.offsets.push(end);
         self.nulls.append_non_null();
         Ok(())
     }
 
-    fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+    fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         let ends = self.offsets.get(1..).unwrap_or_default();
         // The row of the list that an item belongs to.
         let row_of = |item: usize| ends.partition_point(|end| *end as usize <= item);
-        let mut late_items = LateMisfits { are_listed: late.are_listed, rows: Vec::new() };
-        let items = self.items.finish(&mut late_items).map_err(|fault| match fault {
-            JsonColumnError::Misfit(item, misfit) => JsonColumnError::Misfit(row_of(item), misfit),
+        let mut item_mismatches = LateMismatches { is_collecting: late.is_collecting, rows: Vec::new() };
+        let items = self.items.finish(&mut item_mismatches).map_err(|fault| match fault {
+            JsonColumnError::Mismatch(item, mismatch) => JsonColumnError::Mismatch(row_of(item), mismatch),
             fault => fault,
         })?;
-        late.rows.extend(late_items.rows.into_iter().map(|(item, misfit)| (row_of(item), misfit)));
+        late.rows.extend(item_mismatches.rows.into_iter().map(|(item, mismatch)| (row_of(item), mismatch)));
         let offsets = OffsetBuffer::new(ScalarBuffer::from(std::mem::replace(&mut self.offsets, vec![0])));
         Ok(Arc::new(ListArray::try_new(Arc::clone(&self.field), offsets, items, self.nulls.finish())?))
     }
@@ -279,8 +278,8 @@ pub(super) struct ObjectColumn {
     columns: Vec<(FieldRef, JsonColumn)>,
     /// All keys in schema order, each with the index of its column if it is projected.
     keys: Vec<(String, Option<usize>)>,
-    places: HashMap<String, usize>,
-    typed: TypeOrigin,
+    key_indices: HashMap<String, usize>,
+    type_origin: TypeOrigin,
     nulls: NullBufferBuilder,
     rows: usize,
 }
@@ -290,46 +289,54 @@ impl ObjectColumn {
     pub(super) fn new(
         fields: &Fields,
         wanted: &[usize],
-        typed: TypeOrigin,
+        type_origin: TypeOrigin,
         rows: usize,
     ) -> Result<ObjectColumn, ArrowError> {
         let mut keys: Vec<_> = fields.iter().map(|field| (field.name().clone(), None)).collect();
         let mut columns = Vec::with_capacity(wanted.len());
-        for (place, number) in wanted.iter().enumerate() {
+        for (index, number) in wanted.iter().enumerate() {
             let field: &FieldRef = &fields[*number];
-            keys[*number].1 = Some(place);
-            columns.push((Arc::clone(field), JsonColumn::new(field.data_type(), typed, rows)?));
+            keys[*number].1 = Some(index);
+            columns.push((Arc::clone(field), JsonColumn::new(field.data_type(), type_origin, rows)?));
         }
-        let places = keys.iter().enumerate().map(|(place, (key, _))| (key.clone(), place)).collect();
+        let key_indices = keys.iter().enumerate().map(|(index, (key, _))| (key.clone(), index)).collect();
         let fields = columns.iter().map(|(field, _)| Arc::clone(field)).collect();
-        Ok(ObjectColumn { fields, columns, keys, places, typed, nulls: NullBufferBuilder::new(rows), rows: 0 })
+        Ok(ObjectColumn {
+            fields,
+            columns,
+            keys,
+            key_indices,
+            type_origin,
+            nulls: NullBufferBuilder::new(rows),
+            rows: 0,
+        })
     }
 
     /// Appends a record. On a mismatch, the partly appended values are rolled back.
-    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
         let rows = self.rows;
-        self.append(value).inspect_err(|_| self.columns.iter_mut().for_each(|(_, column)| column.take_back(rows)))
+        self.append(value).inspect_err(|_| self.columns.iter_mut().for_each(|(_, column)| column.roll_back(rows)))
     }
 
-    fn append(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+    fn append(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
         if value.kind() != JsonKind::Object {
-            return Err(JsonMisfit::of(value, &DataType::Struct(self.fields.clone())));
+            return Err(JsonMismatch::of(value, &DataType::Struct(self.fields.clone())));
         }
         for (number, (key, value)) in value.fields().enumerate() {
-            let place = match self.keys.get(number) {
+            let index = match self.keys.get(number) {
                 Some((usual, _)) if *usual == key => Some(number),
-                _ => self.places.get(&*key).copied(),
+                _ => self.key_indices.get(&*key).copied(),
             };
-            let Some(place) = place else {
-                if self.typed == TypeOrigin::Given {
+            let Some(index) = index else {
+                if self.type_origin == TypeOrigin::Given {
                     continue;
                 }
-                return Err(JsonMisfit { column: key.into_owned(), reason: MisfitReason::NoColumn });
+                return Err(JsonMismatch { column: key.into_owned(), reason: MismatchReason::NoColumn });
             };
-            let Some((_, column)) = self.keys[place].1.map(|column| &mut self.columns[column]) else { continue };
+            let Some((_, column)) = self.keys[index].1.map(|column| &mut self.columns[column]) else { continue };
             // For a duplicate key, the last value wins.
             column.truncate(self.rows);
-            column.push(value).map_err(|misfit| misfit.below(&key))?;
+            column.push(value).map_err(|mismatch| mismatch.under_key(&key))?;
         }
         self.rows += 1;
         for (_, column) in &mut self.columns {
@@ -341,37 +348,39 @@ impl ObjectColumn {
         Ok(())
     }
 
-    pub(super) fn finish_columns(&mut self, late: &mut LateMisfits) -> Result<Vec<ArrayRef>, JsonColumnError> {
+    pub(super) fn finish_columns(&mut self, late: &mut LateMismatches) -> Result<Vec<ArrayRef>, JsonColumnError> {
         self.rows = 0;
         self.nulls = NullBufferBuilder::new(0);
         let arrays = self.arrays(late)?;
         for (field, array) in self.fields.iter().zip(&arrays) {
             if !field.is_nullable() && array.null_count() > 0 {
                 for row in (0..array.len()).filter(|row| array.is_null(*row)) {
-                    late.misfit(row, JsonMisfit { column: field.name().clone(), reason: MisfitReason::Null })?;
+                    late.mismatch(row, JsonMismatch { column: field.name().clone(), reason: MismatchReason::Null })?;
                 }
             }
         }
         Ok(arrays)
     }
 
-    fn arrays(&mut self, late: &mut LateMisfits) -> Result<Vec<ArrayRef>, JsonColumnError> {
+    fn arrays(&mut self, late: &mut LateMismatches) -> Result<Vec<ArrayRef>, JsonColumnError> {
         let mut arrays = Vec::with_capacity(self.columns.len());
         for (field, column) in &mut self.columns {
             let listed = late.rows.len();
             let array = column.finish(late).map_err(|fault| match fault {
-                JsonColumnError::Misfit(row, misfit) => JsonColumnError::Misfit(row, misfit.below(field.name())),
+                JsonColumnError::Mismatch(row, mismatch) => {
+                    JsonColumnError::Mismatch(row, mismatch.under_key(field.name()))
+                }
                 fault => fault,
             })?;
-            for (_, misfit) in late.rows.iter_mut().skip(listed) {
-                *misfit = misfit.clone().below(field.name());
+            for (_, mismatch) in late.rows.iter_mut().skip(listed) {
+                *mismatch = mismatch.clone().under_key(field.name());
             }
             arrays.push(array);
         }
         Ok(arrays)
     }
 
-    fn finish(&mut self, late: &mut LateMisfits) -> Result<StructArray, JsonColumnError> {
+    fn finish(&mut self, late: &mut LateMismatches) -> Result<StructArray, JsonColumnError> {
         let (rows, nulls) = (std::mem::take(&mut self.rows), self.nulls.finish());
         if self.columns.is_empty() {
             return Ok(StructArray::new_empty_fields(rows, nulls));
@@ -389,41 +398,47 @@ mod tests {
     use super::*;
 
     /// The strings of a column's values, or the misfit.
-    fn column(data_type: DataType, typed: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
-        let mut column = JsonColumn::new(&data_type, typed, 8).unwrap();
+    fn new_text_column(data_type: DataType, type_origin: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
+        let mut column = JsonColumn::new(&data_type, type_origin, 8).unwrap();
         for value in values {
-            column.push(JsonValue::new(value)).map_err(|misfit| format!("{misfit:?}"))?;
+            column.push(JsonValue::new(value)).map_err(|mismatch| format!("{mismatch:?}"))?;
         }
-        let array = column.finish(&mut LateMisfits::default()).map_err(|fault| format!("{fault:?}"))?;
+        let array = column.finish(&mut LateMismatches::default()).map_err(|fault| format!("{fault:?}"))?;
         assert_eq!(array.data_type(), &data_type);
         Ok((0..array.len()).map(|row| array_value_to_string(&array, row).unwrap()).collect())
     }
 
     #[test]
-    fn a_value_that_is_none_of_the_type_is_told() {
-        for typed in [TypeOrigin::Inferred, TypeOrigin::Given] {
-            assert!(column(DataType::Int64, typed, &["1", "2.75"]).unwrap_err().contains("2.75"));
-            assert!(column(DataType::Int8, typed, &["300"]).is_err());
-            assert!(column(DataType::Boolean, typed, &["1"]).is_err());
-            assert!(column(DataType::Null, typed, &["0"]).is_err());
-            assert_eq!(column(DataType::Int64, typed, &["1.0", "1e3", "null"]).unwrap(), ["1", "1000", ""]);
+    fn a_value_of_another_type_is_reported() {
+        for type_origin in [TypeOrigin::Inferred, TypeOrigin::Given] {
+            assert!(new_text_column(DataType::Int64, type_origin, &["1", "2.75"]).unwrap_err().contains("2.75"));
+            assert!(new_text_column(DataType::Int8, type_origin, &["300"]).is_err());
+            assert!(new_text_column(DataType::Boolean, type_origin, &["1"]).is_err());
+            assert!(new_text_column(DataType::Null, type_origin, &["0"]).is_err());
+            assert_eq!(
+                new_text_column(DataType::Int64, type_origin, &["1.0", "1e3", "null"]).unwrap(),
+                ["1", "1000", ""]
+            );
         }
         // If the sample had held a string, the column would be one of strings.
-        assert!(column(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
-        assert_eq!(column(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
-        assert!(column(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
-        assert!(column(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"]).is_err());
+        assert!(new_text_column(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
+        assert_eq!(new_text_column(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
+        assert!(new_text_column(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
+        assert!(
+            new_text_column(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"])
+                .is_err()
+        );
         assert_eq!(
-            column(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
+            new_text_column(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
             ["2.50", "1.25"]
         );
     }
 
     #[test]
-    fn a_column_of_texts_has_other_values_as_they_are_written() {
-        let written = ["\"a\\n\"", "1.10", "true", "[1, {\"a\": null}]", "\"\""];
+    fn a_string_column_keeps_the_source_text_of_other_values() {
+        let raw = ["\"a\\n\"", "1.10", "true", "[1, {\"a\": null}]", "\"\""];
         assert_eq!(
-            column(DataType::Utf8, TypeOrigin::Inferred, &written).unwrap(),
+            new_text_column(DataType::Utf8, TypeOrigin::Inferred, &raw).unwrap(),
             ["a\n", "1.10", "true", "[1, {\"a\": null}]", ""]
         );
     }
@@ -432,16 +447,19 @@ mod tests {
     fn times_are_read_as_arrow_reads_them_and_the_wrong_one_is_found() {
         let times = DataType::Timestamp(TimeUnit::Second, None);
         assert_eq!(
-            column(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
+            new_text_column(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
             ["2024-02-01T10:00:00", ""]
         );
-        let error =
-            column(DataType::new_list(times, true), TypeOrigin::Given, &["[\"2024-02-01\"]", "[null, \"soon\"]"]);
+        let error = new_text_column(
+            DataType::new_list(times, true),
+            TypeOrigin::Given,
+            &["[\"2024-02-01\"]", "[null, \"soon\"]"],
+        );
         assert!(error.unwrap_err().starts_with("Misfit(1, "));
     }
 
     #[test]
-    fn of_a_record_that_does_not_fit_nothing_stays() {
+    fn a_mismatched_record_is_rolled_back() {
         let number = |name: &str| Field::new(name, DataType::Int64, true);
         let fields = Fields::from(vec![
             number("a"),
@@ -456,7 +474,7 @@ mod tests {
             rows.push(JsonValue::new(wrong)).unwrap_err();
         }
         rows.push(JsonValue::new(&fits(2))).unwrap();
-        let columns = rows.finish_columns(&mut LateMisfits::default()).unwrap();
+        let columns = rows.finish_columns(&mut LateMismatches::default()).unwrap();
         let shown = |row| columns.iter().map(|column| array_value_to_string(column, row).unwrap()).collect::<Vec<_>>();
         assert_eq!(shown(0), ["1", "[1]", "{d: 1, e: 1}"]);
         assert_eq!(shown(1), ["2", "[2]", "{d: 2, e: 2}"]);
@@ -464,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_turn_out_late_not_to_fit_can_be_listed() {
+    fn late_mismatches_can_be_collected() {
         let times = DataType::Timestamp(TimeUnit::Second, None);
         let fields = Fields::from(vec![
             Field::new("at", DataType::new_list(times, true), true),
@@ -474,16 +492,16 @@ mod tests {
         for record in [r#"{"n": 1}"#, r#"{"n": 2, "at": ["2024-02-01", "soon"]}"#, "{}", r#"{"n": 3, "at": []}"#] {
             rows.push(JsonValue::new(record)).unwrap();
         }
-        let mut late = LateMisfits { are_listed: true, rows: Vec::new() };
+        let mut late = LateMismatches { is_collecting: true, rows: Vec::new() };
         let columns = rows.finish_columns(&mut late).unwrap();
         assert_eq!(columns[0].len(), 4);
-        let listed: Vec<_> = late.rows.iter().map(|(row, misfit)| (*row, misfit.column.as_str())).collect();
+        let listed: Vec<_> = late.rows.iter().map(|(row, mismatch)| (*row, mismatch.column.as_str())).collect();
         assert_eq!(listed, [(1, "at"), (2, "n")]);
         assert!(late.rows[0].1.to_string().starts_with("\"soon\" in column at is not of type Timestamp"), "{late:?}");
     }
 
     #[test]
-    fn of_a_key_that_comes_twice_the_last_value_counts_and_missing_ones_are_null() {
+    fn the_last_duplicate_key_wins_and_missing_keys_are_null() {
         let fields = Fields::from(vec![
             Field::new("a", DataType::Int64, true),
             Field::new("b", DataType::new_list(DataType::Int64, true), true),
@@ -493,8 +511,8 @@ mod tests {
             rows.push(JsonValue::new(record)).unwrap();
         }
         let error = rows.push(JsonValue::new(r#"{"c": 1}"#)).unwrap_err();
-        assert_eq!(error, JsonMisfit { column: "c".into(), reason: MisfitReason::NoColumn });
-        let columns = rows.finish_columns(&mut LateMisfits::default()).unwrap();
+        assert_eq!(error, JsonMismatch { column: "c".into(), reason: MismatchReason::NoColumn });
+        let columns = rows.finish_columns(&mut LateMismatches::default()).unwrap();
         assert_eq!(columns[1].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(2), None, Some(3)]);
         assert_eq!(array_value_to_string(&columns[0], 0).unwrap(), "[3]");
         assert_eq!(columns[0].null_count(), 2);

@@ -5,7 +5,7 @@ use datafusion::error::{DataFusionError, Result};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::read::utf8::in_utf8;
+use crate::read::utf8::transcode_to_utf8;
 use starling_files::csv_parse::Encoding;
 
 /// Detects UTF-16 from the first bytes of a JSON text; `None` for UTF-8. Without a byte-order mark it relies on the
@@ -28,7 +28,7 @@ pub(super) fn json_in_utf8(mut pieces: BoxStream<'static, Result<Bytes>>) -> Box
         }
         let encoding = utf_16_name(&first).and_then(Encoding::of_name);
         let all = stream::iter([Ok(first)]).chain(pieces).boxed();
-        Ok::<_, DataFusionError>(in_utf8(encoding.and_then(|encoding| encoding.transcoder()), all))
+        Ok::<_, DataFusionError>(transcode_to_utf8(encoding.and_then(|encoding| encoding.transcoder()), all))
     };
     stream::once(text).try_flatten().boxed()
 }
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn text_in_utf_16_is_the_same_however_its_bytes_come() {
+    async fn utf_16_does_not_depend_on_chunk_size() {
         let text = "{\"town\": \"Łódź\"}\n{\"town\": \"東京\"}\n";
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
             for mark in ["", "\u{feff}"] {

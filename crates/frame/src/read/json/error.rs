@@ -6,7 +6,7 @@ use starling_core::failure::{FailureCause, TaskFailure};
 use starling_runtime::task::ClientError;
 
 use super::columns::TypeOrigin;
-use super::mismatch::{JsonMisfit, MisfitReason};
+use super::mismatch::{JsonMismatch, MismatchReason};
 
 /// The reason why JSON files cannot be read as a table. Nothing was changed; the same files give the same error.
 #[derive(Debug, thiserror::Error)]
@@ -79,24 +79,24 @@ pub enum JsonTableError {
 }
 
 /// The advice if the columns were inferred from a sample of the records.
-const INFER_MORE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows \
+const INFER_MORE_ADVICE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows \
                     in a program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give \
                     a schema";
-const CHANGE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
+const CHANGE_SCHEMA_ADVICE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
 
 impl JsonTableError {
-    pub(super) fn of(misfit: JsonMisfit, path: String, line: u64, typed: TypeOrigin) -> JsonTableError {
-        let remedy = match typed {
-            TypeOrigin::Inferred => INFER_MORE,
-            TypeOrigin::Given => CHANGE,
+    pub(super) fn of(mismatch: JsonMismatch, path: String, line: u64, type_origin: TypeOrigin) -> JsonTableError {
+        let remedy = match type_origin {
+            TypeOrigin::Inferred => INFER_MORE_ADVICE,
+            TypeOrigin::Given => CHANGE_SCHEMA_ADVICE,
         };
-        let column = misfit.column;
-        match misfit.reason {
-            MisfitReason::Type { written, data_type } => {
-                JsonTableError::Value { path, line, column, value: written, data_type, remedy }
+        let column = mismatch.column;
+        match mismatch.reason {
+            MismatchReason::Type { raw, data_type } => {
+                JsonTableError::Value { path, line, column, value: raw, data_type, remedy }
             }
-            MisfitReason::Null => JsonTableError::Null { path, line, column },
-            MisfitReason::NoColumn => JsonTableError::Column { path, line, column, remedy },
+            MismatchReason::Null => JsonTableError::Null { path, line, column },
+            MismatchReason::NoColumn => JsonTableError::Column { path, line, column, remedy },
         }
     }
 }

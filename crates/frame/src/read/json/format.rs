@@ -24,18 +24,18 @@ use object_store::{ObjectMeta, ObjectStore};
 use super::columns::TypeOrigin;
 use super::records::RecordLayout;
 use super::sink::JsonRowsSink;
-use super::source::{JsonRows, JsonScanOptions};
+use super::source::{JsonFileSource, JsonScanOptions};
 use super::{infer, layout};
 use crate::read::csv::OnBadRow;
 
 /// The option for records that are broken or do not fit: `fail` or `skip`.
 const ON_BAD_ROW: &str = "format.on_bad_row";
 /// DataFusion's option for the record layout: lines or an array. If it is unset, the layout is detected.
-const IS_ON_LINES: &str = "format.newline_delimited";
+const NEWLINE_DELIMITED: &str = "format.newline_delimited";
 
 /// The format of JSON tables.
 #[derive(Debug)]
-pub(crate) struct JsonTables {
+pub(crate) struct JsonFileFormat {
     /// DataFusion's format, which has the options.
     format: JsonFormat,
     /// The extension of written files.
@@ -47,36 +47,36 @@ pub(crate) struct JsonTables {
     on_bad_row: OnBadRow,
 }
 
-impl JsonTables {
-    fn new(format: JsonFormat) -> JsonTables {
+impl JsonFileFormat {
+    fn new(format: JsonFormat) -> JsonFileFormat {
         let extension = format.get_ext();
         let (is_inferred, layout) = (AtomicBool::new(false), OnceLock::new());
-        JsonTables { format, extension, is_inferred, layout, on_bad_row: OnBadRow::Fail }
+        JsonFileFormat { format, extension, is_inferred, layout, on_bad_row: OnBadRow::Fail }
     }
 
     /// Makes the format with options by their names.
-    pub(crate) fn of_options(state: &dyn Session, options: &HashMap<String, String>) -> Result<JsonTables> {
-        let mut theirs = options.clone();
-        let on_bad_row = match theirs.remove(ON_BAD_ROW).map(|what| what.to_ascii_lowercase()).as_deref() {
+    pub(crate) fn of_options(state: &dyn Session, options: &HashMap<String, String>) -> Result<JsonFileFormat> {
+        let mut datafusion_options = options.clone();
+        let on_bad_row = match datafusion_options.remove(ON_BAD_ROW).map(|what| what.to_ascii_lowercase()).as_deref() {
             None | Some("fail") => OnBadRow::Fail,
             Some("skip") => OnBadRow::Skip,
             Some(other) => return plan_err!("on_bad_row is {other}; it may be fail or skip"),
         };
         let mut table = state.default_table_options();
         table.set_config_format(ConfigFileType::JSON);
-        table.alter_with_string_hash_map(&theirs)?;
+        table.alter_with_string_hash_map(&datafusion_options)?;
         let is_on_lines = table.json.newline_delimited;
-        let tables = JsonTables::new(JsonFormat::default().with_options(table.json));
-        let layout = match theirs.contains_key(IS_ON_LINES) {
+        let tables = JsonFileFormat::new(JsonFormat::default().with_options(table.json));
+        let layout = match datafusion_options.contains_key(NEWLINE_DELIMITED) {
             true if is_on_lines => OnceLock::from(RecordLayout::Lines),
             true => OnceLock::from(RecordLayout::Array),
             false => OnceLock::new(),
         };
-        Ok(JsonTables { layout, on_bad_row, ..tables })
+        Ok(JsonFileFormat { layout, on_bad_row, ..tables })
     }
 
     /// Sets the extension of the table's files. Written files get it too, since the table finds its files by it.
-    pub(crate) fn with_extension(mut self, extension: &str) -> JsonTables {
+    pub(crate) fn with_extension(mut self, extension: &str) -> JsonFileFormat {
         if !extension.is_empty() {
             self.extension = extension.trim_start_matches('.').to_owned();
         }
@@ -98,13 +98,14 @@ impl JsonTables {
     }
 
     fn options(&self, layout: RecordLayout) -> JsonScanOptions {
-        let typed = if self.is_inferred.load(Ordering::Relaxed) { TypeOrigin::Inferred } else { TypeOrigin::Given };
-        JsonScanOptions { layout, typed, on_bad_row: self.on_bad_row }
+        let type_origin =
+            if self.is_inferred.load(Ordering::Relaxed) { TypeOrigin::Inferred } else { TypeOrigin::Given };
+        JsonScanOptions { layout, type_origin, on_bad_row: self.on_bad_row }
     }
 }
 
 #[async_trait]
-impl FileFormat for JsonTables {
+impl FileFormat for JsonFileFormat {
     fn get_ext(&self) -> String {
         self.extension.clone()
     }
@@ -126,7 +127,7 @@ impl FileFormat for JsonTables {
         self.is_inferred.store(true, Ordering::Relaxed);
         let rows = self.format.options().schema_infer_max_rec.unwrap_or(DEFAULT_SCHEMA_INFER_MAX_RECORD);
         let layout = self.layout_of(store, files).await?;
-        infer::columns(state, store, files, self.compression(), layout, self.on_bad_row, rows).await
+        infer::infer_schema(state, store, files, self.compression(), layout, self.on_bad_row, rows).await
     }
 
     async fn infer_stats(
@@ -148,7 +149,7 @@ impl FileFormat for JsonTables {
         let files = scan.file_groups.iter().flat_map(|group| group.files());
         let files: Vec<ObjectMeta> = files.map(|file| file.object_meta.clone()).collect();
         let options = self.options(self.layout_of(&store, &files).await?);
-        let source = Arc::new(JsonRows::of(&*scan.file_source, options));
+        let source = Arc::new(JsonFileSource::of(&*scan.file_source, options));
         let scan = FileScanConfigBuilder::from(scan).with_source(source).build();
         self.format.create_physical_plan(state, scan).await
     }
@@ -168,26 +169,26 @@ impl FileFormat for JsonTables {
     }
 
     fn file_source(&self, schema: TableSchema) -> Arc<dyn FileSource> {
-        Arc::new(JsonRows::new(schema, self.options(self.layout.get().copied().unwrap_or(RecordLayout::Either))))
+        Arc::new(JsonFileSource::new(schema, self.options(self.layout.get().copied().unwrap_or(RecordLayout::Either))))
     }
 }
 
-/// Makes [`JsonTables`] for SQL statements.
+/// Makes [`JsonFileFormat`] for SQL statements.
 #[derive(Debug, Default)]
-pub(crate) struct JsonTablesFactory(JsonFormatFactory);
+pub(crate) struct JsonFileFormatFactory(JsonFormatFactory);
 
-impl GetExt for JsonTablesFactory {
+impl GetExt for JsonFileFormatFactory {
     fn get_ext(&self) -> String {
         self.0.get_ext()
     }
 }
 
-impl FileFormatFactory for JsonTablesFactory {
+impl FileFormatFactory for JsonFileFormatFactory {
     fn create(&self, state: &dyn Session, options: &HashMap<String, String>) -> Result<Arc<dyn FileFormat>> {
-        Ok(Arc::new(JsonTables::of_options(state, options)?))
+        Ok(Arc::new(JsonFileFormat::of_options(state, options)?))
     }
 
     fn default(&self) -> Arc<dyn FileFormat> {
-        Arc::new(JsonTables::new(JsonFormat::default()))
+        Arc::new(JsonFileFormat::new(JsonFormat::default()))
     }
 }

@@ -4,7 +4,7 @@ use starling_fuzzing::decoder;
 
 use super::columns::{JsonColumn, TypeOrigin};
 use super::inferred_type::JsonShape;
-use super::mismatch::LateMisfits;
+use super::mismatch::LateMismatches;
 use super::records::{RecordLayout, RecordSplitter};
 use super::value::JsonValue;
 
@@ -20,10 +20,10 @@ decoder!(
 fn json_file(bytes: &[u8]) {
     let records = split(bytes, 7);
     let mut shape = JsonShape::default();
-    records.iter().for_each(|record| shape.see(JsonValue::new(record)));
+    records.iter().for_each(|record| shape.observe(JsonValue::new(record)));
     let Ok(mut column) = JsonColumn::new(&shape.data_type(true), TypeOrigin::Inferred, records.len()) else { return };
     if records.iter().all(|record| column.push(JsonValue::new(record)).is_ok()) {
-        drop(column.finish(&mut LateMisfits::default()));
+        drop(column.finish(&mut LateMismatches::default()));
     }
 }
 
@@ -32,14 +32,14 @@ fn split(bytes: &[u8], piece_nbytes: usize) -> Vec<String> {
     let (mut splitter, mut pieces) = (RecordSplitter::new(RecordLayout::Either, 0), bytes.chunks(piece_nbytes));
     let mut records = Vec::new();
     for _ in 0..3 * bytes.len() + 3 {
-        match splitter.next().map(|record| record.map(|record| record.value.written().to_owned())) {
+        match splitter.next().map(|record| record.map(|record| record.value.raw().to_owned())) {
             Ok(Some(record)) => records.push(record),
             Ok(None) if splitter.is_at_end() => return records,
             Ok(None) => match pieces.next() {
                 Some(piece) => splitter.fill(piece),
                 None => splitter.end(),
             },
-            Err(broken) if splitter.pass_broken(&broken) => {}
+            Err(broken) if splitter.skip_broken(&broken) => {}
             Err(_) => return records,
         }
     }

@@ -20,10 +20,10 @@ use starling_runtime::executor::Cancellation;
 use super::columns::TypeOrigin;
 use super::error::JsonTableError;
 use super::inferred_type::{JsonShape, KEYS_MAX};
-use super::reader::{File, RecordReader, root_of};
+use super::reader::{JsonFile, RecordReader, path_prefix};
 use super::records::RecordLayout;
 use crate::exec::mesh_exec::MeshSession;
-use crate::exec::stage;
+use crate::exec::node;
 use crate::read::csv::OnBadRow;
 
 /// The sampling budget in bytes for all files together: on workers' disks, and in object stores.
@@ -66,7 +66,7 @@ struct Seen {
 }
 
 /// Divides the files into parts to sample. `rows` is the number of records that the user requests.
-fn parts(
+fn split_for_sampling(
     files: &[ObjectMeta],
     compression: FileCompressionType,
     layout: RecordLayout,
@@ -96,7 +96,7 @@ fn parts(
 }
 
 async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> Result<Seen> {
-    let file = File {
+    let file = JsonFile {
         store,
         root,
         location: Path::parse(&part.location)?,
@@ -104,33 +104,33 @@ async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> R
         compression: part.compression.parse()?,
     };
     let mut reader = RecordReader::open(file, part.start..part.end, part.layout, part.on_bad_row)?;
-    let mut seen = Seen::default();
+    let mut sampled = Seen::default();
     let mut left = part.bytes_max;
     let cancellation = Cancellation::current();
-    let see = |record: super::records::JsonRecord<'_>| {
-        seen.records.see(record.value);
-        left = left.saturating_sub(record.value.written().len() as u64);
-        let is_enough = left == 0 || cancellation.is_cancelled() || seen.records.keys() > KEYS_MAX;
+    let observe_record = |record: super::records::JsonRecord<'_>| {
+        sampled.records.observe(record.value);
+        left = left.saturating_sub(record.value.raw().len() as u64);
+        let is_enough = left == 0 || cancellation.is_cancelled() || sampled.records.keys() > KEYS_MAX;
         Ok(if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     };
-    seen.is_all = !reader.read(TypeOrigin::Inferred, see).await?;
-    Ok(seen)
+    sampled.is_all = !reader.read(TypeOrigin::Inferred, observe_record).await?;
+    Ok(sampled)
 }
 
 /// Samples a part of a file on this node's disk.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::json::look")]
 fn look_at(part: &Part) -> Result<Seen, JsonTableError> {
     let url = ObjectStoreUrl::local_filesystem();
-    let look = || {
-        let store = stage::environment()?.object_store(&url)?;
-        stage::with_runtime(|runtime| runtime.block_on(infer_part(store, root_of(url.as_str()), part)))?
+    let visit = || {
+        let store = node::node_runtime_env()?.object_store(&url)?;
+        node::with_runtime(|runtime| runtime.block_on(infer_part(store, path_prefix(url.as_str()), part)))?
     };
-    look().map_err(JsonTableError::of_inference)
+    visit().map_err(JsonTableError::of_inference)
 }
 
 /// Infers the common columns of all files. Files without any record give a table without columns, whose rows can be
 /// counted.
-pub(super) async fn columns(
+pub(super) async fn infer_schema(
     state: &dyn Session,
     store: &Arc<dyn ObjectStore>,
     files: &[ObjectMeta],
@@ -144,40 +144,44 @@ pub(super) async fn columns(
     let root = if is_local { "/".to_owned() } else { format!("{store}/") };
     let session = state.config().get_extension::<MeshSession>().filter(|_| is_local);
     let cluster = session.as_ref().and_then(|session| session.cluster.upgrade());
-    let seen: Vec<Seen> = match session.zip(cluster) {
+    let sampled: Vec<Seen> = match session.zip(cluster) {
         Some((session, cluster)) => {
-            let calls = parts(files, compression, layout, on_bad_row, rows, LOCAL_BYTES).into_iter().map(|part| {
-                let nodes = session.files.placement(&format!("/{}", part.location));
-                let call = look_at::task(part);
-                match nodes {
-                    Some(nodes) => call.workers(nodes.iter().map(NodeId::hex)),
-                    None => call,
-                }
-            });
+            let calls =
+                split_for_sampling(files, compression, layout, on_bad_row, rows, LOCAL_BYTES).into_iter().map(|part| {
+                    let nodes = session.files.placement(&format!("/{}", part.location));
+                    let call = look_at::task(part);
+                    match nodes {
+                        Some(nodes) => call.workers(nodes.iter().map(NodeId::hex)),
+                        None => call,
+                    }
+                });
             let futures: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
             cluster.gather(&futures).await.map_err(JsonTableError::of_task)?
         }
         None => {
-            let parts = parts(files, compression, layout, on_bad_row, rows, REMOTE_BYTES);
-            let looks: Vec<_> =
+            let parts = split_for_sampling(files, compression, layout, on_bad_row, rows, REMOTE_BYTES);
+            let samples: Vec<_> =
                 parts.iter().map(|part| infer_part(Arc::clone(store), root.clone(), part).boxed()).collect();
-            stream::iter(looks).buffered(REQUESTS).try_collect().await?
+            stream::iter(samples).buffered(REQUESTS).try_collect().await?
         }
     };
-    let is_all = seen.iter().all(|seen| seen.is_all);
+    let is_all = sampled.iter().all(|sampled| sampled.is_all);
     let mut records = JsonShape::default();
-    seen.into_iter().for_each(|seen| records.widen(seen.records));
+    sampled.into_iter().for_each(|sampled| records.widen(sampled.records));
     if records == JsonShape::Nothing {
-        tracing::warn!("there is no record in {}, so the table has no columns: give a schema", shown(&root, files));
+        tracing::warn!(
+            "there is no record in {}, so the table has no columns: give a schema",
+            describe_files(&root, files)
+        );
     }
     if records.keys() > KEYS_MAX {
-        return Err(JsonTableError::Keys { path: shown(&root, files), limit: KEYS_MAX }.into());
+        return Err(JsonTableError::Keys { path: describe_files(&root, files), limit: KEYS_MAX }.into());
     }
     Ok(Arc::new(Schema::new(records.fields(is_all))))
 }
 
 /// Names the first file and the number of others, for messages. DataFusion does not pass on files with 0 bytes.
-fn shown(root: &str, files: &[ObjectMeta]) -> String {
+fn describe_files(root: &str, files: &[ObjectMeta]) -> String {
     match files {
         [] => "the table's files".to_owned(),
         [file] => format!("{root}{}", file.location),
@@ -201,11 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn small_files_are_looked_at_whole_and_large_ones_all_over() {
-        let seen = |sizes: &[u64], compression, rows| {
-            parts(&files(sizes), compression, RecordLayout::Lines, OnBadRow::Fail, rows, LOCAL_BYTES)
+    fn small_files_are_read_in_full_and_large_ones_sampled_throughout() {
+        let sampled = |sizes: &[u64], compression, rows| {
+            split_for_sampling(&files(sizes), compression, RecordLayout::Lines, OnBadRow::Fail, rows, LOCAL_BYTES)
         };
-        let plain = |sizes: &[u64], rows| seen(sizes, FileCompressionType::UNCOMPRESSED, rows);
+        let plain = |sizes: &[u64], rows| sampled(sizes, FileCompressionType::UNCOMPRESSED, rows);
         let whole = plain(&[1, LOCAL_BYTES - 1], 1000);
         assert!(whole.iter().all(|part| part.bytes_max == u64::MAX));
         assert!(whole.iter().skip(1).map(|part| part.end - part.start).sum::<u64>() == LOCAL_BYTES - 1);
@@ -216,7 +220,7 @@ mod tests {
         assert!(looked <= LOCAL_BYTES, "{looked}");
         // A larger `rows` reads more.
         assert!(plain(&[10 << 40], usize::MAX).iter().all(|part| part.bytes_max == u64::MAX));
-        let packed = seen(&[1 << 40], FileCompressionType::GZIP, 1000);
+        let packed = sampled(&[1 << 40], FileCompressionType::GZIP, 1000);
         assert_eq!((packed.len(), packed[0].bytes_max), (1, LOCAL_BYTES));
     }
 }

@@ -46,33 +46,33 @@ pub(super) enum JsonShape {
 
 impl JsonShape {
     /// Adds a value.
-    pub(super) fn see(&mut self, value: JsonValue<'_>) {
-        self.see_at(value, 0);
+    pub(super) fn observe(&mut self, value: JsonValue<'_>) {
+        self.observe_at(value, 0);
     }
 
-    fn see_at(&mut self, value: JsonValue<'_>, depth: usize) {
+    fn observe_at(&mut self, value: JsonValue<'_>, depth: usize) {
         match (&mut *self, value.kind()) {
             (JsonShape::Text, _) | (_, JsonKind::Null) => return,
             (JsonShape::List(shape), JsonKind::List) => {
-                value.items().for_each(|item| shape.see_at(item, depth + 1));
+                value.items().for_each(|item| shape.observe_at(item, depth + 1));
                 return;
             }
             (JsonShape::Object(keys), JsonKind::Object) => {
-                keys.see(value, depth + 1);
+                keys.observe(value, depth + 1);
                 if keys.len() <= KEYS_MAX || depth == 0 {
                     return;
                 }
             }
             (JsonShape::Nothing, JsonKind::List) if depth < DEPTH_MAX => {
                 *self = JsonShape::List(Box::default());
-                return self.see_at(value, depth);
+                return self.observe_at(value, depth);
             }
             (JsonShape::Nothing, JsonKind::Object) if depth < DEPTH_MAX => {
                 *self = JsonShape::Object(ObjectShape::default());
-                return self.see_at(value, depth);
+                return self.observe_at(value, depth);
             }
             (_, JsonKind::Boolean) => return self.widen(JsonShape::Boolean),
-            (_, JsonKind::Number) => return self.widen(of_number(value.written())),
+            (_, JsonKind::Number) => return self.widen(number_shape(value.raw())),
             (_, JsonKind::Text) if is_non_finite(value) => return self.widen(JsonShape::NonFinite),
             (_, JsonKind::Text | JsonKind::List | JsonKind::Object) => {}
         }
@@ -132,14 +132,14 @@ impl JsonShape {
     }
 }
 
-fn of_number(written: &str) -> JsonShape {
-    let digits = written.strip_prefix('-').unwrap_or(written);
+fn number_shape(raw: &str) -> JsonShape {
+    let digits = raw.strip_prefix('-').unwrap_or(raw);
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return JsonShape::Float;
     }
     match digits.len() {
         0..=15 => JsonShape::Short,
-        16..=38 if written.parse::<i64>().is_err() => JsonShape::Long,
+        16..=38 if raw.parse::<i64>().is_err() => JsonShape::Long,
         16..=38 => JsonShape::Integer,
         // No numeric type can represent it.
         _ => JsonShape::Text,
@@ -152,7 +152,7 @@ pub(super) struct ObjectShape {
     shapes: Vec<(String, JsonShape)>,
     /// The index of each key, filled when it is first needed.
     #[serde(skip)]
-    places: HashMap<String, usize>,
+    key_indices: HashMap<String, usize>,
 }
 
 impl PartialEq for ObjectShape {
@@ -170,9 +170,9 @@ impl ObjectShape {
         self.shapes.iter().map(|(key, shape)| Field::new(key, shape.data_type(is_all), true)).collect()
     }
 
-    fn see(&mut self, object: JsonValue<'_>, depth: usize) {
+    fn observe(&mut self, object: JsonValue<'_>, depth: usize) {
         for (number, (key, value)) in object.fields().enumerate() {
-            self.shape_of(&key, number).see_at(value, depth);
+            self.shape_of(&key, number).observe_at(value, depth);
         }
     }
 
@@ -183,22 +183,22 @@ impl ObjectShape {
     }
 
     /// The shape of a key's values. `index_hint` is the key's index in most objects.
-    fn shape_of(&mut self, key: &str, probably: usize) -> &mut JsonShape {
-        let place = match self.shapes.get(probably) {
-            Some((known, _)) if known == key => probably,
-            _ => self.place_of(key),
+    fn shape_of(&mut self, key: &str, index_hint: usize) -> &mut JsonShape {
+        let index = match self.shapes.get(index_hint) {
+            Some((known, _)) if known == key => index_hint,
+            _ => self.index_of(key),
         };
-        &mut self.shapes[place].1
+        &mut self.shapes[index].1
     }
 
-    fn place_of(&mut self, key: &str) -> usize {
-        if self.places.len() != self.shapes.len() {
-            self.places = self.shapes.iter().enumerate().map(|(place, (key, _))| (key.clone(), place)).collect();
+    fn index_of(&mut self, key: &str) -> usize {
+        if self.key_indices.len() != self.shapes.len() {
+            self.key_indices = self.shapes.iter().enumerate().map(|(index, (key, _))| (key.clone(), index)).collect();
         }
-        if let Some(place) = self.places.get(key) {
-            return *place;
+        if let Some(index) = self.key_indices.get(key) {
+            return *index;
         }
-        self.places.insert(key.to_owned(), self.shapes.len());
+        self.key_indices.insert(key.to_owned(), self.shapes.len());
         self.shapes.push((key.to_owned(), JsonShape::Nothing));
         self.shapes.len() - 1
     }
@@ -208,17 +208,17 @@ impl ObjectShape {
 mod tests {
     use super::*;
 
-    fn seen(values: &[&str]) -> JsonShape {
+    fn shape_of_values(values: &[&str]) -> JsonShape {
         let mut shape = JsonShape::default();
-        values.iter().for_each(|value| shape.see(JsonValue::new(value)));
+        values.iter().for_each(|value| shape.observe(JsonValue::new(value)));
         shape
     }
 
     fn type_of(values: &[&str]) -> String {
-        let all = seen(values).data_type(true).to_string();
+        let all = shape_of_values(values).data_type(true).to_string();
         // The order of the values, and their division among workers, do not matter.
         let mut apart = JsonShape::default();
-        values.iter().rev().for_each(|value| apart.widen(seen(&[value])));
+        values.iter().rev().for_each(|value| apart.widen(shape_of_values(&[value])));
         assert_eq!(all, apart.data_type(true).to_string(), "{values:?}");
         all
     }
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn lists_and_objects_are_widened_item_by_item_and_key_by_key() {
         assert_eq!(type_of(&["[]", "[1, null]", "[2.5]"]), "List(Float64)");
-        let object = seen(&[r#"{"a": 1, "b": {"c": []}}"#, r#"{"d": "x", "b": {"c": [true]}, "a": 2.5}"#]);
+        let object = shape_of_values(&[r#"{"a": 1, "b": {"c": []}}"#, r#"{"d": "x", "b": {"c": [true]}, "a": 2.5}"#]);
         let expected = DataType::Struct(Fields::from(vec![
             Field::new("a", DataType::Float64, true),
             Field::new(
@@ -258,17 +258,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_looked_at_may_be_anything() {
-        assert_eq!(seen(&["null"]).data_type(false), DataType::Utf8);
-        assert_eq!(seen(&["[]"]).data_type(false), DataType::new_list(DataType::Utf8, true));
+    fn an_all_null_sample_gives_a_string_column() {
+        assert_eq!(shape_of_values(&["null"]).data_type(false), DataType::Utf8);
+        assert_eq!(shape_of_values(&["[]"]).data_type(false), DataType::new_list(DataType::Utf8, true));
     }
 
     #[test]
     fn objects_with_data_for_keys_and_deep_values_are_text() {
         let many = (0..=KEYS_MAX).map(|key| format!("\"{key}\": 1")).collect::<Vec<_>>().join(",");
         let record = format!("{{\"ids\": {{{many}}}}}");
-        assert_eq!(seen(&[&record]).data_type(true), seen(&[r#"{"ids": ""}"#]).data_type(true));
+        assert_eq!(shape_of_values(&[&record]).data_type(true), shape_of_values(&[r#"{"ids": ""}"#]).data_type(true));
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-        assert!(seen(&[&deep]).data_type(true).to_string().contains("Utf8"));
+        assert!(shape_of_values(&[&deep]).data_type(true).to_string().contains("Utf8"));
     }
 }

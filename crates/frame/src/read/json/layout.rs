@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 
 use super::encoding::utf_16_name;
 use super::records::RecordLayout;
-use crate::read::decompress::unpack_stream;
+use crate::read::decompress::decompress_stream;
 use starling_bag::csv_files::BYTE_ORDER_MARK;
 
 /// The number of files that are sampled. If another file has a different layout, reading it fails.
@@ -19,8 +19,8 @@ const FILES_AT_ONCE: usize = 8;
 
 /// The number of bytes sampled from an uncompressed and a compressed file. Most lines are shorter, and so are the
 /// blocks of all compression formats.
-const PLAIN_BYTES: u64 = 64 << 10;
-const PACKED_BYTES: u64 = 8 << 20;
+const SAMPLE_BYTES: u64 = 64 << 10;
+const COMPRESSED_SAMPLE_BYTES: u64 = 8 << 20;
 
 /// The common layout of the files, or [`RecordLayout::Either`] if they differ.
 pub(super) async fn layout_of(
@@ -29,8 +29,9 @@ pub(super) async fn layout_of(
     compression: FileCompressionType,
 ) -> Result<RecordLayout> {
     let files = files.iter().filter(|file| file.size > 0).take(FILES_MAX);
-    let looks: Vec<_> = files.map(|file| detect_layout(Arc::clone(store), file.clone(), compression).boxed()).collect();
-    let found: Vec<Option<RecordLayout>> = stream::iter(looks).buffered(FILES_AT_ONCE).try_collect().await?;
+    let samples: Vec<_> =
+        files.map(|file| detect_layout(Arc::clone(store), file.clone(), compression).boxed()).collect();
+    let found: Vec<Option<RecordLayout>> = stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await?;
     let mut found = found.into_iter().flatten();
     let first = found.next().unwrap_or(RecordLayout::Lines);
     Ok(if found.all(|layout| layout == first) { first } else { RecordLayout::Either })
@@ -41,21 +42,21 @@ async fn detect_layout(
     file: ObjectMeta,
     compression: FileCompressionType,
 ) -> Result<Option<RecordLayout>> {
-    let nbytes = if compression.is_compressed() { PACKED_BYTES } else { PLAIN_BYTES };
+    let nbytes = if compression.is_compressed() { COMPRESSED_SAMPLE_BYTES } else { SAMPLE_BYTES };
     let beginning = 0..file.size.min(nbytes);
     let bytes = store.get_ranges(&file.location, std::slice::from_ref(&beginning)).await?;
     let bytes = stream::iter(bytes.into_iter().map(Ok::<_, DataFusionError>)).boxed();
-    let mut pieces = unpack_stream(compression, file.location.to_string(), bytes)?;
+    let mut pieces = decompress_stream(compression, file.location.to_string(), bytes)?;
     let mut text = Vec::new();
     // The sample is truncated, so ignore errors. The scan will report a corrupt file.
     while let Ok(Some(piece)) = pieces.try_next().await {
         text.extend_from_slice(&piece);
     }
-    Ok(of_text(&text))
+    Ok(layout_of_prefix(&text))
 }
 
 /// The layout of a file that begins with this text; `None` for an empty one.
-fn of_text(text: &[u8]) -> Option<RecordLayout> {
+fn layout_of_prefix(text: &[u8]) -> Option<RecordLayout> {
     if utf_16_name(text).is_some() {
         // Only whole files are converted to UTF-8.
         return Some(RecordLayout::Either);
@@ -66,8 +67,8 @@ fn of_text(text: &[u8]) -> Option<RecordLayout> {
     }
     let line = memchr::memchr(b'\n', text).and_then(|end| text.get(..end));
     let mut values = serde_json::Deserializer::from_slice(line.unwrap_or_default()).into_iter::<IgnoredAny>();
-    let goes_on = matches!(values.next(), Some(Err(error)) if error.is_eof());
-    Some(if goes_on { RecordLayout::Either } else { RecordLayout::Lines })
+    let is_multiline = matches!(values.next(), Some(Err(error)) if error.is_eof());
+    Some(if is_multiline { RecordLayout::Either } else { RecordLayout::Lines })
 }
 
 #[cfg(test)]
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_beginning_tells_how_records_stand() {
+    fn the_layout_is_detected_from_the_first_bytes() {
         let layouts = [
             ("{\"n\": 1}\n{\"n\": 2}", Some(RecordLayout::Lines)),
             ("\u{feff}\n {\"n\": 1}\n", Some(RecordLayout::Lines)),
@@ -90,7 +91,7 @@ mod tests {
             ("", None),
         ];
         for (text, layout) in layouts {
-            assert_eq!(of_text(text.as_bytes()), layout, "{text:?}");
+            assert_eq!(layout_of_prefix(text.as_bytes()), layout, "{text:?}");
         }
     }
 }

@@ -9,49 +9,49 @@ use super::value::JsonValue;
 
 /// A value that does not fit its column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct JsonMisfit {
+pub(super) struct JsonMismatch {
     /// The dotted path of the value: its column and any nested keys.
     pub(super) column: String,
-    pub(super) reason: MisfitReason,
+    pub(super) reason: MismatchReason,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum MisfitReason {
+pub(super) enum MismatchReason {
     /// The value has another type.
-    Type { written: String, data_type: DataType },
+    Type { raw: String, data_type: DataType },
     /// The value is missing or null, and the column may not be NULL.
     Null,
     /// The table has no such column.
     NoColumn,
 }
 
-impl fmt::Display for JsonMisfit {
+impl fmt::Display for JsonMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let column = &self.column;
         match &self.reason {
-            MisfitReason::Type { written, data_type } => {
-                write!(f, "{written} in column {column} is not of type {data_type}")
+            MismatchReason::Type { raw, data_type } => {
+                write!(f, "{raw} in column {column} is not of type {data_type}")
             }
-            MisfitReason::Null => write!(f, "column {column} is missing or null, but may not be NULL"),
-            MisfitReason::NoColumn => write!(f, "there is a key {column}, which is not a column of the table"),
+            MismatchReason::Null => write!(f, "column {column} is missing or null, but may not be NULL"),
+            MismatchReason::NoColumn => write!(f, "there is a key {column}, which is not a column of the table"),
         }
     }
 }
 
-impl JsonMisfit {
-    pub(super) fn of(value: JsonValue<'_>, data_type: &DataType) -> JsonMisfit {
+impl JsonMismatch {
+    pub(super) fn of(value: JsonValue<'_>, data_type: &DataType) -> JsonMismatch {
         const SHOWN_BYTES_MAX: usize = 100;
-        let mut written = value.written().to_owned();
-        if written.len() > SHOWN_BYTES_MAX {
-            written.truncate(written.floor_char_boundary(SHOWN_BYTES_MAX));
-            written.push_str("...");
+        let mut raw = value.raw().to_owned();
+        if raw.len() > SHOWN_BYTES_MAX {
+            raw.truncate(raw.floor_char_boundary(SHOWN_BYTES_MAX));
+            raw.push_str("...");
         }
-        JsonMisfit { column: String::new(), reason: MisfitReason::Type { written, data_type: data_type.clone() } }
+        JsonMismatch { column: String::new(), reason: MismatchReason::Type { raw, data_type: data_type.clone() } }
     }
 
-    pub(super) fn below(self, key: &str) -> JsonMisfit {
+    pub(super) fn under_key(self, key: &str) -> JsonMismatch {
         let column = if self.column.is_empty() { key.to_owned() } else { format!("{key}.{}", self.column) };
-        JsonMisfit { column, ..self }
+        JsonMismatch { column, ..self }
     }
 }
 
@@ -59,7 +59,7 @@ impl JsonMisfit {
 #[derive(Debug)]
 pub(super) enum JsonColumnError {
     /// The value in this row does not fit.
-    Misfit(usize, JsonMisfit),
+    Mismatch(usize, JsonMismatch),
     Arrow(ArrowError),
 }
 
@@ -71,20 +71,20 @@ impl From<ArrowError> for JsonColumnError {
 
 /// Mismatches that are detected only when a batch is finished.
 #[derive(Debug, Default)]
-pub(super) struct LateMisfits {
+pub(super) struct LateMismatches {
     /// If set, mismatches are collected. Otherwise the first one is an error.
-    pub(super) are_listed: bool,
+    pub(super) is_collecting: bool,
     /// The rows and their mismatches, unordered. A row may occur more than once.
-    pub(super) rows: Vec<(usize, JsonMisfit)>,
+    pub(super) rows: Vec<(usize, JsonMismatch)>,
 }
 
-impl LateMisfits {
+impl LateMismatches {
     /// Records a mismatch, or returns it as an error.
-    pub(super) fn misfit(&mut self, row: usize, misfit: JsonMisfit) -> Result<(), JsonColumnError> {
-        if !self.are_listed {
-            return Err(JsonColumnError::Misfit(row, misfit));
+    pub(super) fn mismatch(&mut self, row: usize, mismatch: JsonMismatch) -> Result<(), JsonColumnError> {
+        if !self.is_collecting {
+            return Err(JsonColumnError::Mismatch(row, mismatch));
         }
-        self.rows.push((row, misfit));
+        self.rows.push((row, mismatch));
         Ok(())
     }
 }

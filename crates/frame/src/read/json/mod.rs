@@ -30,7 +30,7 @@ mod tests;
 mod value;
 
 pub use error::JsonTableError;
-pub(crate) use format::{JsonTables, JsonTablesFactory};
+pub(crate) use format::{JsonFileFormat, JsonFileFormatFactory};
 pub use non_finite::json_writer;
 pub(crate) use sink::{JsonRowsSink, as_json_sink};
-pub(crate) use source::{JsonRows, JsonScanOptions};
+pub(crate) use source::{JsonFileSource, JsonScanOptions};

@@ -23,7 +23,7 @@ pub fn json_writer() -> WriterBuilder {
 }
 
 pub(super) fn is_non_finite(value: JsonValue<'_>) -> bool {
-    matches!(value.written(), NAN | INFINITY | NEGATIVE_INFINITY)
+    matches!(value.raw(), NAN | INFINITY | NEGATIVE_INFINITY)
 }
 
 #[derive(Debug)]

@@ -16,21 +16,21 @@ use object_store::{GetOptions, GetRange, ObjectStore};
 use super::columns::TypeOrigin;
 use super::encoding::json_in_utf8;
 use super::error::JsonTableError;
-use super::mismatch::JsonMisfit;
+use super::mismatch::JsonMismatch;
 use super::records::{JsonRecord, RecordLayout, RecordSplitter, ResumeAt};
 use crate::read::csv::OnBadRow;
-use crate::read::decompress::unpack_stream;
+use crate::read::decompress::decompress_stream;
 
 /// The size of the first read past the end of a range, to complete its last line. Each further read doubles it.
 const TAIL_BYTES: u64 = 64 << 10;
 
 /// The advice for a broken record.
-const SKIP: &str =
+const SKIP_ADVICE: &str =
     "; or leave such records out (--on-bad-row skip, OPTIONS (on_bad_row skip) in CREATE EXTERNAL TABLE)";
 
 /// A JSON file in a store.
 #[derive(Clone, Debug)]
-pub(super) struct File {
+pub(super) struct JsonFile {
     pub(super) store: Arc<dyn ObjectStore>,
     /// The prefix that turns a location in the store into a path or URL.
     pub(super) root: String,
@@ -40,11 +40,11 @@ pub(super) struct File {
 }
 
 /// The prefix of the paths or URLs of files in the store with this URL.
-pub(super) fn root_of(store: &str) -> String {
+pub(super) fn path_prefix(store: &str) -> String {
     if store.starts_with("file:") { "/".to_owned() } else { store.to_owned() }
 }
 
-impl File {
+impl JsonFile {
     pub(super) fn path(&self) -> String {
         format!("{}{}", self.root, self.location)
     }
@@ -66,7 +66,7 @@ impl File {
             return Ok(stream::empty().boxed());
         }
         if self.compression.is_compressed() {
-            return Ok(json_in_utf8(unpack_stream(self.compression, self.path(), self.bytes(0..self.size))?));
+            return Ok(json_in_utf8(decompress_stream(self.compression, self.path(), self.bytes(0..self.size))?));
         }
         if range == (0..self.size) {
             return Ok(json_in_utf8(self.bytes(range)));
@@ -105,7 +105,7 @@ pub(super) struct SkippedRecords {
 
 /// Reads the records of a file, or of a part of it.
 pub(super) struct RecordReader {
-    file: File,
+    file: JsonFile,
     text: BoxStream<'static, Result<Bytes>>,
     records: RecordSplitter,
     /// The offset in the file at which the text begins.
@@ -119,7 +119,7 @@ pub(super) struct RecordReader {
 impl RecordReader {
     /// Opens the lines that begin in `range`. Compressed files are always read whole.
     pub(super) fn open(
-        file: File,
+        file: JsonFile,
         range: Range<u64>,
         layout: RecordLayout,
         on_bad_row: OnBadRow,
@@ -160,20 +160,20 @@ impl RecordReader {
     /// Calls `consume` with each record until it breaks. Returns false if there are no more records.
     pub(super) async fn read(
         &mut self,
-        typed: TypeOrigin,
-        mut take: impl FnMut(JsonRecord<'_>) -> Result<ControlFlow<()>, JsonMisfit>,
+        type_origin: TypeOrigin,
+        mut consume: impl FnMut(JsonRecord<'_>) -> Result<ControlFlow<()>, JsonMismatch>,
     ) -> Result<bool> {
         let skips = self.on_bad_row == OnBadRow::Skip;
         loop {
-            let (lines, line_start, misfit) = match self.records.next() {
+            let (lines, line_start, mismatch) = match self.records.next() {
                 Ok(Some(record)) if record.line_start >= self.end => {
                     self.records.close();
                     return Ok(false);
                 }
-                Ok(Some(record)) => match (record.lines, record.line_start, take(record)) {
+                Ok(Some(record)) => match (record.lines, record.line_start, consume(record)) {
                     (_, _, Ok(ControlFlow::Continue(()))) => continue,
                     (_, _, Ok(ControlFlow::Break(()))) => return Ok(true),
-                    (lines, line_start, Err(misfit)) => (lines, line_start, misfit),
+                    (lines, line_start, Err(mismatch)) => (lines, line_start, mismatch),
                 },
                 Ok(None) => {
                     if self.records.is_at_end() {
@@ -190,32 +190,32 @@ impl RecordReader {
                     return Ok(false);
                 }
                 Err(broken) => {
-                    let can_be_passed = self.records.pass_broken(&broken);
-                    if skips && can_be_passed {
+                    let can_skip = self.records.skip_broken(&broken);
+                    if skips && can_skip {
                         self.skip(broken.lines, broken.line_start, broken.message);
                         continue;
                     }
                     let line = self.file.line(self.offset, broken.lines).await;
-                    let remedy = if can_be_passed { SKIP } else { "" };
+                    let remedy = if can_skip { SKIP_ADVICE } else { "" };
                     let message = format!("{}{remedy}", broken.message);
                     return Err(JsonTableError::Broken { path: self.file.path(), line, message }.into());
                 }
             };
             if !skips {
-                return Err(self.misfit(lines, misfit, typed).await.into());
+                return Err(self.mismatch(lines, mismatch, type_origin).await.into());
             }
-            self.skip(lines, line_start, misfit);
+            self.skip(lines, line_start, mismatch);
         }
     }
 
     /// Converts a mismatch to an error. `lines` is the number of lines read before its record.
-    pub(super) fn misfit(
+    pub(super) fn mismatch(
         &self,
         lines: u64,
-        misfit: JsonMisfit,
-        typed: TypeOrigin,
+        mismatch: JsonMismatch,
+        type_origin: TypeOrigin,
     ) -> impl Future<Output = JsonTableError> + Send {
         let (file, offset) = (&self.file, self.offset);
-        async move { JsonTableError::of(misfit, file.path(), file.line(offset, lines).await, typed) }
+        async move { JsonTableError::of(mismatch, file.path(), file.line(offset, lines).await, type_origin) }
     }
 }

@@ -68,13 +68,13 @@ pub(super) struct RecordSplitter {
     /// The offset in the file of the current line.
     line_start: u64,
     /// An incomplete record is parsed again once this many of its bytes are buffered.
-    enough: usize,
+    retry_at_bytes: usize,
     /// The number of newlines that were read.
     lines: u64,
     /// If set, the rest of the current line is skipped.
     skips_line: bool,
     /// Set after a malformed object: the next record is a line that is indented by at most this much.
-    deepest: Option<u64>,
+    indent_max: Option<u64>,
     /// The broken item of an array that is being skipped, and its error.
     broken_item: Option<(ItemScan, BrokenRecord)>,
     /// True between the brackets of the array.
@@ -97,10 +97,10 @@ impl RecordSplitter {
             at: 0,
             offset,
             line_start: offset,
-            enough: 0,
+            retry_at_bytes: 0,
             lines: 0,
             skips_line: start > 0,
-            deepest: None,
+            indent_max: None,
             broken_item: None,
             is_in_array: false,
             is_closed: false,
@@ -140,7 +140,7 @@ impl RecordSplitter {
         }
         let start = self.at;
         let (lines, line_start) = (self.lines, self.line_start);
-        if self.buffer.len() - start < self.enough && !self.at_end {
+        if self.buffer.len() - start < self.retry_at_bytes && !self.at_end {
             return Ok(None);
         }
         let broken =
@@ -152,16 +152,16 @@ impl RecordSplitter {
         }
         if bytes.first() != Some(&b'{') {
             let is_array = bytes.first() == Some(&b'[');
-            let what = if is_array { "an array, not objects one after the other" } else { "no object" };
-            return Err(broken(lines, format!("Not valid JSON records: there is {what}")));
+            let what = if is_array { "an array" } else { "something else" };
+            return Err(broken(lines, format!("Not valid JSON records: expected an object, found {what}")));
         }
         let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
         let mut is_repaired = false;
         let length = match values.next() {
             None => return Ok(None),
             Some(Ok(_)) => values.byte_offset(),
-            Some(Err(error)) if !self.at_end && (error.is_eof() || is_last(bytes, &error)) => {
-                self.enough = 2 * bytes.len();
+            Some(Err(error)) if !self.at_end && (error.is_eof() || is_at_input_end(bytes, &error)) => {
+                self.retry_at_bytes = 2 * bytes.len();
                 return Ok(None);
             }
             Some(Err(error)) => match repair_record(bytes, &error, &mut self.repaired) {
@@ -170,7 +170,7 @@ impl RecordSplitter {
                     length
                 }
                 RepairedEnd::Incomplete if !self.at_end => {
-                    self.enough = 2 * bytes.len();
+                    self.retry_at_bytes = 2 * bytes.len();
                     return Ok(None);
                 }
                 RepairedEnd::Incomplete | RepairedEnd::Never => {
@@ -183,8 +183,8 @@ impl RecordSplitter {
             },
         };
         let range = start..start + length;
-        self.pass(range.clone());
-        self.enough = 0;
+        self.advance(range.clone());
+        self.retry_at_bytes = 0;
         match std::str::from_utf8(if is_repaired { &self.repaired } else { &self.buffer[range] }) {
             Ok(text) => Ok(Some(JsonRecord { value: JsonValue::new(text), lines, line_start })),
             Err(_) => {
@@ -199,13 +199,13 @@ impl RecordSplitter {
         if self.skips_line && !self.skip_line() {
             return Ok(false);
         }
-        if !self.pass_item()? {
+        if !self.skip_broken_item()? {
             return Ok(false);
         }
         if self.offset == 0 && self.at == 0 {
             // The file may begin with a byte-order mark.
-            let has_room = self.buffer.len() >= BYTE_ORDER_MARK.len() || self.at_end;
-            if !has_room && BYTE_ORDER_MARK.starts_with(&self.buffer) {
+            let has_enough_bytes = self.buffer.len() >= BYTE_ORDER_MARK.len() || self.at_end;
+            if !has_enough_bytes && BYTE_ORDER_MARK.starts_with(&self.buffer) {
                 return Ok(false);
             }
             if self.buffer.starts_with(BYTE_ORDER_MARK) {
@@ -216,10 +216,10 @@ impl RecordSplitter {
             let rest = &self.buffer[self.at..];
             let space = rest.iter().position(|byte| !byte.is_ascii_whitespace()).unwrap_or(rest.len());
             let next = rest.get(space).copied();
-            self.pass(self.at..self.at + space);
+            self.advance(self.at..self.at + space);
             let Some(next) = next else {
                 if self.at_end && self.is_in_array && !self.is_closed {
-                    return Err(self.no_array("Not valid JSON: the array is not closed".to_owned()));
+                    return Err(self.array_error("Not valid JSON: the array is not closed".to_owned()));
                 }
                 return Ok(false);
             };
@@ -236,7 +236,7 @@ impl RecordSplitter {
                     continue;
                 }
                 (RecordLayout::Lines, _) => {
-                    self.deepest = None;
+                    self.indent_max = None;
                     return Ok(true);
                 }
                 (RecordLayout::Array, b'[') if is_first => self.is_in_array = true,
@@ -244,7 +244,9 @@ impl RecordSplitter {
                 (RecordLayout::Array, b']') if self.is_in_array => (self.is_in_array, self.is_closed) = (false, true),
                 (RecordLayout::Array, _) if self.is_in_array => return Ok(true),
                 (RecordLayout::Array, _) => {
-                    return Err(self.no_array(format!("Not valid JSON: {:?} outside of the array", char::from(next))));
+                    return Err(
+                        self.array_error(format!("Not valid JSON: {:?} outside of the array", char::from(next)))
+                    );
                 }
             }
             self.at += 1;
@@ -252,19 +254,19 @@ impl RecordSplitter {
     }
 
     /// The error for a malformed array, after which reading cannot resume.
-    fn no_array(&self, message: String) -> BrokenRecord {
+    fn array_error(&self, message: String) -> BrokenRecord {
         BrokenRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
     }
 
     /// Skips a malformed record: to the next line that may begin a record, or to the array's next item. Returns false
     /// if reading cannot resume.
-    pub(super) fn pass_broken(&mut self, broken: &BrokenRecord) -> bool {
-        self.enough = 0;
+    pub(super) fn skip_broken(&mut self, broken: &BrokenRecord) -> bool {
+        self.retry_at_bytes = 0;
         match (self.layout, broken.resume) {
             (_, ResumeAt::Never) => return false,
             (RecordLayout::Lines, _) => {
                 // An object can span several lines. Nested objects on them are not records.
-                self.deepest = (self.buffer.get(self.at) == Some(&b'{')).then(|| self.column());
+                self.indent_max = (self.buffer.get(self.at) == Some(&b'{')).then(|| self.column());
                 self.skips_line = true;
             }
             (_, ResumeAt::BrokenText) => self.broken_item = Some((ItemScan::default(), broken.clone())),
@@ -277,16 +279,16 @@ impl RecordSplitter {
     ///
     /// # Errors
     /// The end of the item cannot be found.
-    fn pass_item(&mut self) -> Result<bool, BrokenRecord> {
+    fn skip_broken_item(&mut self) -> Result<bool, BrokenRecord> {
         let Some((scan, broken)) = &mut self.broken_item else { return Ok(true) };
         let why = match scan.end(&self.buffer[self.at..]) {
             ItemEnd::At(end) => {
                 self.broken_item = None;
-                self.pass(self.at..self.at + end);
+                self.advance(self.at..self.at + end);
                 return Ok(true);
             }
             ItemEnd::ToCome if !self.at_end => {
-                self.pass(self.at..self.buffer.len());
+                self.advance(self.at..self.buffer.len());
                 return Ok(false);
             }
             ItemEnd::ToCome => "the file ends in it",
@@ -302,20 +304,20 @@ impl RecordSplitter {
     }
 
     fn is_within_broken(&self, next: u8) -> bool {
-        self.deepest.is_some_and(|deepest| next != b'{' || self.column() > deepest)
+        self.indent_max.is_some_and(|indent_max| next != b'{' || self.column() > indent_max)
     }
 
     /// Moves to the next line; false if it does not begin in the buffer.
     fn skip_line(&mut self) -> bool {
         let newline = memchr::memchr(b'\n', &self.buffer[self.at..]);
         let end = newline.map_or(self.buffer.len(), |newline| self.at + newline + 1);
-        self.pass(self.at..end);
+        self.advance(self.at..end);
         self.skips_line = newline.is_none();
         newline.is_some()
     }
 
     /// Advances past these bytes, and counts their lines.
-    fn pass(&mut self, range: Range<usize>) {
+    fn advance(&mut self, range: Range<usize>) {
         self.at = range.end;
         let bytes = &self.buffer[range.clone()];
         if let Some(newline) = memrchr(b'\n', bytes) {
@@ -326,7 +328,7 @@ impl RecordSplitter {
 }
 
 /// True if the error is at the end of the bytes. A number that is cut off there looks invalid.
-fn is_last(bytes: &[u8], error: &serde_json::Error) -> bool {
+fn is_at_input_end(bytes: &[u8], error: &serde_json::Error) -> bool {
     let lines_before = error.line().saturating_sub(1);
     let line_start = match lines_before.checked_sub(1) {
         None => 0,
@@ -351,14 +353,14 @@ mod tests {
             }
             while let Some(record) = records.next()? {
                 assert_eq!(record.value.kind(), JsonKind::Object);
-                found.push((record.lines, record.value.written().to_owned()));
+                found.push((record.lines, record.value.raw().to_owned()));
             }
         }
         Ok(found)
     }
 
     #[test]
-    fn records_are_the_same_however_their_bytes_come() {
+    fn records_do_not_depend_on_chunk_size() {
         let expected = [(0, r#"{"a":"}\n"}"#), (2, "{\"a\": {\n}}"), (3, "{\"n\": [-1.5e-3, true]}"), (5, "{}")];
         let expected: Vec<_> = expected.map(|(line, text)| (line, text.to_owned())).to_vec();
         let lines = "\u{feff}{\"a\":\"}\\n\"}\n\n{\"a\": {\n}} {\"n\": [-1.5e-3, true]}\r\n\n{}";
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn tabs_in_texts_need_no_escape() {
+    fn tabs_in_strings_need_no_escape() {
         let text = "{\"a\\\"\": \"x\ty\", \"b\": [\"\t}\"]}\n{}\n";
         for step in [1, 3, 1000] {
             let found = records(RecordLayout::Lines, text, step).unwrap();
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_record_is_told_with_its_line() {
+    fn a_broken_record_is_reported_with_its_line() {
         let wrong = [
             (RecordLayout::Lines, "{}\n{\"a\": 1,}\n{}", 1),
             (RecordLayout::Lines, "{}\n\n{\"a\": \n 1 2}\n", 3),
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_file_in_utf_16_is_told() {
+    fn a_range_of_a_utf_16_file_is_an_error() {
         let text: Vec<u8> = "{}\n{\"n\": 1}\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         for start in [0, 1] {
             let mut records = RecordSplitter::new(RecordLayout::Lines, start);
@@ -418,7 +420,11 @@ mod tests {
 
     /// The records of a text that arrives in pieces, the errors of the skipped ones, and the error that ended the
     /// reading, if any.
-    fn passing(layout: RecordLayout, text: &str, step: usize) -> (Vec<String>, Vec<String>, Option<BrokenRecord>) {
+    fn read_skipping_errors(
+        layout: RecordLayout,
+        text: &str,
+        step: usize,
+    ) -> (Vec<String>, Vec<String>, Option<BrokenRecord>) {
         let mut records = RecordSplitter::new(layout, 0);
         let (mut found, mut passed) = (Vec::new(), Vec::new());
         for piece in text.as_bytes().chunks(step).map(Some).chain([None]) {
@@ -427,11 +433,11 @@ mod tests {
                 None => records.end(),
             }
             loop {
-                let next = records.next().map(|next| next.map(|record| record.value.written().to_owned()));
+                let next = records.next().map(|next| next.map(|record| record.value.raw().to_owned()));
                 match next {
                     Ok(Some(record)) => found.push(record.replace(['\n', ' '], "")),
                     Ok(None) => break,
-                    Err(broken) if records.pass_broken(&broken) => {
+                    Err(broken) if records.skip_broken(&broken) => {
                         passed.push(format!("{}: {}", broken.lines, broken.message));
                     }
                     Err(broken) => return (found, passed, Some(broken)),
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn of_an_array_only_the_broken_items_are_passed() {
+    fn only_the_broken_items_of_an_array_are_skipped() {
         let arrays = [
             ("[{\"n\": 1}, {bro ken}, {\"n\": 3}]", 1),
             ("[\n{\"n\": 1},\n{\"n\": 2,},\n{\"n\" 2, \"a\": [{\"n\": 0}]},\n7,\n{\"n\": 3}\n]\n", 3),
@@ -450,7 +456,7 @@ mod tests {
         ];
         for (text, count) in arrays {
             for step in [1, 3, 1000] {
-                let (found, passed, end) = passing(RecordLayout::Either, text, step);
+                let (found, passed, end) = read_skipping_errors(RecordLayout::Either, text, step);
                 assert_eq!(
                     (found, end),
                     (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
@@ -459,12 +465,12 @@ mod tests {
                 assert_eq!(passed.len(), count, "{passed:?}");
             }
         }
-        let (_, passed, _) = passing(RecordLayout::Array, "[{},\n{\n1 2}\n, {}]", 2);
+        let (_, passed, _) = read_skipping_errors(RecordLayout::Array, "[{},\n{\n1 2}\n, {}]", 2);
         assert_eq!(passed, ["2: Not valid JSON: key must be a string (character 1)"]);
     }
 
     #[test]
-    fn an_item_that_does_not_show_where_it_ends_is_told() {
+    fn an_item_without_a_clear_end_is_an_error() {
         let arrays = [
             ("[{\"n\": 1},\n{\"n\": 2, {\"n\": 3}]\n", "its brackets do not match"),
             ("[{\"n\": 1},\n{\"n\": \"2},\n{\"n\": 3}]", "a string in it is not closed"),
@@ -472,7 +478,7 @@ mod tests {
         ];
         for (text, why) in arrays {
             for step in [1, 1000] {
-                let (found, passed, end) = passing(RecordLayout::Array, text, step);
+                let (found, passed, end) = read_skipping_errors(RecordLayout::Array, text, step);
                 assert_eq!((found.len(), passed.len()), (1, 1), "{text} by {step}");
                 let end = end.unwrap();
                 assert_eq!(end.lines, 1, "{text} by {step}");
@@ -486,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_broken_record_the_next_one_is_found() {
+    fn reading_resumes_after_a_broken_record() {
         let broken = [
             ("{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 3}\n", 1),
             ("{\"n\": 1}\n--\n\n[]\n{\"n\": 3}\n{\"n\": \"2", 3),
@@ -496,7 +502,7 @@ mod tests {
         ];
         for (text, count) in broken {
             for step in [1, 3, 1000] {
-                let (found, passed, end) = passing(RecordLayout::Lines, text, step);
+                let (found, passed, end) = read_skipping_errors(RecordLayout::Lines, text, step);
                 assert_eq!(
                     (found, end),
                     (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
@@ -512,7 +518,7 @@ mod tests {
         let mut records = RecordSplitter::new(RecordLayout::Lines, 5);
         records.fill(b"{}\n{\"b\": 1}\n{}\n");
         let second = records.next().unwrap().unwrap();
-        assert_eq!((second.value.written(), second.line_start, second.lines), ("{\"b\": 1}", 7, 1));
+        assert_eq!((second.value.raw(), second.line_start, second.lines), ("{\"b\": 1}", 7, 1));
         assert_eq!(records.next().unwrap().unwrap().line_start, 16);
         assert!(records.next().unwrap().is_none());
     }

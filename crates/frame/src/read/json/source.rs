@@ -22,8 +22,8 @@ use object_store::ObjectStore;
 use serde::{Deserialize, Serialize};
 
 use super::columns::{ObjectColumn, TypeOrigin};
-use super::mismatch::{JsonColumnError, LateMisfits};
-use super::reader::{File, RecordReader, SkippedRecords, root_of};
+use super::mismatch::{JsonColumnError, LateMismatches};
+use super::reader::{JsonFile, RecordReader, SkippedRecords, path_prefix};
 use super::records::{JsonRecord, RecordLayout};
 use crate::read::csv::OnBadRow;
 use crate::read::skipped_rows::SkipCounter;
@@ -35,13 +35,13 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JsonScanOptions {
     pub(super) layout: RecordLayout,
-    pub(super) typed: TypeOrigin,
+    pub(super) type_origin: TypeOrigin,
     pub(super) on_bad_row: OnBadRow,
 }
 
 /// The source of the rows of JSON files.
 #[derive(Clone)]
-pub(crate) struct JsonRows {
+pub(crate) struct JsonFileSource {
     schema: TableSchema,
     options: JsonScanOptions,
     batch_size: usize,
@@ -49,20 +49,20 @@ pub(crate) struct JsonRows {
     metrics: ExecutionPlanMetricsSet,
 }
 
-impl JsonRows {
-    pub(super) fn new(schema: TableSchema, options: JsonScanOptions) -> JsonRows {
+impl JsonFileSource {
+    pub(super) fn new(schema: TableSchema, options: JsonScanOptions) -> JsonFileSource {
         let projection = SplitProjection::unprojected(&schema);
-        JsonRows { schema, options, batch_size: 8192, projection, metrics: ExecutionPlanMetricsSet::new() }
+        JsonFileSource { schema, options, batch_size: 8192, projection, metrics: ExecutionPlanMetricsSet::new() }
     }
 
     /// The options of a JSON source; `None` for other formats. DataFusion's own source does not expose its options, so
     /// the layout is detected from the files.
     pub(crate) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
-        match source.downcast_ref::<JsonRows>() {
+        match source.downcast_ref::<JsonFileSource>() {
             Some(rows) => Some(rows.options),
             None if source.is::<JsonSource>() => Some(JsonScanOptions {
                 layout: RecordLayout::Either,
-                typed: TypeOrigin::Given,
+                type_origin: TypeOrigin::Given,
                 on_bad_row: OnBadRow::Fail,
             }),
             None => None,
@@ -71,12 +71,12 @@ impl JsonRows {
 
     /// True for a source of JSON that skips bad rows.
     pub(crate) fn skips_bad_rows(source: &dyn FileSource) -> bool {
-        JsonRows::options_of(source).is_some_and(|options| options.on_bad_row == OnBadRow::Skip)
+        JsonFileSource::options_of(source).is_some_and(|options| options.on_bad_row == OnBadRow::Skip)
     }
 
     /// The same source with other options.
-    pub(crate) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonRows {
-        let mut rows = JsonRows::new(source.table_schema().clone(), options);
+    pub(crate) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonFileSource {
+        let mut rows = JsonFileSource::new(source.table_schema().clone(), options);
         if let Some(projection) = source.projection() {
             rows.project(projection);
         }
@@ -84,7 +84,7 @@ impl JsonRows {
     }
 
     /// The equivalent DataFusion source, which can be serialized.
-    pub(crate) fn plain(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
+    pub(crate) fn datafusion_source(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
         let plain: Arc<dyn FileSource> = Arc::new(JsonSource::new(source.table_schema().clone()));
         let projected = source.projection().map(|projection| plain.try_pushdown_projection(projection)).transpose()?;
         Ok(projected.flatten().unwrap_or(plain))
@@ -95,7 +95,7 @@ impl JsonRows {
     }
 }
 
-impl FileSource for JsonRows {
+impl FileSource for JsonFileSource {
     fn create_file_opener(
         &self,
         store: Arc<dyn ObjectStore>,
@@ -103,7 +103,7 @@ impl FileSource for JsonRows {
         partition: usize,
     ) -> Result<Arc<dyn FileOpener>> {
         let schema = Arc::clone(self.schema.file_schema());
-        let opener = Opener {
+        let opener = JsonOpener {
             store,
             compression: config.file_compression_type,
             projected: Arc::new(schema.project(&self.projection.file_indices)?),
@@ -112,7 +112,7 @@ impl FileSource for JsonRows {
             schema: Arc::clone(self.schema.table_schema()),
             options: self.options,
             batch_size: self.batch_size.max(1),
-            root: root_of(config.object_store_url.as_str()),
+            root: path_prefix(config.object_store_url.as_str()),
             skip_counter: SkipCounter::new(&self.metrics, partition),
         };
         ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), &schema)
@@ -123,7 +123,7 @@ impl FileSource for JsonRows {
     }
 
     fn with_batch_size(&self, batch_size: usize) -> Arc<dyn FileSource> {
-        Arc::new(JsonRows { batch_size, ..self.clone() })
+        Arc::new(JsonFileSource { batch_size, ..self.clone() })
     }
 
     fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {
@@ -150,14 +150,14 @@ impl FileSource for JsonRows {
 
     fn apply_expressions(
         &self,
-        look: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        apply_expression_roots(self.projection.source.iter(), look)
+        apply_expression_roots(self.projection.source.iter(), visit)
     }
 }
 
 /// Opens the files of a scan.
-struct Opener {
+struct JsonOpener {
     store: Arc<dyn ObjectStore>,
     compression: FileCompressionType,
     /// The schema of the projected columns.
@@ -172,13 +172,13 @@ struct Opener {
     skip_counter: SkipCounter,
 }
 
-impl FileOpener for Opener {
+impl FileOpener for JsonOpener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
         let size = file.object_meta.size;
         let range = file.range.as_ref().map_or(0..size, |range| {
             u64::try_from(range.start).unwrap_or_default()..u64::try_from(range.end).unwrap_or_default()
         });
-        let file = File {
+        let file = JsonFile {
             store: Arc::clone(&self.store),
             root: self.root.clone(),
             location: file.object_meta.location,
@@ -188,7 +188,7 @@ impl FileOpener for Opener {
         let rows = JsonBatchReader {
             path: file.path(),
             reader: RecordReader::open(file, range, self.options.layout, self.options.on_bad_row)?,
-            columns: ObjectColumn::new(self.schema.fields(), &self.wanted, self.options.typed, self.batch_size)?,
+            columns: ObjectColumn::new(self.schema.fields(), &self.wanted, self.options.type_origin, self.batch_size)?,
             schema: Arc::clone(&self.projected),
             batch_size: self.batch_size,
             options: self.options,
@@ -215,39 +215,39 @@ struct JsonBatchReader {
 
 impl JsonBatchReader {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let JsonScanOptions { typed, on_bad_row, .. } = self.options;
+        let JsonScanOptions { type_origin, on_bad_row, .. } = self.options;
         let JsonBatchReader { reader, columns, batch_size, .. } = self;
         // For each row the number of lines before it, and the offset of its line, for errors.
-        let mut places = Vec::with_capacity(*batch_size);
+        let mut positions = Vec::with_capacity(*batch_size);
         let mut nbytes = 0;
-        let take = |record: JsonRecord<'_>| {
+        let consume = |record: JsonRecord<'_>| {
             columns.push(record.value)?;
-            places.push((record.lines, record.line_start));
-            nbytes += record.value.written().len();
-            let is_full = places.len() >= *batch_size || nbytes >= BATCH_BYTES_MAX;
+            positions.push((record.lines, record.line_start));
+            nbytes += record.value.raw().len();
+            let is_full = positions.len() >= *batch_size || nbytes >= BATCH_BYTES_MAX;
             Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
-        reader.read(typed, take).await?;
-        if places.is_empty() {
+        reader.read(type_origin, consume).await?;
+        if positions.is_empty() {
             return Ok(None);
         }
-        let place_of = |row: usize| places.get(row).copied().unwrap_or_default();
-        let mut late = LateMisfits { are_listed: on_bad_row == OnBadRow::Skip, rows: Vec::new() };
+        let position_of = |row: usize| positions.get(row).copied().unwrap_or_default();
+        let mut late = LateMismatches { is_collecting: on_bad_row == OnBadRow::Skip, rows: Vec::new() };
         let mut columns = match columns.finish_columns(&mut late) {
             Ok(columns) => columns,
             Err(JsonColumnError::Arrow(error)) => return Err(error.into()),
-            Err(JsonColumnError::Misfit(row, misfit)) => {
-                return Err(reader.misfit(place_of(row).0, misfit, typed).await.into());
+            Err(JsonColumnError::Mismatch(row, mismatch)) => {
+                return Err(reader.mismatch(position_of(row).0, mismatch, type_origin).await.into());
             }
         };
-        let mut rows = places.len();
+        let mut rows = positions.len();
         if !late.rows.is_empty() {
             let mut fits = vec![true; rows];
-            for (row, misfit) in late.rows {
+            for (row, mismatch) in late.rows {
                 // A row is counted once, even if it does not fit in several columns.
                 if fits.get_mut(row).is_some_and(std::mem::take) {
-                    let (lines, line_start) = place_of(row);
-                    reader.skip(lines, line_start, misfit);
+                    let (lines, line_start) = position_of(row);
+                    reader.skip(lines, line_start, mismatch);
                 }
             }
             rows = fits.iter().filter(|fits| **fits).count();

@@ -49,8 +49,8 @@ struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Warnings {
     fn installed() -> &'static Warnings {
-        static HEARD: OnceLock<Warnings> = OnceLock::new();
-        HEARD.get_or_init(|| {
+        static WARNINGS: OnceLock<Warnings> = OnceLock::new();
+        WARNINGS.get_or_init(|| {
             let warnings = Warnings::default();
             tracing::subscriber::set_global_default(warnings.clone()).unwrap();
             warnings
@@ -100,7 +100,7 @@ impl Visit for Message {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_is_told_what_workers_leave_out() {
+async fn the_client_logs_the_records_that_workers_skip() {
     let warnings = Warnings::installed();
     let folder = Folder::new().await;
     let lines = folder.file("log.jsonl", "{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 4}\nrestarted\n");
@@ -116,7 +116,7 @@ async fn the_client_is_told_what_workers_leave_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_without_a_record_are_told_with_the_remedy() {
+async fn files_without_records_give_a_warning_with_advice() {
     let warnings = Warnings::installed();
     let folder = Folder::new().await;
     for (name, text) in [("empty.jsonl", ""), ("blank.jsonl", " \n"), ("array.json", "[]")] {
@@ -129,7 +129,7 @@ async fn files_without_a_record_are_told_with_the_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_an_array_only_the_broken_element_is_left_out() {
+async fn only_the_broken_element_of_an_array_is_skipped() {
     let warnings = Warnings::installed();
     let folder = Folder::new().await;
     let path = folder.file("array.json", "[\n  {\"n\": 1},\n  {bro ken},\n  {\"n\": 4}\n]\n");

@@ -26,7 +26,7 @@ impl<'a> JsonValue<'a> {
     }
 
     /// The source text of the value.
-    pub(super) fn written(self) -> &'a str {
+    pub(super) fn raw(self) -> &'a str {
         self.0
     }
 
@@ -159,26 +159,26 @@ mod tests {
         })
     }
 
-    fn put_together(value: JsonValue<'_>) -> Json {
+    fn reassemble(value: JsonValue<'_>) -> Json {
         match value.kind() {
-            JsonKind::List => value.items().map(put_together).collect(),
-            JsonKind::Object => value.fields().map(|(key, value)| (key.into_owned(), put_together(value))).collect(),
+            JsonKind::List => value.items().map(reassemble).collect(),
+            JsonKind::Object => value.fields().map(|(key, value)| (key.into_owned(), reassemble(value))).collect(),
             JsonKind::Text => Json::from(value.text().unwrap()),
-            _ => serde_json::from_str(value.written()).unwrap(),
+            _ => serde_json::from_str(value.raw()).unwrap(),
         }
     }
 
     proptest! {
         #[test]
-        fn what_was_taken_apart_is_the_same_put_together(json in json()) {
-            for written in [serde_json::to_string(&json).unwrap(), serde_json::to_string_pretty(&json).unwrap()] {
-                prop_assert_eq!(put_together(JsonValue::new(&written)), json.clone());
+        fn splitting_and_reassembling_round_trips(json in json()) {
+            for raw in [serde_json::to_string(&json).unwrap(), serde_json::to_string_pretty(&json).unwrap()] {
+                prop_assert_eq!(reassemble(JsonValue::new(&raw)), json.clone());
             }
         }
     }
 
     #[test]
-    fn half_a_character_is_no_text() {
+    fn a_lone_surrogate_is_not_a_string() {
         assert_eq!(JsonValue::new(r#""\ud83d\ude00""#).text().unwrap(), "\u{1f600}");
         assert_eq!(JsonValue::new(r#""\ud83d""#).text(), None);
         assert_eq!(JsonValue::new(r#"{"\ud83d": 1}"#).fields().next().unwrap().0, r#""\ud83d""#);

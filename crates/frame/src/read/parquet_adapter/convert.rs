@@ -30,17 +30,17 @@ pub(super) fn has_interval(data_type: &DataType) -> bool {
     has_part(data_type, |part| *part == INTERVAL)
 }
 
-fn has_part(data_type: &DataType, is_meant: fn(&DataType) -> bool) -> bool {
-    is_meant(data_type)
+fn has_part(data_type: &DataType, is_match: fn(&DataType) -> bool) -> bool {
+    is_match(data_type)
         || match data_type {
-            DataType::Struct(fields) => fields.iter().any(|field| has_part(field.data_type(), is_meant)),
-            DataType::List(inner) | DataType::Map(inner, _) => has_part(inner.data_type(), is_meant),
+            DataType::Struct(fields) => fields.iter().any(|field| has_part(field.data_type(), is_match)),
+            DataType::List(inner) | DataType::Map(inner, _) => has_part(inner.data_type(), is_match),
             _ => false,
         }
 }
 
 #[derive(Debug)]
-pub(super) struct Conversions {
+pub(super) struct ConversionFactory {
     /// Empty for plain files.
     pub(super) mapping: Arc<[ColumnMapping]>,
 }
@@ -49,16 +49,17 @@ fn nesting_of<'a>(columns: &'a [ColumnMapping], name: &str) -> &'a Nesting {
     columns.iter().find(|column| column.name == name).map_or(&Nesting::Primitive, |column| &column.nesting)
 }
 
-impl PhysicalExprAdapterFactory for Conversions {
+impl PhysicalExprAdapterFactory for ConversionFactory {
     fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
         let (mut fields, mut converted) = (file.fields().to_vec(), HashMap::new());
-        let is_ours = |part: &DataType| *part == INTERVAL || matches!(part, DataType::Map(..));
-        for wanted in table.fields().iter().filter(|field| field.data_type().is_nested() || is_ours(field.data_type()))
+        let needs_conversion = |part: &DataType| *part == INTERVAL || matches!(part, DataType::Map(..));
+        for wanted in
+            table.fields().iter().filter(|field| field.data_type().is_nested() || needs_conversion(field.data_type()))
         {
             let nesting = nesting_of(&self.mapping, wanted.name());
             if let Some((index, stored)) = file.fields().find(wanted.name())
                 && stored.data_type() != wanted.data_type()
-                && (has_part(wanted.data_type(), is_ours)
+                && (has_part(wanted.data_type(), needs_conversion)
                     || nesting.has_default()
                     || validate_data_type_compatibility(wanted.name(), stored.data_type(), wanted.data_type()).is_err())
             {

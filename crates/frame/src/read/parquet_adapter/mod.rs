@@ -25,10 +25,10 @@ use datafusion::physical_plan::ExecutionPlan;
 use serde::{Deserialize, Serialize};
 use starling_lake::{ColumnMapping, DeletedRows};
 
-use self::convert::{Conversions, has_interval};
+use self::convert::{ConversionFactory, has_interval};
 use self::footer::FooterRewriter;
 pub(crate) use self::write_intervals::with_writable_intervals;
-use crate::codec::file_scan::config_of;
+use crate::codec::file_scan::file_scan_config;
 
 /// A file's metadata from the table's log, attached to its `PartitionedFile` as an extension.
 pub(crate) struct LakeFile {
@@ -78,14 +78,14 @@ pub(crate) fn needs_readers(scan: &FileScanConfig) -> bool {
 
 /// Gives a scan the readers that it needs.
 pub(crate) fn with_readers(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let Some(scan) = config_of(&plan).filter(|scan| needs_readers(scan)) else { return Ok(plan) };
+    let Some(scan) = file_scan_config(&plan).filter(|scan| needs_readers(scan)) else { return Ok(plan) };
     let no_readers = || internal_datafusion_err!("a scan of Parquet files without readers");
     let source = scan.file_source.downcast_ref::<ParquetSource>().ok_or_else(no_readers)?;
     let readers = Arc::clone(source.parquet_file_reader_factory().ok_or_else(no_readers)?);
     let source =
         source.clone().with_parquet_file_reader_factory(Arc::new(FooterRewriter::new(readers, scan.file_schema())));
     let mapping = files_of(scan).next().and_then(|file| Some(Arc::clone(&file.extension::<LakeFile>()?.mapping)));
-    let conversions = Conversions { mapping: mapping.unwrap_or_default() };
+    let conversions = ConversionFactory { mapping: mapping.unwrap_or_default() };
     let scan = FileScanConfigBuilder::from(scan.clone()).with_source(Arc::new(source));
     Ok(DataSourceExec::from_data_source(scan.with_expr_adapter(Some(Arc::new(conversions))).build()))
 }
@@ -94,7 +94,7 @@ pub(crate) fn with_readers(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Execu
 /// plan runs.
 pub(crate) fn with_row_selections(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let selected = plan.transform_down(|node| {
-        let scan = config_of(&node).filter(|scan| files_of(scan).any(|file| deleted_rows(file).is_some()));
+        let scan = file_scan_config(&node).filter(|scan| files_of(scan).any(|file| deleted_rows(file).is_some()));
         let Some(scan) = scan else { return Ok(Transformed::no(node)) };
         let groups = map_files(scan, |file| match deleted_rows(&file).map(DeletedRows::selection) {
             Some(Ok(selection)) => Ok(file.with_extension(ParquetRowSelection::new(selection))),

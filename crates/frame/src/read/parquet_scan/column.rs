@@ -12,12 +12,12 @@ use datafusion::error::Result;
 use datafusion::parquet::basic::Encoding;
 use datafusion::parquet::column::page::{Page, PageReader};
 
-use super::plain::{PlainValues, Stored, converted};
+use super::plain::{PhysicalLayout, PlainValues, convert_integers};
 use super::rle::RleDecoder;
 use super::unsupported_error;
 
 /// The decoded values of a column in one window of rows.
-pub(super) struct Cells {
+pub(super) struct WindowValues {
     /// Values as the file stores them, without NULLs.
     values: ArrayRef,
     /// For each row the index of its value, or NULL; `None` if each row has the value with its own index.
@@ -27,7 +27,7 @@ pub(super) struct Cells {
     data_type: DataType,
 }
 
-impl Cells {
+impl WindowValues {
     /// The values of these rows of the window, or of all.
     pub(super) fn of(&self, rows: Option<&UInt32Array>) -> Result<ArrayRef> {
         let values = match (&self.indices, rows) {
@@ -35,7 +35,7 @@ impl Cells {
             (Some(indices), None) | (None, Some(indices)) => take(&self.values, indices, None)?,
             (Some(indices), Some(rows)) => take(&self.values, &take(indices, rows, None)?, None)?,
         };
-        Ok(converted(values, &self.data_type))
+        Ok(convert_integers(values, &self.data_type))
     }
 
     /// The key of each row and the size of the dictionary, if all rows have keys. Each key is less than that size.
@@ -45,14 +45,14 @@ impl Cells {
 
     /// The dictionary that the [`keys`](Cells::keys) index.
     pub(super) fn dictionary(&self) -> ArrayRef {
-        converted(Arc::clone(&self.values), &self.data_type)
+        convert_integers(Arc::clone(&self.values), &self.data_type)
     }
 }
 
 /// Reads windows of rows in ascending order.
 pub(super) struct ColumnReader {
     pages: Box<dyn PageReader>,
-    stored: Stored,
+    stored: PhysicalLayout,
     data_type: DataType,
     /// True if the pages have definition levels.
     is_optional: bool,
@@ -76,18 +76,23 @@ enum PageValues {
 }
 
 impl ColumnReader {
-    pub(super) fn new(pages: Box<dyn PageReader>, stored: Stored, data_type: DataType, is_optional: bool) -> Self {
+    pub(super) fn new(
+        pages: Box<dyn PageReader>,
+        stored: PhysicalLayout,
+        data_type: DataType,
+        is_optional: bool,
+    ) -> Self {
         ColumnReader { pages, stored, data_type, is_optional, dictionary: None, page: None, at: 0 }
     }
 
-    pub(super) fn read(&mut self, rows: Range<usize>) -> Result<Cells> {
+    pub(super) fn read(&mut self, rows: Range<usize>) -> Result<WindowValues> {
         self.skip_to(rows.start)?;
         let mut nulls = NullBufferBuilder::new(rows.len());
         let (mut keys, mut plain) = (Vec::new(), Vec::new());
         while self.at < rows.end {
             let mut page = self.page()?;
             let count = page.rows.min(rows.end - self.at);
-            let present = page.pass(count, &mut nulls)?;
+            let present = page.read_levels(count, &mut nulls)?;
             match &mut page.values {
                 PageValues::Keys(_) if !plain.is_empty() => {
                     return Err(unsupported_error("dictionary indices after plain values"));
@@ -100,13 +105,13 @@ impl ColumnReader {
                 }
                 PageValues::Plain(values) => plain.push(values.read(&self.stored, present)?),
             }
-            self.go_on(page, count);
+            self.advance(page, count);
         }
         self.cells(keys, plain, nulls.finish())
     }
 
     /// Assembles a window from dictionary keys, followed by plain values if the writer fell back to plain encoding.
-    fn cells(&self, keys: Vec<u32>, mut plain: Vec<ArrayRef>, nulls: Option<NullBuffer>) -> Result<Cells> {
+    fn cells(&self, keys: Vec<u32>, mut plain: Vec<ArrayRef>, nulls: Option<NullBuffer>) -> Result<WindowValues> {
         let data_type = self.data_type.clone();
         let dictionary = self.dictionary.clone().unwrap_or_else(|| new_empty_array(&data_type));
         let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
@@ -115,7 +120,7 @@ impl ColumnReader {
             return Err(unsupported_error("an index that the dictionary does not have"));
         }
         if plain.is_empty() {
-            return Ok(Cells {
+            return Ok(WindowValues {
                 values: dictionary,
                 indices: Some(insert_nulls(keys, nulls)),
                 is_dictionary_encoded: true,
@@ -127,7 +132,7 @@ impl ColumnReader {
         }
         let values = concat(&plain.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
         let indices = nulls.map(|nulls| insert_nulls((0..values.len() as u32).collect(), Some(nulls)));
-        Ok(Cells { values, indices, is_dictionary_encoded: false, data_type })
+        Ok(WindowValues { values, indices, is_dictionary_encoded: false, data_type })
     }
 
     fn skip_to(&mut self, row: usize) -> Result<()> {
@@ -143,7 +148,7 @@ impl ColumnReader {
             let Some(mut page) = self.next_page()? else { continue };
             let count = page.rows.min(row - self.at);
             if count < page.rows {
-                let present = page.pass(count, &mut NullBufferBuilder::new(count))?;
+                let present = page.read_levels(count, &mut NullBufferBuilder::new(count))?;
                 match &mut page.values {
                     PageValues::Keys(runs) => runs.skip(present)?,
                     PageValues::Plain(values) => values.skip(&self.stored, present)?,
@@ -156,7 +161,7 @@ impl ColumnReader {
     }
 
     /// Advances by `count` rows, and keeps the page if it has more.
-    fn go_on(&mut self, page: DataPage, count: usize) {
+    fn advance(&mut self, page: DataPage, count: usize) {
         self.at += count;
         self.page = Some(page).filter(|page| page.rows > 0);
     }
@@ -185,13 +190,13 @@ impl ColumnReader {
                 DataPage::new(num_values, None, buf, encoding).map(Some)
             }
             Page::DataPage { mut buf, num_values, encoding, def_level_encoding: Encoding::RLE, .. } => {
-                let length = split(&mut buf, 4)?.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
-                let levels = split(&mut buf, length)?;
+                let length = split_prefix(&mut buf, 4)?.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
+                let levels = split_prefix(&mut buf, length)?;
                 DataPage::new(num_values, Some(levels), buf, encoding).map(Some)
             }
             Page::DataPageV2 { mut buf, num_values, encoding, def_levels_byte_len, rep_levels_byte_len, .. } => {
-                split(&mut buf, rep_levels_byte_len)?;
-                let levels = split(&mut buf, def_levels_byte_len)?;
+                split_prefix(&mut buf, rep_levels_byte_len)?;
+                let levels = split_prefix(&mut buf, def_levels_byte_len)?;
                 DataPage::new(num_values, self.is_optional.then_some(levels), buf, encoding).map(Some)
             }
             _ => Err(unsupported_error("a page of another kind")),
@@ -204,7 +209,7 @@ impl DataPage {
         let values = match encoding {
             Encoding::PLAIN => PageValues::Plain(PlainValues::new(bytes)),
             Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
-                let width = split(&mut bytes, 1)?[0];
+                let width = split_prefix(&mut bytes, 1)?[0];
                 PageValues::Keys(RleDecoder::new(bytes, width)?)
             }
             other => return Err(unsupported_error(format_args!("the encoding {other}"))),
@@ -217,7 +222,7 @@ impl DataPage {
     }
 
     /// Consumes the definition levels of `count` rows, and returns the number of non-null rows.
-    fn pass(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
+    fn read_levels(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
         self.rows -= count;
         if let Some(runs) = self.definition_levels.as_mut().filter(|_| count > 0)
             && !runs.skip_run_of(1, count)?
@@ -237,7 +242,7 @@ impl DataPage {
 }
 
 /// Splits off the first `count` bytes.
-fn split(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
+fn split_prefix(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
     let count = count as usize;
     if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unsupported_error("a truncated page")) }
 }

@@ -24,8 +24,8 @@ use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, build_pruning_predicate};
 use datafusion::physical_plan::metrics::Count;
 
-use super::column::{Cells, ColumnReader};
-use super::plain::Stored;
+use super::column::{ColumnReader, WindowValues};
+use super::plain::PhysicalLayout;
 use super::unsupported_error;
 
 /// The number of bytes that are read at a time for the header of a page.
@@ -51,11 +51,11 @@ pub(super) struct FilteredFile {
 struct FileColumn {
     /// The index among the file's leaf columns.
     leaf: usize,
-    stored: Stored,
+    stored: PhysicalLayout,
     /// Made when a window of the current row group first needs the column.
     reader: Option<ColumnReader>,
     /// The decoded values of the current window, once they were needed.
-    cells: Option<Cells>,
+    cells: Option<WindowValues>,
 }
 
 impl FilteredFile {
@@ -75,7 +75,7 @@ impl FilteredFile {
             let (leaf, field) = parquet_column(leaves, &schema, wanted.name())?;
             let column = leaves.column(leaf);
             let is_flat = column.max_rep_level() == 0 && column.max_def_level() <= 1;
-            let stored = Stored::of(&column, wanted.data_type())?;
+            let stored = PhysicalLayout::of(&column, wanted.data_type())?;
             let is_same = is_flat && field.data_type() == wanted.data_type();
             is_same.then_some(FileColumn { leaf, stored, reader: None, cells: None })
         });
@@ -141,7 +141,7 @@ impl FilteredFile {
     }
 
     /// The values of the current window in used column `index`. They are decoded on first use.
-    pub(super) fn cells(&mut self, index: usize) -> Result<&Cells> {
+    pub(super) fn cells(&mut self, index: usize) -> Result<&WindowValues> {
         let rows = self.group_rows();
         let FileColumn { leaf, stored, reader, cells } = &mut self.columns[index];
         let reader = match reader {
@@ -161,7 +161,7 @@ impl FilteredFile {
     }
 
     /// Materializes `columns` for the selected rows of the window, or for all of them.
-    pub(super) fn batch(&mut self, columns: &SomeColumns, rows: Option<&UInt32Array>) -> Result<RecordBatch> {
+    pub(super) fn batch(&mut self, columns: &ColumnSubset, rows: Option<&UInt32Array>) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.map_or(self.window.len(), UInt32Array::len)));
         let values = columns.indices.iter().map(|index| self.cells(*index)?.of(rows)).collect::<Result<_>>()?;
         Ok(RecordBatch::try_new_with_options(Arc::clone(&columns.schema), values, &options)?)
@@ -178,7 +178,7 @@ impl FilteredFile {
 }
 
 /// A subset of the columns that a scan uses.
-pub(super) struct SomeColumns {
+pub(super) struct ColumnSubset {
     /// Their indices among the used columns.
     pub(super) indices: Vec<usize>,
     pub(super) schema: SchemaRef,

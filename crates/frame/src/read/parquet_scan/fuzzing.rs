@@ -18,18 +18,18 @@ use serde::{Deserialize, Serialize};
 use starling_fuzzing::{decoder, encode_all, sequence};
 
 use super::column::ColumnReader;
-use super::plain::Stored;
+use super::plain::PhysicalLayout;
 
 const ROWS: usize = 120;
 
 /// The types of columns, and the ways in which they are stored.
-const COLUMNS: [(DataType, Stored); 6] = [
-    (DataType::Int16, Stored::Numbers(DataType::Int32, 4)),
-    (DataType::Float64, Stored::Numbers(DataType::Float64, 8)),
-    (DataType::Decimal128(20, 0), Stored::BigEndian(DataType::Decimal128(20, 0), 9)),
-    (DataType::Boolean, Stored::Bits),
-    (DataType::Utf8View, Stored::Texts),
-    (DataType::BinaryView, Stored::Binaries),
+const COLUMNS: [(DataType, PhysicalLayout); 6] = [
+    (DataType::Int16, PhysicalLayout::Numbers(DataType::Int32, 4)),
+    (DataType::Float64, PhysicalLayout::Numbers(DataType::Float64, 8)),
+    (DataType::Decimal128(20, 0), PhysicalLayout::BigEndian(DataType::Decimal128(20, 0), 9)),
+    (DataType::Boolean, PhysicalLayout::Bits),
+    (DataType::Utf8View, PhysicalLayout::Strings),
+    (DataType::BinaryView, PhysicalLayout::Binaries),
 ];
 
 #[derive(Serialize, Deserialize)]

@@ -44,11 +44,11 @@ use futures::{TryStreamExt, stream};
 
 use crate::plan::key_filters::KeyFilterExec;
 use crate::plan::movable::is_movable;
-use crate::plan::node_macros::unchanging;
+use crate::plan::node_macros::fixed_node_methods;
 use scan::ScanRun;
 
 /// The metric that counts the files for which the scan fell back to DataFusion.
-const HANDED_OVER: &str = "files_handed_over";
+const FALLBACK_METRIC: &str = "files_handed_over";
 
 /// Replaces each eligible scan of a task's plan, and the filters above it, with a filtered scan.
 pub(crate) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -163,7 +163,7 @@ impl ExecutionPlan for FilteredScanExec {
         self.top.children()
     }
 
-    unchanging!();
+    fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let begun = ScanRun::begin(Arc::clone(&self.spec), self.schema(), partition, context);

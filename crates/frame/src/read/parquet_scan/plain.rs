@@ -22,44 +22,44 @@ const LENGTH_BYTES: usize = 4;
 
 /// The physical representation of a column's values.
 #[derive(Clone, Debug)]
-pub(super) enum Stored {
+pub(super) enum PhysicalLayout {
     /// The same layout as this Arrow type, with this many bytes per value.
     Numbers(DataType, usize),
     /// Big-endian decimals of this type, with this many bytes per value.
     BigEndian(DataType, usize),
     Bits,
-    Texts,
+    Strings,
     Binaries,
 }
 
-impl Stored {
+impl PhysicalLayout {
     /// The representation of a column that is read as `wanted`; `None` if it is unsupported.
-    pub(super) fn of(column: &ColumnDescriptor, wanted: &DataType) -> Option<Stored> {
+    pub(super) fn of(column: &ColumnDescriptor, wanted: &DataType) -> Option<PhysicalLayout> {
         use DataType as T;
         Some(match (column.physical_type(), wanted) {
             (Type::INT32, T::Int8 | T::Int16 | T::UInt8 | T::UInt16 | T::Decimal128(..)) => {
-                Stored::Numbers(T::Int32, 4)
+                PhysicalLayout::Numbers(T::Int32, 4)
             }
-            (Type::INT64, T::Decimal128(..)) => Stored::Numbers(T::Int64, 8),
+            (Type::INT64, T::Decimal128(..)) => PhysicalLayout::Numbers(T::Int64, 8),
             (Type::INT32, T::Int32 | T::UInt32 | T::Date32) | (Type::FLOAT, T::Float32) => {
-                Stored::Numbers(wanted.clone(), 4)
+                PhysicalLayout::Numbers(wanted.clone(), 4)
             }
             (Type::INT64, T::Int64 | T::UInt64 | T::Timestamp(..)) | (Type::DOUBLE, T::Float64) => {
-                Stored::Numbers(wanted.clone(), 8)
+                PhysicalLayout::Numbers(wanted.clone(), 8)
             }
             (Type::FIXED_LEN_BYTE_ARRAY, T::Decimal128(..)) if (1..=16).contains(&column.type_length()) => {
-                Stored::BigEndian(wanted.clone(), column.type_length() as usize)
+                PhysicalLayout::BigEndian(wanted.clone(), column.type_length() as usize)
             }
-            (Type::BOOLEAN, T::Boolean) => Stored::Bits,
-            (Type::BYTE_ARRAY, T::Utf8View) => Stored::Texts,
-            (Type::BYTE_ARRAY, T::BinaryView) => Stored::Binaries,
+            (Type::BOOLEAN, T::Boolean) => PhysicalLayout::Bits,
+            (Type::BYTE_ARRAY, T::Utf8View) => PhysicalLayout::Strings,
+            (Type::BYTE_ARRAY, T::BinaryView) => PhysicalLayout::Binaries,
             _ => return None,
         })
     }
 }
 
 /// Gives values the column's type, if the file stores them in integers of another size.
-pub(super) fn converted(values: ArrayRef, wanted: &DataType) -> ArrayRef {
+pub(super) fn convert_integers(values: ArrayRef, wanted: &DataType) -> ArrayRef {
     if values.data_type() == wanted {
         return values;
     }
@@ -79,7 +79,7 @@ pub(super) fn converted(values: ArrayRef, wanted: &DataType) -> ArrayRef {
 /// A sequential reader of PLAIN values.
 pub(super) struct PlainValues {
     bytes: Buffer,
-    /// The offset of the next value: in bits for [`Stored::Bits`], and otherwise in bytes.
+    /// The offset of the next value: in bits for [`PhysicalLayout::Bits`], and otherwise in bytes.
     at: usize,
 }
 
@@ -89,22 +89,22 @@ impl PlainValues {
     }
 
     /// The next `count` values. Strings are views into the page, and other values are copied.
-    pub(super) fn read(&mut self, stored: &Stored, count: usize) -> Result<ArrayRef> {
+    pub(super) fn read(&mut self, stored: &PhysicalLayout, count: usize) -> Result<ArrayRef> {
         let from = self.at;
-        if let Stored::Texts | Stored::Binaries = stored {
+        if let PhysicalLayout::Strings | PhysicalLayout::Binaries = stored {
             let views = self.views(count)?;
             return match stored {
-                Stored::Texts => self.texts(views, from),
+                PhysicalLayout::Strings => self.texts(views, from),
                 _ => Ok(Arc::new(BinaryViewArray::try_new(views.into(), vec![self.bytes.clone()], None)?)),
             };
         }
         self.skip(stored, count)?;
         Ok(match stored {
-            Stored::Numbers(data_type, _) => {
+            PhysicalLayout::Numbers(data_type, _) => {
                 let numbers = Buffer::from_slice_ref(&self.bytes[from..self.at]);
                 make_array(ArrayData::builder(data_type.clone()).len(count).add_buffer(numbers).build()?)
             }
-            Stored::BigEndian(data_type, nbytes) => {
+            PhysicalLayout::BigEndian(data_type, nbytes) => {
                 let decimals = self.bytes[from..self.at].chunks_exact(*nbytes).map(|bytes| {
                     let sign = i128::from(bytes[0] as i8 >> 7);
                     bytes.iter().fold(sign, |decimal, byte| decimal << 8 | i128::from(*byte))
@@ -115,16 +115,19 @@ impl PlainValues {
         })
     }
 
-    pub(super) fn skip(&mut self, stored: &Stored, count: usize) -> Result<()> {
+    pub(super) fn skip(&mut self, stored: &PhysicalLayout, count: usize) -> Result<()> {
         let (step, end) = match stored {
-            Stored::Numbers(_, nbytes) | Stored::BigEndian(_, nbytes) => (count * nbytes, self.bytes.len()),
-            Stored::Bits => (count, self.bytes.len() * 8),
-            Stored::Texts | Stored::Binaries => {
-                return (0..count).try_for_each(|_| next_text(&self.bytes, &mut self.at).map(drop).ok_or_else(cut_off));
+            PhysicalLayout::Numbers(_, nbytes) | PhysicalLayout::BigEndian(_, nbytes) => {
+                (count * nbytes, self.bytes.len())
+            }
+            PhysicalLayout::Bits => (count, self.bytes.len() * 8),
+            PhysicalLayout::Strings | PhysicalLayout::Binaries => {
+                return (0..count)
+                    .try_for_each(|_| next_string(&self.bytes, &mut self.at).map(drop).ok_or_else(truncated_error));
             }
         };
         self.at += step;
-        if self.at <= end { Ok(()) } else { Err(cut_off()) }
+        if self.at <= end { Ok(()) } else { Err(truncated_error()) }
     }
 
     fn views(&mut self, count: usize) -> Result<Vec<u128>> {
@@ -133,7 +136,7 @@ impl PlainValues {
         for _ in 0..count {
             // A page has less than 2 GiB.
             let offset = (at + LENGTH_BYTES) as u32;
-            views.push(make_view(next_text(bytes, &mut at).ok_or_else(cut_off)?, 0, offset));
+            views.push(make_view(next_string(bytes, &mut at).ok_or_else(truncated_error)?, 0, offset));
         }
         self.at = at;
         Ok(views)
@@ -155,14 +158,14 @@ impl PlainValues {
 }
 
 /// Reads the length-prefixed string at offset `at`, and advances `at` past it.
-fn next_text<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
+fn next_string<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let (length, rest) = bytes.get(*at..)?.split_first_chunk::<LENGTH_BYTES>()?;
     let text = rest.get(..u32::from_le_bytes(*length) as usize)?;
     *at += LENGTH_BYTES + text.len();
     Some(text)
 }
 
-fn cut_off() -> DataFusionError {
+fn truncated_error() -> DataFusionError {
     unsupported_error("truncated values")
 }
 
@@ -172,11 +175,11 @@ mod tests {
 
     fn texts(texts: &[&[u8]]) -> Result<ArrayRef> {
         let bytes = texts.iter().flat_map(|text| [&(text.len() as u32).to_le_bytes()[..], text].concat());
-        PlainValues::new(bytes.collect()).read(&Stored::Texts, texts.len())
+        PlainValues::new(bytes.collect()).read(&PhysicalLayout::Strings, texts.len())
     }
 
     #[test]
-    fn a_text_that_is_no_utf8_is_refused_even_if_the_next_length_completes_it() {
+    fn invalid_utf8_is_rejected_even_if_the_next_length_prefix_completes_it() {
         assert!(texts(&["ä".as_bytes(), &[b'x'; 0xa4]]).is_ok());
         assert!(texts(&[&[0xc3], &[b'x'; 0xa4]]).is_err());
         assert!(texts(&[&[0xc3], b"x"]).is_err());
@@ -184,7 +187,7 @@ mod tests {
 
     #[test]
     fn more_values_than_a_page_has_are_an_error() {
-        for stored in [Stored::Numbers(DataType::Int32, 4), Stored::Bits, Stored::Texts] {
+        for stored in [PhysicalLayout::Numbers(DataType::Int32, 4), PhysicalLayout::Bits, PhysicalLayout::Strings] {
             assert!(PlainValues::new(Bytes::from_static(&[0; 8])).read(&stored, 65).is_err(), "{stored:?}");
         }
     }

@@ -12,68 +12,68 @@ use datafusion::error::Result;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 
-use super::file::{FilteredFile, SomeColumns};
+use super::file::{ColumnSubset, FilteredFile};
 use crate::plan::key_filters::KeySet;
 
-/// An optional predicate that keeps more than this fraction of a window is skipped for [`RESTING_WINDOWS`] windows.
-const USELESS_SHARE: f64 = 0.8;
-const RESTING_WINDOWS: u32 = 15;
+/// An optional predicate that keeps more than this fraction of a window is skipped for [`BACKOFF_WINDOWS`] windows.
+const BACKOFF_SELECTIVITY: f64 = 0.8;
+const BACKOFF_WINDOWS: u32 = 15;
 
 /// A predicate, with its measured cost.
-pub(super) struct Condition {
-    columns: SomeColumns,
-    question: Question,
+pub(super) struct RowPredicate {
+    columns: ColumnSubset,
+    kind: PredicateKind,
     /// True if an operator above the scan applies the same filter, so that the scan may skip it.
-    is_hint: bool,
+    is_optional: bool,
     /// The number of upcoming windows for which an optional predicate is skipped.
-    resting: u32,
+    skip_windows: u32,
     /// A bitmap of the results for the row group's dictionary values, once they were computed.
-    answers: Option<Buffer>,
+    results: Option<Buffer>,
     /// The total evaluation time, and the number of rows dropped.
     spent: Duration,
     dropped: usize,
 }
 
-enum Question {
+enum PredicateKind {
     /// A boolean expression over the predicate's columns.
-    Holds(Arc<dyn PhysicalExpr>),
+    Expr(Arc<dyn PhysicalExpr>),
     /// Membership of its single column in a key set.
-    IsIn(Arc<KeySet>),
+    InKeySet(Arc<KeySet>),
 }
 
 /// The columns of `all` that expressions name.
 pub(super) fn columns_of<'a>(
     exprs: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
     all: &Schema,
-) -> Result<SomeColumns> {
+) -> Result<ColumnSubset> {
     let named = exprs.into_iter().flat_map(collect_columns).map(|column| all.index_of(column.name()));
     let indices: Vec<usize> = named.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
-    Ok(SomeColumns { schema: Arc::new(all.project(&indices)?), indices })
+    Ok(ColumnSubset { schema: Arc::new(all.project(&indices)?), indices })
 }
 
-impl Condition {
+impl RowPredicate {
     /// Converts the terms of a conjunction to predicates. Terms on the same columns are combined.
-    pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used: &Schema) -> Result<Vec<Condition>> {
+    pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used: &Schema) -> Result<Vec<RowPredicate>> {
         let mut grouped = BTreeMap::<_, Vec<_>>::new();
         for term in terms {
             grouped.entry(columns_of([term], used)?.indices).or_default().push(Arc::clone(term));
         }
-        grouped.into_values().map(|terms| Condition::of(conjunction(terms), used, false)).collect()
+        grouped.into_values().map(|terms| RowPredicate::of(conjunction(terms), used, false)).collect()
     }
 
-    pub(super) fn of(expr: Arc<dyn PhysicalExpr>, used: &Schema, is_hint: bool) -> Result<Condition> {
+    pub(super) fn of(expr: Arc<dyn PhysicalExpr>, used: &Schema, is_optional: bool) -> Result<RowPredicate> {
         let columns = columns_of([&expr], used)?;
-        let question = Question::Holds(reassign_expr_columns(expr, &columns.schema)?);
-        Ok(Condition::new(columns, question, is_hint))
+        let kind = PredicateKind::Expr(reassign_expr_columns(expr, &columns.schema)?);
+        Ok(RowPredicate::new(columns, kind, is_optional))
     }
 
     /// An optional predicate that a column's value is in `keys`.
-    pub(super) fn is_in(column: &Arc<dyn PhysicalExpr>, keys: Arc<KeySet>, used: &Schema) -> Result<Condition> {
-        Ok(Condition::new(columns_of([column], used)?, Question::IsIn(keys), true))
+    pub(super) fn is_in(column: &Arc<dyn PhysicalExpr>, keys: Arc<KeySet>, used: &Schema) -> Result<RowPredicate> {
+        Ok(RowPredicate::new(columns_of([column], used)?, PredicateKind::InKeySet(keys), true))
     }
 
-    fn new(columns: SomeColumns, question: Question, is_hint: bool) -> Condition {
-        Condition { columns, question, is_hint, resting: 0, answers: None, spent: Duration::ZERO, dropped: 0 }
+    fn new(columns: ColumnSubset, kind: PredicateKind, is_optional: bool) -> RowPredicate {
+        RowPredicate { columns, kind, is_optional, skip_windows: 0, results: None, spent: Duration::ZERO, dropped: 0 }
     }
 
     /// Nanoseconds per dropped row. Cheaper predicates are evaluated first.
@@ -83,7 +83,7 @@ impl Condition {
 
     /// Clears the cached dictionary results.
     pub(super) fn begin_group(&mut self) {
-        self.answers = None;
+        self.results = None;
     }
 
     /// Narrows the selection `rows` to the rows that pass. `None` selects all `window` rows.
@@ -93,8 +93,8 @@ impl Condition {
         window: usize,
         rows: &mut Option<UInt32Array>,
     ) -> Result<()> {
-        if self.resting > 0 {
-            self.resting -= 1;
+        if self.skip_windows > 0 {
+            self.skip_windows -= 1;
             return Ok(());
         }
         // Decode before the timer starts: most columns would be decoded anyway.
@@ -102,20 +102,20 @@ impl Condition {
             file.cells(*index)?;
         }
         let (started, before) = (Instant::now(), rows.as_ref().map_or(window, UInt32Array::len));
-        let kept = match self.by_dictionary(file, window, rows.as_ref())? {
+        let kept = match self.select_by_dictionary(file, window, rows.as_ref())? {
             Some(kept) => kept,
             None => {
-                let answers = self.ask(&file.batch(&self.columns, rows.as_ref())?)?;
+                let results = self.evaluate_batch(&file.batch(&self.columns, rows.as_ref())?)?;
                 match rows {
-                    Some(rows) => answers.set_indices().map(|at| rows.value(at)).collect(),
-                    None => answers.set_indices_u32().collect(),
+                    Some(rows) => results.set_indices().map(|at| rows.value(at)).collect(),
+                    None => results.set_indices_u32().collect(),
                 }
             }
         };
         self.spent += started.elapsed();
         self.dropped += before - kept.len();
-        if self.is_hint && kept.len() as f64 > USELESS_SHARE * before as f64 {
-            self.resting = RESTING_WINDOWS;
+        if self.is_optional && kept.len() as f64 > BACKOFF_SELECTIVITY * before as f64 {
+            self.skip_windows = BACKOFF_WINDOWS;
         }
         if kept.len() < before {
             *rows = Some(kept.into());
@@ -124,7 +124,7 @@ impl Condition {
     }
 
     /// Selects rows by evaluating the predicate once on the dictionary; `None` if evaluating each row is cheaper.
-    fn by_dictionary(
+    fn select_by_dictionary(
         &mut self,
         file: &mut FilteredFile,
         window: usize,
@@ -134,48 +134,48 @@ impl Condition {
         let expected = file.group_rows() / window * rows.map_or(window, UInt32Array::len);
         let cells = file.cells(index)?;
         let Some((keys, size)) = cells.keys() else { return Ok(None) };
-        if self.answers.is_none() && size <= expected / 2 {
-            self.answers = Some(self.ask_values(cells.dictionary())?.sliced());
+        if self.results.is_none() && size <= expected / 2 {
+            self.results = Some(self.evaluate_values(cells.dictionary())?.sliced());
         }
-        let Some(answers) = self.answers.as_deref() else { return Ok(None) };
+        let Some(results) = self.results.as_deref() else { return Ok(None) };
         let numbers: &[u32] = keys.values();
-        let answer = |row: u32| {
+        let passes_row = |row: u32| {
             let key = numbers[row as usize] as usize;
-            answers[key / 8] >> (key % 8) & 1 == 1
+            results[key / 8] >> (key % 8) & 1 == 1
         };
-        let Some(nulls) = keys.nulls() else { return Ok(Some(kept(window, rows, answer))) };
-        let for_null = self.ask_values(new_null_array(self.columns.schema.field(0).data_type(), 1))?.value(0);
-        Ok(Some(kept(window, rows, |row| if nulls.is_valid(row as usize) { answer(row) } else { for_null })))
+        let Some(nulls) = keys.nulls() else { return Ok(Some(select_rows(window, rows, passes_row))) };
+        let for_null = self.evaluate_values(new_null_array(self.columns.schema.field(0).data_type(), 1))?.value(0);
+        Ok(Some(select_rows(window, rows, |row| if nulls.is_valid(row as usize) { passes_row(row) } else { for_null })))
     }
 
-    fn ask_values(&self, values: ArrayRef) -> Result<BooleanBuffer> {
-        self.ask(&RecordBatch::try_new(Arc::clone(&self.columns.schema), vec![values])?)
+    fn evaluate_values(&self, values: ArrayRef) -> Result<BooleanBuffer> {
+        self.evaluate_batch(&RecordBatch::try_new(Arc::clone(&self.columns.schema), vec![values])?)
     }
 
     /// The result for each row. NULL counts as false.
-    fn ask(&self, batch: &RecordBatch) -> Result<BooleanBuffer> {
-        match &self.question {
-            Question::IsIn(keys) => keys.has_each(batch.column(0)),
-            Question::Holds(expr) => {
-                let answers = expr.evaluate(batch)?.into_array(batch.num_rows())?;
-                let answers = as_boolean_array(&answers)?;
-                Ok(answers.nulls().map_or_else(|| answers.values().clone(), |nulls| answers.values() & nulls.inner()))
+    fn evaluate_batch(&self, batch: &RecordBatch) -> Result<BooleanBuffer> {
+        match &self.kind {
+            PredicateKind::InKeySet(keys) => keys.contains_each(batch.column(0)),
+            PredicateKind::Expr(expr) => {
+                let results = expr.evaluate(batch)?.into_array(batch.num_rows())?;
+                let results = as_boolean_array(&results)?;
+                Ok(results.nulls().map_or_else(|| results.values().clone(), |nulls| results.values() & nulls.inner()))
             }
         }
     }
 }
 
 /// The selected rows for which `passes` is true.
-fn kept(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
+fn select_rows(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
     let (mut kept, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
     // Write unconditionally, because a branch here would be unpredictable.
-    let look = |row| {
+    let test_row = |row| {
         kept[count] = row;
         count += usize::from(passes(row));
     };
     match rows {
-        Some(rows) => rows.values().iter().copied().for_each(look),
-        None => (0..window as u32).for_each(look),
+        Some(rows) => rows.values().iter().copied().for_each(test_row),
+        None => (0..window as u32).for_each(test_row),
     }
     kept.truncate(count);
     kept

@@ -97,7 +97,7 @@ impl RleDecoder {
                 self.end = (self.end + count * self.width).min(self.bytes.len());
             } else {
                 let nbytes = self.width.div_ceil(8);
-                let number = self.bytes[self.end..].get(..nbytes).ok_or_else(cut_off)?;
+                let number = self.bytes[self.end..].get(..nbytes).ok_or_else(truncated_error)?;
                 let number = number.iter().rfold(0, |number, byte| number << 8 | u32::from(*byte));
                 (self.run, self.left) = (Run::Repeated(number), count);
                 self.end += nbytes;
@@ -109,21 +109,21 @@ impl RleDecoder {
     /// Reads a run header: a ULEB128 varint of up to five bytes.
     fn header(&mut self) -> Result<usize> {
         let rest = &self.bytes[self.end..];
-        let last = rest.iter().take(5).position(|byte| *byte < 0x80).ok_or_else(cut_off)?;
+        let last = rest.iter().take(5).position(|byte| *byte < 0x80).ok_or_else(truncated_error)?;
         let header = rest[..=last].iter().rfold(0, |header, byte| header << 7 | usize::from(byte & 0x7f));
         self.end += last + 1;
         Ok(header)
     }
 }
 
-fn cut_off() -> DataFusionError {
+fn truncated_error() -> DataFusionError {
     unsupported_error("a truncated run")
 }
 
 /// Fills `numbers` with the packed numbers from index `first` on.
 fn unpack(bytes: &[u8], width: usize, first: usize, numbers: &mut [u32]) -> Result<()> {
     if ((first + numbers.len()) * width).div_ceil(8) > bytes.len() {
-        return Err(cut_off());
+        return Err(truncated_error());
     }
     let head = (first.next_multiple_of(GROUP) - first).min(numbers.len());
     let whole = bytes.get((first + head) / GROUP * width..).unwrap_or_default();

@@ -22,9 +22,9 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures::TryStreamExt;
 use object_store::{GetResultPayload, ObjectStoreExt};
 
-use super::file::{FilteredFile, SomeColumns};
-use super::predicate::{Condition, columns_of};
-use super::{FilteredScan, HANDED_OVER, unsupported_error};
+use super::file::{ColumnSubset, FilteredFile};
+use super::predicate::{RowPredicate, columns_of};
+use super::{FALLBACK_METRIC, FilteredScan, unsupported_error};
 use crate::plan::key_filters::KeySet;
 use crate::read::parquet_adapter::deleted_rows;
 
@@ -34,12 +34,12 @@ pub(super) struct ScanRun {
     context: Arc<TaskContext>,
     partition: usize,
     files: VecDeque<PartitionedFile>,
-    reading: Option<Reading>,
+    reading: Option<FileReader>,
     /// The table's columns that any expression names.
     used: SchemaRef,
-    conditions: Vec<Condition>,
+    predicates: Vec<RowPredicate>,
     /// The conditions of the dynamic filters, as they were at `generation`.
-    dynamic: Vec<Condition>,
+    dynamic: Vec<RowPredicate>,
     generation: Option<u64>,
     /// Range predicates derived from the key sets.
     ranges: Vec<Arc<dyn PhysicalExpr>>,
@@ -47,7 +47,7 @@ pub(super) struct ScanRun {
     pruning: Option<(u64, Option<Arc<PruningPredicate>>)>,
     /// The expressions of the output, and the columns that they are over.
     outputs: Vec<Arc<dyn PhysicalExpr>>,
-    output_columns: SomeColumns,
+    output_columns: ColumnSubset,
     batches: BatchCoalescer,
     /// The metrics of the scan, and of the topmost filter.
     scanned: BaselineMetrics,
@@ -55,11 +55,11 @@ pub(super) struct ScanRun {
 }
 
 /// The file that is being read.
-enum Reading {
+enum FileReader {
     /// By the filtered scan. Its row groups were pruned at this generation of the dynamic filters.
-    Own { listed: Box<PartitionedFile>, file: Box<FilteredFile>, pruned_at: Option<u64> },
+    Filtered { listed: Box<PartitionedFile>, file: Box<FilteredFile>, pruned_at: Option<u64> },
     /// By DataFusion's operators.
-    Theirs(SendableRecordBatchStream),
+    Fallback(SendableRecordBatchStream),
 }
 
 impl ScanRun {
@@ -73,14 +73,14 @@ impl ScanRun {
         let named = spec.outputs.iter().chain(&spec.terms).chain(&predicate);
         let used = columns_of(named, spec.config.file_schema())?.schema;
         let mut files: VecDeque<_> = spec.config.file_groups[partition].iter().cloned().collect();
-        let (mut conditions, mut ranges) = (Condition::all(&spec.terms, &used)?, Vec::new());
+        let (mut predicates, mut ranges) = (RowPredicate::all(&spec.terms, &used)?, Vec::new());
         for (column, keys) in &spec.keyed {
             let keys = Arc::new(KeySet::read(keys, &context).await?);
             if keys.is_empty() {
                 files.clear();
             }
-            ranges.extend(keys.range_of(column, &column.data_type(spec.config.file_schema())?));
-            conditions.push(Condition::is_in(column, keys, &used)?);
+            ranges.extend(keys.range_predicates(column, &column.data_type(spec.config.file_schema())?));
+            predicates.push(RowPredicate::is_in(column, keys, &used)?);
         }
         let output_columns = columns_of(&spec.outputs, &used)?;
         let outputs = spec.outputs.iter().map(|expr| reassign_expr_columns(Arc::clone(expr), &output_columns.schema));
@@ -97,7 +97,7 @@ impl ScanRun {
             files,
             reading: None,
             used,
-            conditions,
+            predicates,
             dynamic: Vec::new(),
             generation: None,
             ranges,
@@ -114,8 +114,10 @@ impl ScanRun {
                 Some(reading) => self.read(reading).await?,
                 None => match self.files.pop_front() {
                     Some(listed) => Some(match self.open(&listed).await {
-                        Ok(file) => Reading::Own { listed: Box::new(listed), file: Box::new(file), pruned_at: None },
-                        Err(reason) => self.hand_over(listed, &reason)?,
+                        Ok(file) => {
+                            FileReader::Filtered { listed: Box::new(listed), file: Box::new(file), pruned_at: None }
+                        }
+                        Err(reason) => self.fall_back(listed, &reason)?,
                     }),
                     None => {
                         self.batches.finish_buffered_batch()?;
@@ -152,13 +154,13 @@ impl ScanRun {
     }
 
     /// Reads some rows, and returns what is left of the file.
-    async fn read(&mut self, reading: Reading) -> Result<Option<Reading>> {
+    async fn read(&mut self, reading: FileReader) -> Result<Option<FileReader>> {
         let (batch, rest) = match reading {
-            Reading::Theirs(mut batches) => match batches.try_next().await? {
-                Some(batch) => (Some(batch), Reading::Theirs(batches)),
+            FileReader::Fallback(mut batches) => match batches.try_next().await? {
+                Some(batch) => (Some(batch), FileReader::Fallback(batches)),
                 None => return Ok(None),
             },
-            Reading::Own { listed, mut file, mut pruned_at } => {
+            FileReader::Filtered { listed, mut file, mut pruned_at } => {
                 let time = self.scanned.elapsed_compute().clone();
                 let _timer = time.timer();
                 if file.is_between_groups() {
@@ -168,8 +170,8 @@ impl ScanRun {
                     return Ok(None);
                 };
                 match self.filter_window(&mut file, window) {
-                    Ok(batch) => (batch, Reading::Own { listed, file, pruned_at }),
-                    Err(reason) => (None, self.hand_over(listed.with_extension(file.into_rest()), &reason)?),
+                    Ok(batch) => (batch, FileReader::Filtered { listed, file, pruned_at }),
+                    Err(reason) => (None, self.fall_back(listed.with_extension(file.into_rest()), &reason)?),
                 }
             }
         };
@@ -180,7 +182,7 @@ impl ScanRun {
     }
 
     fn begin_group(&mut self, file: &mut FilteredFile, pruned_at: &mut Option<u64>) {
-        self.conditions.iter_mut().chain(&mut self.dynamic).for_each(Condition::begin_group);
+        self.predicates.iter_mut().chain(&mut self.dynamic).for_each(RowPredicate::begin_group);
         let generation = self.generation_now();
         if pruned_at.replace(generation) != Some(generation)
             && let Some(pruning) = self.pruning()
@@ -192,10 +194,10 @@ impl ScanRun {
     /// The rows of the window that meet all conditions; `None` if there are none.
     fn filter_window(&mut self, file: &mut FilteredFile, window: usize) -> Result<Option<RecordBatch>> {
         self.follow_dynamic_filters()?;
-        self.conditions.sort_by(|one, other| one.cost().total_cmp(&other.cost()));
+        self.predicates.sort_by(|one, other| one.cost().total_cmp(&other.cost()));
         let mut rows = None;
-        for condition in self.conditions.iter_mut().chain(&mut self.dynamic) {
-            condition.apply(file, window, &mut rows)?;
+        for predicate in self.predicates.iter_mut().chain(&mut self.dynamic) {
+            predicate.apply(file, window, &mut rows)?;
             if rows.as_ref().is_some_and(|rows| rows.is_empty()) {
                 self.scanned.record_output(window);
                 return Ok(None);
@@ -227,7 +229,7 @@ impl ScanRun {
         for filter in &self.spec.dynamic {
             let now = snapshot_physical_expr(Arc::clone(filter))?;
             if collect_columns(&now).iter().any(|column| !keyed.contains(column)) {
-                self.dynamic.push(Condition::of(now, &self.used, true)?);
+                self.dynamic.push(RowPredicate::of(now, &self.used, true)?);
             }
         }
         Ok(())
@@ -246,15 +248,15 @@ impl ScanRun {
     }
 
     /// Falls back to DataFusion's scan and filter for a file, or for the rest of it.
-    fn hand_over(&self, listed: PartitionedFile, reason: &DataFusionError) -> Result<Reading> {
+    fn fall_back(&self, listed: PartitionedFile, reason: &DataFusionError) -> Result<FileReader> {
         tracing::debug!(file = %listed.object_meta.location, %reason, "DataFusion reads the rest of a file");
-        MetricBuilder::new(self.spec.source.metrics()).counter(HANDED_OVER, self.partition).add(1);
+        MetricBuilder::new(self.spec.source.metrics()).counter(FALLBACK_METRIC, self.partition).add(1);
         let scan = FileScanConfigBuilder::from(self.spec.config.clone());
         let scan = scan.with_file_groups(vec![FileGroup::new(vec![listed])]).with_output_partitioning(None);
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(scan.build());
         if let Some(filter) = &self.spec.filter {
             plan = replace_children_if_necessary(Arc::clone(filter), vec![plan])?;
         }
-        Ok(Reading::Theirs(plan.execute(0, Arc::clone(&self.context))?))
+        Ok(FileReader::Fallback(plan.execute(0, Arc::clone(&self.context))?))
     }
 }

@@ -111,7 +111,7 @@ impl Table {
     }
 }
 
-fn figure(metrics: &MetricsSet, name: &str) -> usize {
+fn metric_value(metrics: &MetricsSet, name: &str) -> usize {
     metrics.sum_by_name(name).map_or(0, |value| value.as_usize())
 }
 
@@ -136,7 +136,7 @@ async fn files_of_every_layout_give_the_rows_that_datafusion_reads() {
             queries.push(format!("SELECT {columns} FROM t WHERE ({})", terms.join(") AND (")));
         }
         for query in queries {
-            assert_eq!(figure(&table.compare(&query).await, HANDED_OVER), 0, "seed {seed}: {query}");
+            assert_eq!(metric_value(&table.compare(&query).await, FALLBACK_METRIC), 0, "seed {seed}: {query}");
         }
     }
 }
@@ -150,17 +150,17 @@ fn small_pages() -> WriterPropertiesBuilder {
 }
 
 #[tokio::test]
-async fn datafusion_goes_on_at_the_first_page_in_another_encoding() {
+async fn the_scan_falls_back_at_the_first_page_in_another_encoding() {
     // When the dictionary is full, this writer falls back to delta encoding.
     let properties = small_pages().set_writer_version(WriterVersion::PARQUET_2_0).set_dictionary_page_size_limit(8_000);
     let table = Table::of(&[usual_rows()], properties.set_max_row_group_row_count(Some(2_000))).await;
-    assert_eq!(figure(&table.compare("SELECT id FROM t WHERE small > 0").await, HANDED_OVER), 1);
+    assert_eq!(metric_value(&table.compare("SELECT id FROM t WHERE small > 0").await, FALLBACK_METRIC), 1);
 }
 
 #[tokio::test]
 async fn datafusion_reads_a_file_that_lacks_a_column() {
     let table = Table::of(&[usual_rows(), usual_rows().project(&[0, 12]).unwrap()], small_pages()).await;
-    assert_eq!(figure(&table.compare("SELECT id, word FROM t WHERE small > 0").await, HANDED_OVER), 1);
+    assert_eq!(metric_value(&table.compare("SELECT id, word FROM t WHERE small > 0").await, FALLBACK_METRIC), 1);
 }
 
 #[tokio::test]
@@ -180,7 +180,8 @@ async fn a_scan_that_filters_alone_keeps_its_terms() {
 #[tokio::test]
 async fn pages_without_a_wanted_row_are_not_read() {
     let table = Table::of(&[usual_rows()], small_pages().set_dictionary_enabled(false)).await;
-    let read = async |term| figure(&table.compare(&format!("SELECT text FROM t WHERE {term}")).await, "bytes_scanned");
+    let read =
+        async |term| metric_value(&table.compare(&format!("SELECT text FROM t WHERE {term}")).await, "bytes_scanned");
     assert!(read("id % 3000 = 2000").await * 3 < read("id % 30 = 20").await);
 }
 

@@ -10,16 +10,16 @@ use datafusion::datasource::file_format::{FileFormat, FileFormatFactory};
 use datafusion::datasource::listing::ListingTableUrl;
 use object_store::{ObjectMeta, ObjectStore};
 
-use super::error::{is_nowhere, other_files, some_of, unknown_format};
+use super::error::{abbreviate_names, is_missing_on_all_nodes, unknown_files_error, unknown_format};
 use super::file_kind::{FileKind, without_compression};
-use super::listing::{FileNames, Listed, list};
-use super::locations::{is_here, is_local_glob, shown, urls_of};
-use super::options::{Settings, explained, unknown};
+use super::listing::{FileListing, FileNames, list_location};
+use super::locations::{display_location, exists_locally, is_local_glob, urls_of};
+use super::options::{FormatOptions, explain_option_error, unknown_option_error};
 use super::schema_inference::TableFiles;
 use super::{TableError, TableFormat, TableOptions, TableSource, lake};
 use crate::read::csv::{self, CsvReadOptions, OnBadRow};
 use crate::read::hive::{self, PartitionColumns};
-use crate::read::json::JsonTables;
+use crate::read::json::JsonFileFormat;
 
 /// The files of a [`TableSource`], with their format.
 pub(super) struct ResolvedSource {
@@ -43,16 +43,16 @@ impl ResolvedSource {
         for (location, urls) in source.locations.iter().zip(urls) {
             let is_glob = is_local_glob(location);
             match is_glob && urls.iter().any(|url| url.is_collection() && url.get_glob().is_none()) {
-                true => csv_locations.extend(urls.iter().map(|url| shown(url, url.prefix()))),
+                true => csv_locations.extend(urls.iter().map(|url| display_location(url, url.prefix()))),
                 false => csv_locations.push(location.clone()),
             }
             for url in urls {
-                let listed = list_some(&*files.store, &url, location, source.format).await?;
+                let listed = list_nonempty(&*files.store, &url, location, source.format).await?;
                 for file in &listed.files {
-                    let path = || if is_glob { shown(&url, &file.location) } else { location.clone() };
+                    let path = || if is_glob { display_location(&url, &file.location) } else { location.clone() };
                     let of_file = kind_of(file.location.filename().unwrap_or_default(), source.format);
                     let of_file = of_file.ok_or_else(|| unknown_format(path()))?;
-                    check(&url, file, location, &of_file, kind.as_ref())?;
+                    check_file_kind(&url, file, location, &of_file, kind.as_ref())?;
                     is_uniform &= kind.is_none_or(|kind| kind.extension.eq_ignore_ascii_case(&of_file.extension));
                     kind = Some(of_file);
                 }
@@ -92,7 +92,7 @@ impl ResolvedSource {
         Ok(Some(match format {
             TableFormat::Csv | TableFormat::Tsv => return Ok(None),
             TableFormat::Json => {
-                let mut given = Settings::from([
+                let mut given = FormatOptions::from([
                     ("format.schema_infer_max_rec".to_owned(), infer_rows.to_string()),
                     ("format.compression".to_owned(), self.kind.compression.get_variant().to_string()),
                 ]);
@@ -100,16 +100,17 @@ impl ResolvedSource {
                     given.insert("format.on_bad_row".to_owned(), "skip".to_owned());
                 }
                 given.extend(settings.clone());
-                let tables = JsonTables::of_options(state, &given).map_err(|error| explained(error, format))?;
+                let tables =
+                    JsonFileFormat::of_options(state, &given).map_err(|error| explain_option_error(error, format))?;
                 Arc::new(tables.with_extension(&self.extension))
             }
             TableFormat::Parquet if settings.is_empty() => Arc::new(ParquetFormat::default()),
-            TableFormat::Parquet => {
-                ParquetFormatFactory::new().create(state, settings).map_err(|error| explained(error, format))?
-            }
+            TableFormat::Parquet => ParquetFormatFactory::new()
+                .create(state, settings)
+                .map_err(|error| explain_option_error(error, format))?,
             TableFormat::Avro | TableFormat::Arrow if !settings.is_empty() => {
                 let name = settings.keys().min().map_or("", String::as_str);
-                return Err(unknown(name, format));
+                return Err(unknown_option_error(name, format));
             }
             TableFormat::Avro => Arc::new(AvroFormat),
             TableFormat::Arrow => Arc::new(ArrowFormat),
@@ -131,18 +132,18 @@ impl ResolvedSource {
     pub(super) fn csv_options(&self, state: &dyn Session, source: &TableSource) -> Result<CsvReadOptions, TableError> {
         let TableOptions { has_header, delimiter, quote, schema, infer_rows, on_bad_row } = source.options.clone();
         let default = TableOptions::default();
-        let mut given = Settings::new();
+        let mut given = FormatOptions::new();
         let mut set = |name: &str, value: String| {
             given.insert(format!("format.{name}"), value);
         };
         if let Some(delimiter) = delimiter.or((self.kind.format == TableFormat::Tsv).then_some(b'\t')) {
-            set("delimiter", written(delimiter));
+            set("delimiter", byte_option_value(delimiter));
         }
         if !has_header || !state.config_options().catalog.has_header {
             set("has_header", has_header.to_string());
         }
         if quote != default.quote {
-            set("quote", written(quote));
+            set("quote", byte_option_value(quote));
         }
         if infer_rows != default.infer_rows {
             set("schema_infer_max_rec", infer_rows.to_string());
@@ -151,7 +152,8 @@ impl ResolvedSource {
             set("on_bad_row", "skip".to_owned());
         }
         given.extend(source.settings.clone());
-        let (options, _) = csv::options_of(state, &given).map_err(|error| explained(error, self.kind.format))?;
+        let (options, _) =
+            csv::options_of(state, &given).map_err(|error| explain_option_error(error, self.kind.format))?;
         Ok(CsvReadOptions {
             schema,
             compression: options.compression.or(Some(self.kind.compression)),
@@ -163,12 +165,12 @@ impl ResolvedSource {
 }
 
 /// Writes a byte as an option's value. A digit would be read as a number, so it is written as its code.
-fn written(byte: u8) -> String {
+fn byte_option_value(byte: u8) -> String {
     if byte.is_ascii() && !byte.is_ascii_digit() { char::from(byte).to_string() } else { byte.to_string() }
 }
 
 /// Fails if a file cannot be read, or has another format than the files before it.
-fn check(
+fn check_file_kind(
     url: &ListingTableUrl,
     file: &ObjectMeta,
     location: &str,
@@ -176,7 +178,7 @@ fn check(
     before: Option<&FileKind>,
 ) -> Result<(), TableError> {
     if kind.compression.is_compressed() && !kind.format.may_be_compressed() {
-        return Err(TableError::Compressed { path: shown(url, &file.location), format: kind.format });
+        return Err(TableError::Compressed { path: display_location(url, &file.location), format: kind.format });
     }
     let is_other = |before: &&FileKind| before.format != kind.format || before.compression != kind.compression;
     match before.filter(is_other) {
@@ -194,24 +196,24 @@ fn kind_of(name: &str, format: Option<TableFormat>) -> Option<FileKind> {
 }
 
 /// The files at a URL, at least one.
-async fn list_some(
+async fn list_nonempty(
     store: &dyn ObjectStore,
     url: &ListingTableUrl,
     location: &str,
     format: Option<TableFormat>,
-) -> Result<Listed, TableError> {
-    let listed = match list(store, url, None, &|name| kind_of(name, format).is_some()).await {
-        Err(error) if is_nowhere(&error) => Listed::default(),
+) -> Result<FileListing, TableError> {
+    let listed = match list_location(store, url, None, &|name| kind_of(name, format).is_some()).await {
+        Err(error) if is_missing_on_all_nodes(&error) => FileListing::default(),
         listed => listed?,
     };
     let location = location.to_owned();
     match (listed.files.is_empty(), listed.skipped.is_empty()) {
-        (true, true) if is_here(url) => Err(TableError::OnlyHere { location }),
+        (true, true) if exists_locally(url) => Err(TableError::OnlyHere { location }),
         (true, true) => Err(TableError::NoFiles { location }),
-        (true, false) => Err(other_files(location, &listed.skipped)),
+        (true, false) => Err(unknown_files_error(location, &listed.skipped)),
         (false, true) => Ok(listed),
         (false, false) => {
-            let files = some_of(&listed.skipped);
+            let files = abbreviate_names(&listed.skipped);
             tracing::warn!("{location} has files without a known extension, which are skipped: {files}");
             Ok(listed)
         }

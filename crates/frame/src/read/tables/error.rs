@@ -18,17 +18,17 @@ pub(super) fn unknown_format(path: String) -> TableError {
 }
 
 /// The first few names, and the number of others.
-pub(super) fn some_of(names: &[String]) -> String {
+pub(super) fn abbreviate_names(names: &[String]) -> String {
     let (first, others) = names.split_at(names.len().min(NAMED_MAX));
     let first = first.join(", ");
     if others.is_empty() { first } else { format!("{first} and {} more", others.len()) }
 }
 
 /// The error for a directory in which no file has a known extension. ORC files and spreadsheets get their own advice.
-pub(super) fn other_files(location: String, names: &[String]) -> TableError {
+pub(super) fn unknown_files_error(location: String, names: &[String]) -> TableError {
     match names.iter().find(|name| [".orc", ".xlsx"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))) {
         Some(name) => TableError::UnknownFormat { path: name.clone() },
-        None => TableError::OtherFiles { location, files: some_of(names) },
+        None => TableError::OtherFiles { location, files: abbreviate_names(names) },
     }
 }
 
@@ -40,7 +40,7 @@ pub(super) fn into_query_error(error: TableError) -> DataFusionError {
 }
 
 /// True if the error's cause is that no worker has the file.
-pub(super) fn is_nowhere(error: &DataFusionError) -> bool {
+pub(super) fn is_missing_on_all_nodes(error: &DataFusionError) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     causes.any(|cause| matches!(cause.downcast_ref(), Some(FilesError::Nowhere { .. })))
 }

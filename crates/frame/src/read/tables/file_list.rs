@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStoreExt};
 use starling_files::MeshFile;
 
-use super::listing::{FileNames, Listed};
+use super::listing::{FileListing, FileNames};
 use super::locations::literal_url;
 use super::schema_inference::{FILES_AT_ONCE, TableFiles};
 use super::{FileTable, TableError, TableFormat};
@@ -69,7 +69,7 @@ pub(crate) async fn open_parquet(
     for (index, ExactFile { url, meta, .. }) in (0..).zip(found) {
         let number = first_number.map(|first| ScalarValue::from(first.saturating_add(index)));
         exact_files.push(PartitionedFile::from(meta.clone()).with_partition_values(Vec::from_iter(number)));
-        files.add(url, FileNames::All, Listed { files: vec![meta], skipped: Vec::new(), is_file: true })?;
+        files.add(url, FileNames::All, FileListing { files: vec![meta], skipped: Vec::new(), is_file: true })?;
     }
     let format = Arc::new(ParquetFormat::default());
     let table = files.into_table(state, TableFormat::Parquet, format, None, Vec::new()).await?;

@@ -26,8 +26,8 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::insert::Insertion;
-use super::listing::{FileNames, list, relative_path};
-use super::locations::shown;
+use super::listing::{FileNames, list_location, relative_path};
+use super::locations::display_location;
 use super::statistics::{StatisticsReader, common_ordering, ordering_across_files};
 use crate::read::hive::{self, PartitionPath};
 use crate::read::parquet_adapter;
@@ -90,7 +90,7 @@ impl FileTable {
         let within = &self.directory_for(filters);
         let mut listings = Vec::with_capacity(self.locations.len());
         for (url, names) in &self.locations {
-            listings.push(async move { list(store, url, within.as_ref(), &|name| names.matches(name)).await });
+            listings.push(async move { list_location(store, url, within.as_ref(), &|name| names.matches(name)).await });
         }
         let (mut files, mut seen) = (Vec::new(), HashSet::new());
         for (listed, (url, _)) in try_join_all(listings).await?.into_iter().zip(&self.locations) {
@@ -114,7 +114,7 @@ impl FileTable {
     fn partition_values(&self, url: &ListingTableUrl, file: &ObjectMeta) -> Result<Vec<ScalarValue>> {
         let path = PartitionPath::parse(relative_path(url, file));
         let values = self.partition_columns().iter().map(|column| {
-            let (name, data_type, file) = (column.name(), column.data_type(), || shown(url, &file.location));
+            let (name, data_type, file) = (column.name(), column.data_type(), || display_location(url, &file.location));
             let Some(text) = path.get(name) else {
                 return plan_err!("{} is not in a directory {name}=...: move it into one, or out of the table", file());
             };

@@ -14,12 +14,12 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use starling_lake::LakeFormat;
 
-use super::lake::part_of_lake;
+use super::lake::inside_lake_error;
 use super::{FileKind, TableFormat};
 
 /// The files at a location, sorted by path.
 #[derive(Default)]
-pub(crate) struct Listed {
+pub(crate) struct FileListing {
     pub(crate) files: Vec<ObjectMeta>,
     /// The names of the files that were not wanted.
     pub(crate) skipped: Vec<String>,
@@ -55,15 +55,15 @@ impl FileNames {
 ///
 /// # Errors
 /// The store fails, or Parquet files belong to a table with a log.
-pub(crate) async fn list(
+pub(crate) async fn list_location(
     store: &dyn ObjectStore,
     url: &ListingTableUrl,
     within: Option<&Path>,
     is_wanted: &(dyn Fn(&str) -> bool + Sync),
-) -> Result<Listed> {
+) -> Result<FileListing> {
     if !url.is_collection() {
         match store.head(url.prefix()).await {
-            Ok(file) => return Ok(Listed { files: vec![file], skipped: Vec::new(), is_file: true }),
+            Ok(file) => return Ok(FileListing { files: vec![file], skipped: Vec::new(), is_file: true }),
             Err(object_store::Error::NotFound { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -72,7 +72,7 @@ pub(crate) async fn list(
     let mut all: Vec<ObjectMeta> = store.list(Some(&prefix)).try_collect().await?;
     all.sort_by(|one, other| one.location.cmp(&other.location));
     let lakes: BTreeSet<_> = all.iter().filter_map(|file| LakeFormat::of_log_file(&file.location)).collect();
-    let mut listed = Listed::default();
+    let mut listed = FileListing::default();
     for file in all {
         let (path, name) = (relative_path(url, &file), file.location.filename().unwrap_or_default());
         let format = FileKind::of(name).map(|kind| kind.format);
@@ -92,7 +92,7 @@ pub(crate) async fn list(
         if format == Some(TableFormat::Parquet)
             && let Some((lake, folder)) = lakes.iter().find(|(_, folder)| file.location.prefix_matches(folder))
         {
-            return Err(part_of_lake(url, *lake, folder));
+            return Err(inside_lake_error(url, *lake, folder));
         }
         listed.files.push(file);
     }
@@ -155,7 +155,7 @@ mod tests {
         ];
         for (location, expected) in cases {
             let url = url_of(&format!("s3://b/{location}")).unwrap();
-            let files = list(&store, &url, None, &|_| true).await.unwrap().files;
+            let files = list_location(&store, &url, None, &|_| true).await.unwrap().files;
             let initials: String = files.iter().map(|file| &file.location.filename().unwrap()[..1]).collect();
             assert_eq!(initials, expected, "{location}");
         }

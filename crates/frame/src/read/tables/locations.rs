@@ -19,13 +19,13 @@ pub(super) fn is_local_glob(location: &str) -> bool {
 /// The URL of a location. A glob is matched whenever the URL is listed.
 pub(super) fn url_of(location: &str) -> Result<ListingTableUrl, TableError> {
     if location.contains("://") || location.starts_with("file:") {
-        return remote(location);
+        return remote_url(location);
     }
     let Some(wildcard) = location.find(GLOB).filter(|_| is_local_glob(location)) else {
-        return local(location, location);
+        return local_url(location, location);
     };
     let (folder, glob) = location.split_at(location[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
-    with_glob(local(if folder.is_empty() { "./" } else { folder }, location)?.as_str(), glob, location)
+    with_glob(local_url(if folder.is_empty() { "./" } else { folder }, location)?.as_str(), glob, location)
 }
 
 /// The URLs of a location, at least one. A glob is matched on this machine, which is quicker than a listing of all that is
@@ -34,7 +34,7 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
     if !is_local_glob(location) {
         return Ok(vec![url_of(location)?]);
     }
-    if let Some(url) = partitioned(location)? {
+    if let Some(url) = partition_glob_url(location)? {
         return Ok(vec![url]);
     }
     let problem = |problem: String| TableError::Location { location: location.to_owned(), problem };
@@ -43,7 +43,7 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
         let path = path.map_err(|error| problem(error.to_string()))?;
         let text = path.to_str().ok_or_else(|| problem(format!("{} is not UTF-8", path.display())))?;
         if !is_hidden(text, location) {
-            urls.push(local(text, location)?);
+            urls.push(local_url(text, location)?);
         }
     }
     if urls.is_empty() {
@@ -54,7 +54,7 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
 
 /// The URL of a file in whose path no character has a special meaning.
 pub(super) fn literal_url(location: &str) -> Result<ListingTableUrl, TableError> {
-    let Some((scheme, rest)) = location.split_once("://") else { return local(location, location) };
+    let Some((scheme, rest)) = location.split_once("://") else { return local_url(location, location) };
     let problem =
         || TableError::Location { location: location.to_owned(), problem: "it is not the URL of a file".to_owned() };
     let (authority, path) = rest.split_once('/').ok_or_else(problem)?;
@@ -64,7 +64,7 @@ pub(super) fn literal_url(location: &str) -> Result<ListingTableUrl, TableError>
 }
 
 /// The URL of a local path that is not a glob.
-fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
+fn local_url(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: &str| TableError::Location { location: location.to_owned(), problem: problem.to_owned() };
     let mut absolute = std::path::absolute(path).map_err(|error| problem(&error.to_string()))?;
     if absolute.components().any(|part| part == Component::ParentDir) {
@@ -84,7 +84,7 @@ fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
 
 /// The URL for a glob over partition directories, such as `data/year=*/*.csv`: their parent directory, and a glob for
 /// the file names. `None` for other globs.
-fn partitioned(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
+fn partition_glob_url(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
     let parts: Vec<&str> = location.split('/').collect();
     let first = parts.iter().position(|part| part.contains(GLOB)).unwrap_or(parts.len());
     let (folder, rest) = parts.split_at(first);
@@ -99,12 +99,12 @@ fn partitioned(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
         [] => "./".to_owned(),
         folder => folder.join("/") + "/",
     };
-    let base = local(&folder, location)?;
+    let base = local_url(&folder, location)?;
     with_glob(base.as_str(), name, location).map(Some)
 }
 
 /// The URL of a location in a store. Its path may be a glob.
-fn remote(location: &str) -> Result<ListingTableUrl, TableError> {
+fn remote_url(location: &str) -> Result<ListingTableUrl, TableError> {
     // A question mark is not a glob, since it begins the query of a URL.
     let path = location.match_indices('/').nth(2).map_or(location.len(), |(slash, _)| slash);
     match location[path..].find(['*', '[']).and_then(|wildcard| location[..path + wildcard].rfind('/')) {
@@ -121,20 +121,20 @@ fn with_glob(folder: &str, name: &str, location: &str) -> Result<ListingTableUrl
 }
 
 /// True if this machine has the file at a URL, or a matching file directly in that directory.
-pub(super) fn is_here(url: &ListingTableUrl) -> bool {
+pub(super) fn exists_locally(url: &ListingTableUrl) -> bool {
     let Some(path) = url.get_url().to_file_path().ok().filter(|_| url.scheme() == "file") else { return false };
-    let is_meant = |path: &std::path::Path| {
+    let is_match = |path: &std::path::Path| {
         let is_visible = |path: &Path| !is_hidden(path.filename().unwrap_or_default(), "");
         Path::from_absolute_path(path).is_ok_and(|path| is_visible(&path) && url.contains(&path, false))
     };
     path.is_file()
         || std::fs::read_dir(&path).is_ok_and(|entries| {
-            entries.flatten().map(|entry| entry.path()).any(|path| path.is_file() && is_meant(&path))
+            entries.flatten().map(|entry| entry.path()).any(|path| path.is_file() && is_match(&path))
         })
 }
 
 /// The path or URL of a file, for errors.
-pub(super) fn shown(url: &ListingTableUrl, path: &Path) -> String {
+pub(super) fn display_location(url: &ListingTableUrl, path: &Path) -> String {
     let store = if url.scheme() == "file" { "/".to_owned() } else { url.object_store().to_string() };
     format!("{store}{path}")
 }

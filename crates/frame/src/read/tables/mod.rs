@@ -39,12 +39,12 @@ pub(crate) use self::file_list::{ExactFile, find_exact, open_parquet};
 pub(crate) use self::file_table::{Declaration, FileTable};
 pub(crate) use self::insert::Insertion;
 use self::lake::LakeTable;
-pub(crate) use self::lake::lake_around;
-pub(crate) use self::listing::{is_hidden, list, relative_path};
-use self::options::{Settings, key_of};
+pub(crate) use self::lake::enclosing_lake_format;
+pub(crate) use self::listing::{is_hidden, list_location, relative_path};
+use self::options::{FormatOptions, key_of};
 pub(crate) use self::quoted_paths::QuotedPaths;
 pub(crate) use self::statement::{
-    StatementTables, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
+    ExternalTableFactory, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
 pub(crate) use self::temporary::with_temporary_tables;
 pub(crate) use self::working_directory::WorkingDirectory;
@@ -90,7 +90,7 @@ pub struct TableSource {
     locations: Vec<String>,
     format: Option<TableFormat>,
     options: TableOptions,
-    settings: Settings,
+    settings: FormatOptions,
 }
 
 impl TableSource {
@@ -102,7 +102,7 @@ impl TableSource {
     /// Takes the files at several locations.
     pub fn of(locations: impl IntoIterator<Item = impl Into<String>>) -> TableSource {
         let locations = locations.into_iter().map(Into::into).collect();
-        TableSource { locations, format: None, options: TableOptions::default(), settings: Settings::new() }
+        TableSource { locations, format: None, options: TableOptions::default(), settings: FormatOptions::new() }
     }
 
     /// Reads the files as `format`, whatever their extensions are.

@@ -9,7 +9,7 @@ use super::TableError;
 use super::TableFormat;
 
 /// Options for a reader, by the reader's names.
-pub(super) type Settings = HashMap<String, String>;
+pub(super) type FormatOptions = HashMap<String, String>;
 
 /// The prefix of all file options in DataFusion.
 const PREFIX: &str = "format.";
@@ -17,16 +17,16 @@ const PREFIX: &str = "format.";
 /// The reader's name for the option `name`.
 pub(super) fn key_of(name: &str) -> String {
     let name = name.trim().to_ascii_lowercase();
-    known_as(if name.contains('.') { name } else { format!("{PREFIX}{name}") })
+    resolve_alias(if name.contains('.') { name } else { format!("{PREFIX}{name}") })
 }
 
 /// Maps the aliases that other tools use to DataFusion's option names.
-pub(super) fn known_as(key: String) -> String {
+pub(super) fn resolve_alias(key: String) -> String {
     if key == "format.header" { "format.has_header".to_owned() } else { key }
 }
 
 /// The most common options of a format, for errors.
-fn known(format: TableFormat) -> &'static [&'static str] {
+fn common_options(format: TableFormat) -> &'static [&'static str] {
     match format {
         TableFormat::Csv | TableFormat::Tsv => &[
             "delimiter",
@@ -52,9 +52,9 @@ fn known(format: TableFormat) -> &'static [&'static str] {
 }
 
 /// The error for an option that the format does not have.
-pub(super) fn unknown(name: &str, format: TableFormat) -> TableError {
+pub(super) fn unknown_option_error(name: &str, format: TableFormat) -> TableError {
     let name = name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
-    let known = match known(format) {
+    let known = match common_options(format) {
         [] => "there are none".to_owned(),
         names => format!("there are {}", names.join(", ")),
     };
@@ -62,10 +62,10 @@ pub(super) fn unknown(name: &str, format: TableFormat) -> TableError {
 }
 
 /// Converts a reader's error about its options. An unknown option becomes an error that lists the known ones.
-pub(super) fn explained(error: DataFusionError, format: TableFormat) -> TableError {
+pub(super) fn explain_option_error(error: DataFusionError, format: TableFormat) -> TableError {
     let name = unknown_name(&error.to_string()).map(str::to_owned);
-    match name.filter(|name| !known(format).contains(&name.as_str())) {
-        Some(name) => unknown(&name, format),
+    match name.filter(|name| !common_options(format).contains(&name.as_str())) {
+        Some(name) => unknown_option_error(&name, format),
         None => TableError::Read(error),
     }
 }
@@ -93,19 +93,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_option_is_told_with_those_that_there_are() {
+    fn an_unknown_option_lists_the_known_ones() {
         let mut options = TableOptions::new();
         options.set_config_format(ConfigFileType::CSV);
         let set = |key: &str, value: &str| HashMap::from([(key.to_owned(), value.to_owned())]);
         let unknown = options.alter_with_string_hash_map(&set("format.delimeter", ";")).unwrap_err();
-        let message = explained(unknown, TableFormat::Csv).to_string();
+        let message = explain_option_error(unknown, TableFormat::Csv).to_string();
         assert!(
             message.starts_with("csv files have no option delimeter: there are delimiter, has_header, "),
             "{message}"
         );
         let wrong = options.alter_with_string_hash_map(&set("format.has_header", "perhaps")).unwrap_err();
-        assert!(matches!(explained(wrong, TableFormat::Csv), TableError::Read(_)));
-        let none = super::unknown("format.delimiter", TableFormat::Avro).to_string();
+        assert!(matches!(explain_option_error(wrong, TableFormat::Csv), TableError::Read(_)));
+        let none = super::unknown_option_error("format.delimiter", TableFormat::Avro).to_string();
         assert_eq!(none, "avro files have no option delimiter: there are none");
     }
 }

@@ -13,8 +13,8 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::file_table::{Declaration, FileTable};
-use super::listing::{FileNames, Listed, relative_path};
-use super::locations::{as_directory, shown};
+use super::listing::{FileListing, FileNames, relative_path};
+use super::locations::{as_directory, display_location};
 use super::{TableError, TableFormat, parquet_types, schema_merge};
 use crate::read::hive::{self, PartitionColumns, PartitionPath};
 
@@ -52,7 +52,7 @@ impl TableFiles {
         })
     }
 
-    pub(super) fn add(&mut self, url: ListingTableUrl, names: FileNames, listed: Listed) -> Result<()> {
+    pub(super) fn add(&mut self, url: ListingTableUrl, names: FileNames, listed: FileListing) -> Result<()> {
         let url = if listed.is_file || listed.files.is_empty() { url } else { as_directory(url)? };
         for file in listed.files {
             self.paths.push(PartitionPath::parse(relative_path(&url, &file)));
@@ -64,15 +64,17 @@ impl TableFiles {
     }
 
     /// The path or URL of a file.
-    pub(super) fn shown(&self, file: &ObjectMeta) -> String {
-        shown(&self.locations[0].0, &file.location)
+    pub(super) fn display_path(&self, file: &ObjectMeta) -> String {
+        display_location(&self.locations[0].0, &file.location)
     }
 
     /// The keys of the partition directories, which must be the same for all files.
     pub(super) fn partition_keys(&self) -> Result<Vec<String>, TableError> {
         let expected = self.paths.first().map(PartitionPath::keys).unwrap_or_default();
         match self.files.iter().zip(&self.paths).find(|(_, path)| path.keys() != expected) {
-            Some((file, path)) => Err(TableError::Partitions { path: self.shown(file), found: path.keys(), expected }),
+            Some((file, path)) => {
+                Err(TableError::Partitions { path: self.display_path(file), found: path.keys(), expected })
+            }
             None => Ok(expected),
         }
     }
@@ -99,11 +101,11 @@ impl TableFiles {
             // The Arrow reader matches columns by position, and cannot omit one.
             partitions.retain(|(name, _)| stored.fields().find(name).is_none());
         }
-        let read = hive::resolve_stored(&stored, &mut partitions, &self.paths);
-        let read = Arc::new(stored.project(&read).map_err(|error| TableError::Read(error.into()))?);
+        let file_columns = hive::resolve_stored(&stored, &mut partitions, &self.paths);
+        let file_columns = Arc::new(stored.project(&file_columns).map_err(|error| TableError::Read(error.into()))?);
         let has_canonical_paths = self.are_canonical(&partitions);
         let partitions: Vec<Field> = partitions.into_iter().map(|(name, kind)| Field::new(name, kind, true)).collect();
-        let schema = TableSchema::builder(read).with_table_partition_cols(partitions).build();
+        let schema = TableSchema::builder(file_columns).with_table_partition_cols(partitions).build();
         Ok(FileTable {
             locations: self.locations,
             exact_files: None,
@@ -144,8 +146,8 @@ impl TableFiles {
         for file in files.iter().skip(1) {
             let Some(schema) = schemas.try_next().await?.filter(|schema| **schema != merged) else { continue };
             merged = merge_schemas(kind, merged, &schema).map_err(|problem| TableError::Schemas {
-                path: self.shown(file),
-                first: self.shown(&files[0]),
+                path: self.display_path(file),
+                first: self.display_path(&files[0]),
                 problem: problem.into(),
             })?;
         }
@@ -175,7 +177,7 @@ fn merge_schemas(kind: TableFormat, before: Schema, file: &Schema) -> Result<Sch
     let mut pairs = before.fields().iter().zip(file.fields());
     match kind {
         // Only this reader converts a file's types to the table's.
-        TableFormat::Parquet => schema_merge::merged(&before, file),
+        TableFormat::Parquet => schema_merge::merge_by_name(&before, file),
         TableFormat::Arrow if pairs.any(|(one, other)| one.name() != other.name()) => {
             Err(ArrowError::SchemaError("Arrow files must have the same columns in the same order".to_owned()))
         }

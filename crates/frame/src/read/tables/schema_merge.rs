@@ -11,16 +11,16 @@ use datafusion::logical_expr::binary::binary_numeric_coercion;
 ///
 /// # Errors
 /// No type can hold the values of a column in both.
-pub(super) fn merged(before: &Schema, file: &Schema) -> Result<Schema, ArrowError> {
+pub(super) fn merge_by_name(before: &Schema, file: &Schema) -> Result<Schema, ArrowError> {
     let mut fields: Vec<FieldRef> = Vec::with_capacity(before.fields().len());
     for field in before.fields() {
         let merged = match file.fields().find(field.name()) {
             None => field.as_ref().clone().with_nullable(true),
             Some((_, other)) => {
                 let (name, one, two) = (field.name(), field.data_type(), other.data_type());
-                let misfit =
+                let mismatch =
                     || ArrowError::SchemaError(format!("{name} is {two} in the first file and {one} in the second"));
-                let data_type = widest(one, two).ok_or_else(misfit)?;
+                let data_type = widest_type(one, two).ok_or_else(mismatch)?;
                 let is_nullable = field.is_nullable() || other.is_nullable();
                 field.as_ref().clone().with_data_type(data_type).with_nullable(is_nullable)
             }
@@ -47,7 +47,7 @@ pub(super) fn with_wide_keys(schema: Schema) -> Schema {
 }
 
 /// The type that holds the values of both types, if there is one.
-fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
+fn widest_type(one: &DataType, other: &DataType) -> Option<DataType> {
     match (one, other) {
         _ if one == other => Some(one.clone()),
         (DataType::Null, wide) | (wide, DataType::Null) => Some(wide.clone()),
@@ -59,12 +59,14 @@ fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
             Some(DataType::Timestamp(*unit.max(other_unit), Some("UTC".into())))
         }
         (DataType::Interval(_), DataType::Interval(_)) => Some(DataType::Interval(IntervalUnit::MonthDayNano)),
-        (DataType::Dictionary(_, values), plain) | (plain, DataType::Dictionary(_, values)) => widest(values, plain),
+        (DataType::Dictionary(_, values), plain) | (plain, DataType::Dictionary(_, values)) => {
+            widest_type(values, plain)
+        }
         _ if one.is_string() && other.is_string() => Some(DataType::Utf8View),
         _ if one.is_binary() && other.is_binary() => Some(DataType::BinaryView),
-        (DataType::Struct(fields), DataType::Struct(others)) => {
-            Some(DataType::Struct(merged(&Schema::new(fields.clone()), &Schema::new(others.clone())).ok()?.fields))
-        }
+        (DataType::Struct(fields), DataType::Struct(others)) => Some(DataType::Struct(
+            merge_by_name(&Schema::new(fields.clone()), &Schema::new(others.clone())).ok()?.fields,
+        )),
         (DataType::List(element), DataType::List(other)) => Some(DataType::List(widest_element(element, other)?)),
         (DataType::LargeList(element), DataType::LargeList(other)) => {
             Some(DataType::LargeList(widest_element(element, other)?))
@@ -85,7 +87,7 @@ fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
 }
 
 fn widest_element(one: &FieldRef, other: &FieldRef) -> Option<FieldRef> {
-    let data_type = widest(one.data_type(), other.data_type())?;
+    let data_type = widest_type(one.data_type(), other.data_type())?;
     Some(Arc::new(one.as_ref().clone().with_data_type(data_type).with_nullable(true)))
 }
 
@@ -108,8 +110,8 @@ mod tests {
             (DataType::Boolean, DataType::Int64, None),
         ];
         for (one, other, expected) in wide {
-            assert_eq!(widest(&one, &other), expected);
-            assert_eq!(widest(&other, &one), expected);
+            assert_eq!(widest_type(&one, &other), expected);
+            assert_eq!(widest_type(&other, &one), expected);
         }
     }
 
@@ -118,7 +120,7 @@ mod tests {
         let schema = |names: &[&str]| {
             Schema::new(names.iter().map(|name| Field::new(*name, DataType::Int64, false)).collect::<Vec<_>>())
         };
-        let both = merged(&schema(&["a", "b"]), &schema(&["c", "a"])).unwrap();
+        let both = merge_by_name(&schema(&["a", "b"]), &schema(&["c", "a"])).unwrap();
         let columns: Vec<_> = both.fields().iter().map(|field| (field.name().as_str(), field.is_nullable())).collect();
         assert_eq!(columns, [("a", false), ("b", true), ("c", true)]);
     }

@@ -16,7 +16,7 @@ use datafusion::physical_expr::LexOrdering;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 
-use crate::plan::cardinality::index_of;
+use crate::plan::cardinality::column_index;
 
 /// Reads the statistics of files, through the session's cache.
 pub(super) struct StatisticsReader<'a> {
@@ -98,8 +98,8 @@ impl<'a> StatisticsReader<'a> {
         {
             // The optimizer would keep this count through a cast that merges values.
             column.distinct_count = column.distinct_count.to_inexact();
-            let in_place = stored.fields().get(index).filter(|stored| stored.name() == field.name());
-            let stored = in_place.or_else(|| Some(stored.fields().find(field.name())?.1));
+            let at_same_index = stored.fields().get(index).filter(|stored| stored.name() == field.name());
+            let stored = at_same_index.or_else(|| Some(stored.fields().find(field.name())?.1));
             if stored.is_none_or(|stored| stored.data_type() != field.data_type()) {
                 *column = ColumnStatistics::new_unknown().with_byte_size(column.byte_size);
                 meta.ordering = None;
@@ -142,12 +142,12 @@ pub(super) fn ordering_across_files(ordering: LexOrdering, files: &[PartitionedF
     let has_unbounded_values = |file: &PartitionedFile, column: usize| {
         let column = file.statistics.as_ref().and_then(|statistics| statistics.column_statistics.get(column));
         column.is_some_and(|column| {
-            let least = column.min_value.get_value();
-            least.is_some_and(|least| least.data_type().is_floating() || column.null_count != Precision::Exact(0))
+            let minimum = column.min_value.get_value();
+            minimum.is_some_and(|minimum| minimum.data_type().is_floating() || column.null_count != Precision::Exact(0))
         })
     };
     LexOrdering::new(ordering.into_iter().take_while(|key| {
-        let column = index_of(&key.expr).filter(|_| files.len() > 1);
+        let column = column_index(&key.expr).filter(|_| files.len() > 1);
         column.is_none_or(|column| !files.iter().any(|file| has_unbounded_values(file, column)))
     }))
 }

@@ -173,7 +173,7 @@ async fn many_files_are_one_table_with_the_columns_of_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endings_count_in_any_case() {
+async fn extensions_are_case_insensitive() {
     let folder = Folder::new().await;
     let rows = |format: &str, n: u32| match format {
         "csv" => format!("n\n{n}\n"),
@@ -198,7 +198,7 @@ async fn endings_count_in_any_case() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_are_in_the_way_are_named() {
+async fn files_of_another_format_are_named_in_the_error() {
     let folder = Folder::new().await;
     folder.file("d/notes.txt", "x");
     folder.file("d/b/Makefile", "x");
@@ -213,7 +213,7 @@ async fn files_that_are_in_the_way_are_named() {
         "{archive}"
     );
     let names: Vec<String> = (1..=7).map(|n| n.to_string()).collect();
-    assert_eq!(error::some_of(&names), "1, 2, 3, 4, 5 and 2 more");
+    assert_eq!(error::abbreviate_names(&names), "1, 2, 3, 4, 5 and 2 more");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,7 +237,7 @@ async fn directories_named_key_and_value_give_columns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_format_that_was_said_goes_before_the_name() {
+async fn an_explicit_format_overrides_the_extension() {
     let folder = Folder::new().await;
     let path = folder.file("rows.txt", "n,s\n1,\"a\nb\"\n2,ü\n");
     let source = TableSource::new(&path).format(TableFormat::Csv);
@@ -312,7 +312,7 @@ async fn statements_find_files_in_any_case() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_table_is_told_with_what_to_do() {
+async fn unreadable_locations_give_errors_with_advice() {
     let folder = Folder::new().await;
     let missing = folder.error(TableSource::new(folder.path("none.csv"))).await;
     assert!(missing.to_string().starts_with("there is no file at "), "{missing}");
@@ -344,7 +344,7 @@ async fn what_is_no_table_is_told_with_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_whose_columns_do_not_go_together_are_named() {
+async fn files_with_incompatible_schemas_are_named() {
     let folder = Folder::new().await;
     fs::create_dir(folder.path("p")).unwrap();
     for (name, value) in [("a", "1"), ("b", "2"), ("c", "'three'")] {
@@ -381,7 +381,7 @@ async fn parquet_files_are_matched_by_column_name_and_the_widest_type_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn known_posts_are_what_they_are() {
+async fn known_posts_have_their_expected_values() {
     let folder = Folder::new().await;
     let query = "SELECT \"PostTypeId\", count(*), sum(\"Score\") FROM t GROUP BY 1 ORDER BY 1";
     for KnownPosts { path, truths } in known_posts() {
@@ -403,7 +403,7 @@ fn lines(count: usize, at: usize, key: &str, value: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_comes_late_in_json_widens_its_column() {
+async fn a_late_json_value_widens_its_column() {
     let folder = Folder::new().await;
     let late = |name: &str, key: &str, value: &str| folder.file(name, lines(1100, 1100, key, value));
     let last = "SELECT id, kwh FROM t ORDER BY id DESC LIMIT 2";
@@ -438,7 +438,7 @@ async fn what_comes_late_in_json_widens_its_column() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_that_does_not_fit_its_schema_is_told_with_its_line() {
+async fn a_json_schema_mismatch_is_reported_with_its_line() {
     let folder = Folder::new().await;
     let path = folder.file("late.jsonl", lines(3000, 2500, "kwh", "2.75"));
     let schema = |data_type| Arc::new(Schema::new(vec![Field::new("kwh", data_type, true)]));
@@ -485,7 +485,7 @@ async fn json_records_that_are_broken_or_do_not_fit_can_be_left_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_is_read_however_its_records_stand() {
+async fn json_is_read_in_every_record_layout() {
     let folder = Folder::new().await;
     let files = [
         ("lines", "\u{feff}{\"n\": 1}\n{\"n\": 2}\n"),

@@ -11,7 +11,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::NullState;
 
-use super::integer_sum::overflow;
+use super::integer_sum::overflow_error;
 
 /// Sums that fail when `overflowing_add` reports an overflow.
 pub(super) fn checked_sums<T: ArrowPrimitiveType + Send>(
@@ -64,7 +64,7 @@ where
                 has_overflowed = true;
             }
         });
-        if has_overflowed { Err(overflow(&self.data_type)) } else { Ok(()) }
+        if has_overflowed { Err(overflow_error(&self.data_type)) } else { Ok(()) }
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], group_count: usize) -> Result<()> {

@@ -11,7 +11,7 @@ use datafusion::common::{HashMap, ScalarValue, exec_datafusion_err};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::Accumulator;
 
-pub(super) fn overflow(sum: &DataType) -> DataFusionError {
+pub(super) fn overflow_error(sum: &DataType) -> DataFusionError {
     match sum {
         DataType::Duration(_) => exec_datafusion_err!("a sum overflows {sum}: write sum(extract(epoch FROM x))"),
         DataType::Decimal128(..) => exec_datafusion_err!("a sum overflows {sum}: write sum(CAST(x AS DOUBLE))"),
@@ -65,7 +65,7 @@ impl<T: ArrowPrimitiveType<Native: Into<i128> + Hash + Eq>> IntegerSum<T> {
             }
         };
         let total = sum.and_then(|sum| self.total.checked_add(sum.checked_mul(sign.into())?));
-        self.total = total.ok_or_else(|| overflow(&self.data_type))?;
+        self.total = total.ok_or_else(|| overflow_error(&self.data_type))?;
         self.count += sign * (values.len() - values.null_count()) as i64;
         Ok(())
     }
@@ -100,7 +100,7 @@ impl<T: ArrowPrimitiveType<Native: Into<i128> + TryFrom<i128> + Hash + Eq> + Deb
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let total = T::Native::try_from(self.total).ok().filter(|_| !exceeds_38_digits(self.total));
-        let total = total.ok_or_else(|| overflow(&self.data_type))?;
+        let total = total.ok_or_else(|| overflow_error(&self.data_type))?;
         ScalarValue::new_primitive::<T>((self.count > 0).then_some(total), &self.data_type)
     }
 

@@ -68,11 +68,11 @@ impl ScalarUDFImpl for CheckedOperator {
             Operator::Minus => sub,
             _ => mul,
         };
-        apply(&left, &right, kernel).map_err(|error| with_remedy(error, &left.data_type()))
+        apply(&left, &right, kernel).map_err(|error| with_overflow_advice(error, &left.data_type()))
     }
 }
 
-fn with_remedy(error: DataFusionError, integer: &DataType) -> DataFusionError {
+fn with_overflow_advice(error: DataFusionError, integer: &DataType) -> DataFusionError {
     let DataFusionError::ArrowError(cause, _) = &error else { return error };
     let ArrowError::ArithmeticOverflow(text) = &**cause else { return error };
     exec_datafusion_err!(

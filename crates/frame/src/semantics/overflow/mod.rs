@@ -61,53 +61,55 @@ pub(crate) fn with_checked_operators(expr: Expr, schema: &DFSchema) -> Result<Tr
 
 fn may_overflow(left: &Expr, op: Operator, right: &Expr, schema: &DFSchema) -> Result<bool> {
     // Check the right operand first: in a left-deep chain it is the shallow one.
-    let Some(limits) = Bounds::of_type(&right.get_type(schema)?) else { return Ok(false) };
-    let (Some(left), Some(right)) = (Bounds::of(left, schema)?, Bounds::of(right, schema)?) else { return Ok(false) };
+    let Some(limits) = IntegerBounds::of_type(&right.get_type(schema)?) else { return Ok(false) };
+    let (Some(left), Some(right)) = (IntegerBounds::of(left, schema)?, IntegerBounds::of(right, schema)?) else {
+        return Ok(false);
+    };
     let result = left.apply(op, right);
     Ok(result.min < limits.min || result.max > limits.max)
 }
 
 /// The range of an integer expression.
 #[derive(Clone, Copy)]
-struct Bounds {
+struct IntegerBounds {
     min: i128,
     max: i128,
 }
 
-impl Bounds {
+impl IntegerBounds {
     /// `None` for other types than integers. The operators in the expression must be free of overflow.
-    fn of(expr: &Expr, schema: &DFSchema) -> Result<Option<Bounds>> {
-        let below = |operand: &Expr| recursion::step(|| Bounds::of(operand, schema));
+    fn of(expr: &Expr, schema: &DFSchema) -> Result<Option<IntegerBounds>> {
+        let below = |operand: &Expr| recursion::grow_stack(|| IntegerBounds::of(operand, schema));
         match expr {
             Expr::Literal(value, _) if value.data_type().is_integer() => {
                 let number = i128::try_from(value.cast_to(&DataType::Decimal128(38, 0))?).unwrap_or_default();
-                Ok(Some(Bounds { min: number, max: number }))
+                Ok(Some(IntegerBounds { min: number, max: number }))
             }
             Expr::Cast(cast) => {
-                let Some(limits) = Bounds::of_type(cast.field.data_type()) else { return Ok(None) };
+                let Some(limits) = IntegerBounds::of_type(cast.field.data_type()) else { return Ok(None) };
                 let input = below(&cast.expr)?.unwrap_or(limits);
-                Ok(Some(Bounds { min: input.min.max(limits.min), max: input.max.min(limits.max) }))
+                Ok(Some(IntegerBounds { min: input.min.max(limits.min), max: input.max.min(limits.max) }))
             }
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Plus | Minus | Multiply), right }) => {
                 match below(left)?.zip(below(right)?) {
                     Some((left, right)) => Ok(Some(left.apply(*op, right))),
                     // The difference of two dates is an integer too.
-                    None => Ok(Bounds::of_type(&expr.get_type(schema)?)),
+                    None => Ok(IntegerBounds::of_type(&expr.get_type(schema)?)),
                 }
             }
-            _ => Ok(Bounds::of_type(&expr.get_type(schema)?)),
+            _ => Ok(IntegerBounds::of_type(&expr.get_type(schema)?)),
         }
     }
 
-    fn of_type(data_type: &DataType) -> Option<Bounds> {
+    fn of_type(data_type: &DataType) -> Option<IntegerBounds> {
         let bits = 8 * data_type.primitive_width().filter(|_| data_type.is_integer())?;
         Some(match data_type.is_signed_integer() {
-            true => Bounds { min: -(1 << (bits - 1)), max: (1 << (bits - 1)) - 1 },
-            false => Bounds { min: 0, max: (1 << bits) - 1 },
+            true => IntegerBounds { min: -(1 << (bits - 1)), max: (1 << (bits - 1)) - 1 },
+            false => IntegerBounds { min: 0, max: (1 << bits) - 1 },
         })
     }
 
-    fn apply(self, op: Operator, right: Bounds) -> Bounds {
+    fn apply(self, op: Operator, right: IntegerBounds) -> IntegerBounds {
         let apply = match op {
             Plus => i128::saturating_add,
             Minus => i128::saturating_sub,
@@ -120,6 +122,6 @@ impl Bounds {
             apply(self.max, right.max),
         ];
         corners.sort_unstable();
-        Bounds { min: corners[0], max: corners[3] }
+        IntegerBounds { min: corners[0], max: corners[3] }
     }
 }

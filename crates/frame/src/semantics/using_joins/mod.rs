@@ -73,7 +73,7 @@ impl JoinMarker {
 
     fn mark_nested(&mut self, relation: &mut TableFactor, mark: &str) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = relation {
-            recursion::step(|| self.mark_joins(table_with_joins, mark));
+            recursion::grow_stack(|| self.mark_joins(table_with_joins, mark));
         }
     }
 }
@@ -89,7 +89,7 @@ impl Rewriter for JoinMarker {
 
 fn has_using(from: &TableWithJoins) -> bool {
     let nests_using = |relation: &TableFactor| match relation {
-        TableFactor::NestedJoin { table_with_joins, .. } => recursion::step(|| has_using(table_with_joins)),
+        TableFactor::NestedJoin { table_with_joins, .. } => recursion::grow_stack(|| has_using(table_with_joins)),
         _ => false,
     };
     from.joins.iter().any(|join| is_using(&join.join_operator) || nests_using(&join.relation))
@@ -121,7 +121,7 @@ impl RelationPlanner for UsingJoins {
         let TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } = relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
-        let plan = recursion::step(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
+        let plan = recursion::grow_stack(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
         let planned = match (plan, alias.name.value.as_str()) {
             (LogicalPlan::Join(join), mark @ (MARK | MARK_WILDCARD)) => {
                 let keys: Vec<_> = join.on.iter().filter_map(|(left, _)| left.try_as_col().cloned()).collect();
@@ -182,7 +182,7 @@ fn merge_keys(mut join: Join, has_wildcard: bool) -> Result<LogicalPlan> {
         plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?);
     }
     let key_columns = plan.schema().columns().into_iter().filter(is_key).collect();
-    scaffold(plan, key_columns)
+    add_scaffold(plan, key_columns)
 }
 
 fn merged_key(left: &Column, right: &Column, join_type: JoinType) -> Expr {
@@ -199,7 +199,7 @@ fn is_merged(column: &Column) -> bool {
     column.relation.as_ref().is_some_and(|table| table.table().starts_with('('))
 }
 
-fn scaffold(plan: LogicalPlan, keys: Vec<Column>) -> Result<LogicalPlan> {
+fn add_scaffold(plan: LogicalPlan, keys: Vec<Column>) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Join(Join {
         schema: Arc::clone(plan.schema()),
         left: Arc::new(plan),

@@ -103,7 +103,7 @@ impl ScalarUDFImpl for OperatorChain {
         let ([Some(symbols), ..], [_, first, terms @ ..]) = (args.scalar_arguments, args.arg_fields) else {
             return Err(wrong_arguments());
         };
-        let (mut steps, mut data_type) = (Steps::default(), first.data_type().clone());
+        let (mut steps, mut data_type) = (StepCache::default(), first.data_type().clone());
         for (symbol, term) in split_symbols(symbols, terms.len())?.into_iter().zip(terms) {
             data_type = steps.get(data_type, symbol, term.data_type().clone())?.data_type.clone();
         }
@@ -129,7 +129,7 @@ fn fold_terms(mut args: impl ExactSizeIterator<Item = Result<ColumnarValue>>, ro
     let (Some(Ok(ColumnarValue::Scalar(symbols))), Some(first)) = (args.next(), args.next()) else {
         return Err(wrong_arguments());
     };
-    let (mut steps, mut total) = (Steps::default(), first?);
+    let (mut steps, mut total) = (StepCache::default(), first?);
     for (symbol, term) in split_symbols(&symbols, args.len())?.into_iter().zip(args) {
         let term = term?;
         check_value(symbol, &total, rows)?;
@@ -143,14 +143,14 @@ fn fold_terms(mut args: impl ExactSizeIterator<Item = Result<ColumnarValue>>, ro
 
 /// The steps of a chain, each planned once for its operator and the types of its operands.
 #[derive(Default)]
-struct Steps<'a>(HashMap<(DataType, &'a str, DataType), Step>);
+struct StepCache<'a>(HashMap<(DataType, &'a str, DataType), ChainStep>);
 
-impl<'a> Steps<'a> {
-    fn get(&mut self, left: DataType, symbol: &'a str, right: DataType) -> Result<&Step> {
+impl<'a> StepCache<'a> {
+    fn get(&mut self, left: DataType, symbol: &'a str, right: DataType) -> Result<&ChainStep> {
         Ok(match self.0.entry((left, symbol, right)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let step = Step::plan(&new.key().0, symbol, &new.key().2)?;
+                let step = ChainStep::plan(&new.key().0, symbol, &new.key().2)?;
                 new.insert(step)
             }
         })
@@ -158,14 +158,14 @@ impl<'a> Steps<'a> {
 }
 
 /// One operator over a batch of two columns.
-struct Step {
+struct ChainStep {
     operands: SchemaRef,
     expr: Arc<dyn PhysicalExpr>,
     data_type: DataType,
 }
 
-impl Step {
-    fn plan(left: &DataType, symbol: &str, right: &DataType) -> Result<Step> {
+impl ChainStep {
+    fn plan(left: &DataType, symbol: &str, right: &DataType) -> Result<ChainStep> {
         let (is_checked, symbol) = (symbol.ends_with(CHECKED), symbol.trim_end_matches(CHECKED));
         let (_, parsed, operator) =
             OPERATORS.iter().find(|(known, ..)| *known == symbol).ok_or_else(wrong_arguments)?;
@@ -180,7 +180,7 @@ impl Step {
         let expr = expr.rewrite(&mut TypeCoercionRewriter::new(&schema))?.data;
         let expr = if is_checked { with_checked_operators(expr, &schema)?.data } else { expr };
         let expr = create_physical_expr(&expr, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
-        Ok(Step { data_type: expr.data_type(&operands)?, operands, expr })
+        Ok(ChainStep { data_type: expr.data_type(&operands)?, operands, expr })
     }
 }
 

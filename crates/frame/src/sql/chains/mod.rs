@@ -72,7 +72,7 @@ impl Rewriter for Flattener {
             // The optimizer would rewrite this to an `AND` chain.
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => {
                 if is_long(expr, &BinaryOperator::Or) && !contains(expr, is_subquery) {
-                    **expr = group(take_expr(expr));
+                    **expr = opaque_group(take_expr(expr));
                 }
                 None
             }
@@ -147,7 +147,7 @@ fn balance_condition(expr: &mut Expr, connective: &BinaryOperator) -> bool {
         }
     }
     let terms = if *connective == BinaryOperator::And { group_conjuncts(terms) } else { terms };
-    if let Some(tree) = connect(terms, connective) {
+    if let Some(tree) = connect_terms(terms, connective) {
         *expr = tree;
     }
     true
@@ -164,11 +164,11 @@ fn group_conjuncts(terms: Vec<Expr>) -> Vec<Expr> {
         let stands_alone =
             (is_equality && equalities <= GROUPS) || is_join_key(&term) || contains(&mut term, is_subquery);
         if stands_alone || open.len() == group_len {
-            grouped.extend(connect(std::mem::take(&mut open), &BinaryOperator::And).map(group));
+            grouped.extend(connect_terms(std::mem::take(&mut open), &BinaryOperator::And).map(opaque_group));
         }
         if stands_alone { grouped.push(term) } else { open.push(term) }
     }
-    grouped.extend(connect(open, &BinaryOperator::And).map(group));
+    grouped.extend(connect_terms(open, &BinaryOperator::And).map(opaque_group));
     grouped
 }
 
@@ -186,11 +186,11 @@ fn is_subquery(expr: &Expr) -> bool {
 }
 
 /// Wraps a term in a one-element chain, which is opaque to the optimizer.
-fn group(term: Expr) -> Expr {
+fn opaque_group(term: Expr) -> Expr {
     function_call(NAME, [string_literal(""), term])
 }
 
-fn connect(terms: Vec<Expr>, connective: &BinaryOperator) -> Option<Expr> {
+fn connect_terms(terms: Vec<Expr>, connective: &BinaryOperator) -> Option<Expr> {
     balanced_tree(terms, |left, right| Expr::BinaryOp { left, op: connective.clone(), right })
 }
 

@@ -29,13 +29,13 @@ async fn compare(queries: &[String]) -> Vec<usize> {
         plain.sql(TABLE).await.unwrap();
         for query in queries {
             let frame = frames.sql(query).await.unwrap();
-            levels.push(recursion::levels(&frame.clone().into_optimized_plan().unwrap()).unwrap());
+            levels.push(recursion::plan_depth(&frame.clone().into_optimized_plan().unwrap()).unwrap());
             assert_eq!(rows(frame).await, rows(plain.sql(query).await.unwrap()).await, "{query}");
         }
         cluster.shutdown().await;
         levels
     });
-    recursion::statement(recursion::LEVELS_MAX, comparing).await
+    recursion::with_statement_stack(recursion::LEVELS_MAX, comparing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

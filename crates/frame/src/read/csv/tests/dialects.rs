@@ -7,8 +7,8 @@ use datafusion::datasource::file_format::file_compression_type::FileCompressionT
 use super::*;
 
 /// The rows of a file as strings.
-async fn texts(bench: &Bench, table: &Arc<CsvTable>) -> Vec<Vec<String>> {
-    let read = bench.read(table, 3).await.unwrap();
+async fn texts(fixture: &Fixture, table: &Arc<CsvTable>) -> Vec<Vec<String>> {
+    let read = fixture.read(table, 3).await.unwrap();
     let row = |row| read.columns().iter().map(|column| array_value_to_string(column, row).unwrap()).collect();
     (0..read.num_rows()).map(row).collect()
 }
@@ -25,8 +25,8 @@ const PLAIN: &str = "id,name,sum\n1,\"Müller, A\n\",2.5\n2,Åse,\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_form_of_a_table_is_the_same_table() {
-    let bench = Bench::new().await;
-    let expected = theirs(&bench.write("plain.csv", PLAIN), TheirOptions::new()).await;
+    let fixture = Fixture::new().await;
+    let expected = read_with_datafusion(&fixture.write("plain.csv", PLAIN), TheirOptions::new()).await;
     let with_semicolons = "id;name;sum\n1;\"Müller, A\n\";2,5\n2;Åse;\n";
     let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
     let latin_1 = |text: &str| text.chars().map(|letter| letter as u8).collect::<Vec<u8>>();
@@ -45,33 +45,34 @@ async fn every_form_of_a_table_is_the_same_table() {
         ("windows-1252", latin_1(PLAIN)),
     ];
     for (what, bytes) in forms {
-        let table = bench.open(&bench.write(&format!("{what}.csv"), bytes), fine()).await;
-        assert_same(&bench.read(&table, 3).await.unwrap(), &expected, what);
+        let table = fixture.open(&fixture.write(&format!("{what}.csv"), bytes), finest_splits()).await;
+        assert_same(&fixture.read(&table, 3).await.unwrap(), &expected, what);
         assert_eq!(table.warnings().len(), usize::from(what == "windows-1252"), "{what}: {:?}", table.warnings());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_user_gives_is_not_looked_for() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "a;b\n1;2\n");
-    let table = bench.open(&path, CsvReadOptions { find_delimiter: false, ..fine() }).await;
+async fn explicit_options_are_not_inferred() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "a;b\n1;2\n");
+    let table = fixture.open(&path, CsvReadOptions { find_delimiter: false, ..finest_splits() }).await;
     assert_eq!(names(&table), ["a;b"]);
-    let path = bench.write("b.csv", b"town\n\xa3\xf3d\x9f\n");
-    let error = bench.open_error(&[&path], fine()).await;
+    let path = fixture.write("b.csv", b"town\n\xa3\xf3d\x9f\n");
+    let error = fixture.open_error(&[&path], finest_splits()).await;
     assert!(error.contains(&format!("{path}, line 2: the text is not UTF-8")) && error.contains("encoding"), "{error}");
-    let options = CsvReadOptions { encoding: Some("windows-1250".to_owned()), ..fine() };
-    assert_eq!(texts(&bench, &bench.open(&path, options).await).await, [["Łódź"]]);
-    let error = bench.open_error(&[&path], CsvReadOptions { encoding: Some("polish".to_owned()), ..fine() }).await;
+    let options = CsvReadOptions { encoding: Some("windows-1250".to_owned()), ..finest_splits() };
+    assert_eq!(texts(&fixture, &fixture.open(&path, options).await).await, [["Łódź"]]);
+    let error =
+        fixture.open_error(&[&path], CsvReadOptions { encoding: Some("polish".to_owned()), ..finest_splits() }).await;
     assert!(error.contains("the option encoding is \"polish\""), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_file_with_semicolons_below_a_title_is_read_in_ranges() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let rows = "1;\"x;\n\"\n".repeat(2000);
-    let path = bench.write("a.csv", format!("Numbers\n\nid;text\n{rows}"));
-    let table = bench.open(&path, fine()).await;
+    let path = fixture.write("a.csv", format!("Numbers\n\nid;text\n{rows}"));
+    let table = fixture.open(&path, finest_splits()).await;
     let context = context(4);
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     assert_eq!(plan.properties().partitioning.partition_count(), 4);
@@ -79,105 +80,105 @@ async fn a_large_file_with_semicolons_below_a_title_is_read_in_ranges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_letter_that_is_not_utf_8_is_found_behind_the_beginning() {
-    let bench = Bench::new().await;
+async fn a_late_non_utf_8_character_is_found() {
+    let fixture = Fixture::new().await;
     let mut bytes = format!("id,text\n{}", "1,x\n".repeat(40_000)).into_bytes();
     bytes.extend(b"2,caf\xe9\n");
-    let table = bench.open(&bench.write("a.csv", bytes), fine()).await;
-    assert_eq!(texts(&bench, &table).await.last().unwrap(), &["2", "café"]);
+    let table = fixture.open(&fixture.write("a.csv", bytes), finest_splits()).await;
+    assert_eq!(texts(&fixture, &table).await.last().unwrap(), &["2", "café"]);
     assert!(table.warnings()[0].contains("is read as Windows-1252"), "{:?}", table.warnings());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_that_come_twice_have_numbers() {
-    let bench = Bench::new().await;
-    let table = bench.open(&bench.write("a.csv", "phone,phone,x\n1,2,3\n"), fine()).await;
+async fn duplicate_column_names_are_numbered() {
+    let fixture = Fixture::new().await;
+    let table = fixture.open(&fixture.write("a.csv", "phone,phone,x\n1,2,3\n"), finest_splits()).await;
     assert_eq!(names(&table), ["phone", "phone_1", "x"]);
-    assert_eq!(texts(&bench, &table).await, [["1", "2", "3"]]);
+    assert_eq!(texts(&fixture, &table).await, [["1", "2", "3"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backslashes_before_quotes_are_no_text() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "user,name\n1,\"Ann, \\\"Bo\\\"\"\n2,C:\\\n");
-    let table = bench.open(&path, fine()).await;
-    assert_eq!(texts(&bench, &table).await, [["1", "Ann, \"Bo\""], ["2", "C:\\"]]);
+async fn backslashes_before_quotes_are_escapes() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "user,name\n1,\"Ann, \\\"Bo\\\"\"\n2,C:\\\n");
+    let table = fixture.open(&path, finest_splits()).await;
+    assert_eq!(texts(&fixture, &table).await, [["1", "Ann, \"Bo\""], ["2", "C:\\"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leading_zeros_stay_and_times_show_their_offset() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "zip,at\n01067,2024-03-31T00:30:00+01:00\n80331,2024-03-30T23:45:00Z\n");
-    let table = bench.open(&path, fine()).await;
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "zip,at\n01067,2024-03-31T00:30:00+01:00\n80331,2024-03-30T23:45:00Z\n");
+    let table = fixture.open(&path, finest_splits()).await;
     assert_eq!(types(&table), [DataType::Utf8, DataType::Timestamp(TimeUnit::Second, Some("+00:00".into()))]);
-    let rows = texts(&bench, &table).await;
+    let rows = texts(&fixture, &table).await;
     assert_eq!(rows, [["01067", "2024-03-30T23:30:00Z"], ["80331", "2024-03-30T23:45:00Z"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn numbers_that_could_be_two_are_texts_until_an_option_says_which() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "n\n\"1,200.50\"\n80.00\n");
-    let table = bench.open(&path, fine()).await;
+async fn ambiguous_numbers_are_strings_until_an_option_resolves_them() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "n\n\"1,200.50\"\n80.00\n");
+    let table = fixture.open(&path, finest_splits()).await;
     assert_eq!(types(&table), [DataType::Utf8]);
     let warning = &table.warnings()[0];
     assert!(
         warning.contains("\"1,200.50\"") && warning.contains("line 2; ") && warning.contains("thousands"),
         "{warning}"
     );
-    let table = bench.open(&path, CsvReadOptions { thousands: Some(b','), ..fine() }).await;
-    assert_eq!(texts(&bench, &table).await, [["1200.5"], ["80.0"]]);
+    let table = fixture.open(&path, CsvReadOptions { thousands: Some(b','), ..finest_splits() }).await;
+    assert_eq!(texts(&fixture, &table).await, [["1200.5"], ["80.0"]]);
 
-    let path = bench.write("b.csv", "a;b\n1,200;x\n");
-    assert_eq!(types(&bench.open(&path, fine()).await), [DataType::Utf8, DataType::Utf8]);
-    let table = bench.open(&path, CsvReadOptions { decimal: Some(b','), ..fine() }).await;
-    assert_eq!(texts(&bench, &table).await, [["1.2", "x"]]);
+    let path = fixture.write("b.csv", "a;b\n1,200;x\n");
+    assert_eq!(types(&fixture.open(&path, finest_splits()).await), [DataType::Utf8, DataType::Utf8]);
+    let table = fixture.open(&path, CsvReadOptions { decimal: Some(b','), ..finest_splits() }).await;
+    assert_eq!(texts(&fixture, &table).await, [["1.2", "x"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn texts_for_no_value_are_told_and_are_null_if_they_are_named() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "id,age\n1,34\n2,N/A\n3,-\n");
-    let table = bench.open(&path, fine()).await;
+async fn null_markers_warn_and_become_null_when_configured() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "id,age\n1,34\n2,N/A\n3,-\n");
+    let table = fixture.open(&path, finest_splits()).await;
     let expected = format!(
         "column age is text, not numbers, because of \"N/A\" in {path}, line 3; if such strings mean NULL, say \
          so: option nulls=N/A,-"
     );
     assert_eq!(table.warnings(), [expected]);
-    let mut options = fine();
+    let mut options = finest_splits();
     assert!(options.set("format.nulls", "N/A,-").unwrap());
-    let table = bench.open(&path, options).await;
+    let table = fixture.open(&path, options).await;
     assert_eq!(types(&table), [DataType::Int64, DataType::Int64]);
-    let mut options = fine();
+    let mut options = finest_splits();
     assert!(options.set("types", "age text").unwrap());
-    assert!(bench.open(&path, options).await.warnings().is_empty());
+    assert!(fixture.open(&path, options).await.warnings().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_a_table_are_matched_by_name() {
-    let bench = Bench::new().await;
-    bench.write("d/1.csv", "id,town,delay\n1,Delft,3\n");
-    bench.write("d/2.csv", "delay;id;platform\n1,5;2;5b\n");
-    bench.write("d/3.csv", "id,town,delay\n");
-    bench.write("d/4.csv", "");
-    let table = bench.open(&bench.path("d"), fine()).await;
+    let fixture = Fixture::new().await;
+    fixture.write("d/1.csv", "id,town,delay\n1,Delft,3\n");
+    fixture.write("d/2.csv", "delay;id;platform\n1,5;2;5b\n");
+    fixture.write("d/3.csv", "id,town,delay\n");
+    fixture.write("d/4.csv", "");
+    let table = fixture.open(&fixture.path("d"), finest_splits()).await;
     assert_eq!(names(&table), ["id", "town", "delay", "platform"]);
-    assert_eq!(texts(&bench, &table).await, [["1", "Delft", "3.0", ""], ["2", "", "1.5", "5b"]]);
+    assert_eq!(texts(&fixture, &table).await, [["1", "Delft", "3.0", ""], ["2", "", "1.5", "5b"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn decimals_in_the_middle_of_a_large_file_make_a_column_of_decimals() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let row = format!("2,\"{}\n,\"\n", "x".repeat(990));
     let late = row.replace("2,", "2.5,");
-    let path = bench.write("a.csv", format!("n,text\n{}{}", row.repeat(10_000), late.repeat(8_000)));
-    let table = bench.open(&path, fine()).await;
+    let path = fixture.write("a.csv", format!("n,text\n{}{}", row.repeat(10_000), late.repeat(8_000)));
+    let table = fixture.open(&path, finest_splits()).await;
     assert_eq!(types(&table), [DataType::Float64, DataType::Utf8]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_may_not_be_meant_is_told_with_the_remedy() {
-    let bench = Bench::new().await;
+async fn probable_misreadings_warn_with_advice() {
+    let fixture = Fixture::new().await;
     let files = [
         (
             "day\n31/01/2024\n01/02/2024\n",
@@ -193,50 +194,50 @@ async fn what_may_not_be_meant_is_told_with_the_remedy() {
         ("a,b\n1, \"x\"\n", "the quotes in column b of ", "remove the spaces after separators from the file"),
     ];
     for (text, cause, remedy) in files {
-        let table = bench.open(&bench.write("a.csv", text), fine()).await;
+        let table = fixture.open(&fixture.write("a.csv", text), finest_splits()).await;
         let warnings = table.warnings();
         assert!(
             matches!(&warnings[..], [one] if one.contains(cause) && one.contains(remedy)),
             "{text:?}: {warnings:?}"
         );
     }
-    let path = bench.write("a.tsv", "id,name\n1,x\n");
-    let options = CsvReadOptions { delimiter: b'\t', find_delimiter: false, ..fine() };
+    let path = fixture.write("a.tsv", "id,name\n1,x\n");
+    let options = CsvReadOptions { delimiter: b'\t', find_delimiter: false, ..finest_splits() };
     let expected =
         format!("{path} has one column, \"id,name\"; if these are several, name their separator: option delimiter=','");
-    assert_eq!(bench.open(&path, options).await.warnings(), [expected]);
+    assert_eq!(fixture.open(&path, options).await.warnings(), [expected]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_row_of_sums_is_told_and_left_out_if_its_column_has_a_type() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "id,sum\n1,2.5\n2,3\n3,4\nTotal,9.5\n");
-    let table = bench.open(&path, fine()).await;
+async fn a_totals_row_warns_and_is_skipped_if_its_column_has_a_type() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "id,sum\n1,2.5\n2,3\n3,4\nTotal,9.5\n");
+    let table = fixture.open(&path, finest_splits()).await;
     let expected = format!(
         "column id is text, not numbers, because of \"Total\" in {path}, line 5; if it means NULL, say so: option \
          nulls=Total; if its row is not a record, leave that out: options types=id bigint and on_bad_row=skip"
     );
     assert_eq!(table.warnings(), [expected]);
-    let mut options = fine();
+    let mut options = finest_splits();
     assert!(options.set("types", "id bigint").unwrap() && options.set("on_bad_row", "skip").unwrap());
-    let table = bench.open(&path, options).await;
-    assert_eq!(texts(&bench, &table).await, [["1", "2.5"], ["2", "3.0"], ["3", "4.0"]]);
+    let table = fixture.open(&path, options).await;
+    assert_eq!(texts(&fixture, &table).await, [["1", "2.5"], ["2", "3.0"], ["3", "4.0"]]);
     assert_eq!(table.warnings(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_point_between_thousands_is_no_decimal_point() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "sum;visits\n12,5;3\n0,75;1.200\n");
-    let table = bench.open(&path, fine()).await;
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "sum;visits\n12,5;3\n0,75;1.200\n");
+    let table = fixture.open(&path, finest_splits()).await;
     assert_eq!(types(&table), [DataType::Float64, DataType::Utf8]);
     let warning = &table.warnings()[0];
     assert!(warning.contains("column visits is text, not numbers, because of \"1.200\""), "{warning}");
-    let table = bench.open(&path, CsvReadOptions { thousands: Some(b'.'), ..fine() }).await;
-    assert_eq!(texts(&bench, &table).await, [["12.5", "3"], ["0.75", "1200"]]);
+    let table = fixture.open(&path, CsvReadOptions { thousands: Some(b'.'), ..finest_splits() }).await;
+    assert_eq!(texts(&fixture, &table).await, [["12.5", "3"], ["0.75", "1200"]]);
     // A late value is an error.
-    let path = bench.write("b.csv", format!("sum;visits\n{}0,75;1.200\n", "12,5;3\n".repeat(1500)));
-    let error = bench.read_error(&path, fine(), 2).await;
+    let path = fixture.write("b.csv", format!("sum;visits\n{}0,75;1.200\n", "12,5;3\n".repeat(1500)));
+    let error = fixture.read_error(&path, finest_splits(), 2).await;
     assert!(
         error.contains("line 1502: \"1.200\" in column visits is not of type Int64") && error.contains("thousands"),
         "{error}"
@@ -245,39 +246,40 @@ async fn a_point_between_thousands_is_no_decimal_point() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_break_spaces_between_thousands_are_spaces() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "sum;name\n1\u{a0}234,25;x\n1\u{202f}000;y\n12,5;z\n");
-    let table = bench.open(&path, fine()).await;
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "sum;name\n1\u{a0}234,25;x\n1\u{202f}000;y\n12,5;z\n");
+    let table = fixture.open(&path, finest_splits()).await;
     assert!(table.warnings()[0].contains("option thousands"), "{:?}", table.warnings());
-    let table = bench.open(&path, CsvReadOptions { thousands: Some(b' '), ..fine() }).await;
-    assert_eq!(texts(&bench, &table).await, [["1234.25", "x"], ["1000.0", "y"], ["12.5", "z"]]);
+    let table = fixture.open(&path, CsvReadOptions { thousands: Some(b' '), ..finest_splits() }).await;
+    assert_eq!(texts(&fixture, &table).await, [["1234.25", "x"], ["1000.0", "y"], ["12.5", "z"]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_broken_letter_changes_no_others() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let rows = "Zoë,1\n".repeat(20_000);
     for (name, rows, line) in [("early", "Zoë,1\n", 3), ("late", rows.as_str(), 20_002)] {
         let bytes = [format!("name,n\n{rows}").as_bytes(), b"caf\xe9,2\n"].concat();
-        let path = bench.write(&format!("{name}.csv"), bytes);
-        let error = match CsvTable::open(&bench.cluster, vec![path.clone()], fine()).await {
-            Ok(table) => bench.read(&table, 2).await.unwrap_err(),
-            Err(error) => chain(&error),
+        let path = fixture.write(&format!("{name}.csv"), bytes);
+        let error = match CsvTable::open(&fixture.cluster, vec![path.clone()], finest_splits()).await {
+            Ok(table) => fixture.read(&table, 2).await.unwrap_err(),
+            Err(error) => error_chain(&error),
         };
         assert!(error.contains(&format!("{path}, line {line}: the text is not UTF-8")), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_cannot_be_read_so_names_the_cause() {
-    let bench = Bench::new().await;
+async fn an_unreadable_file_names_the_cause() {
+    let fixture = Fixture::new().await;
     let packed = super::files::compressed(FileCompressionType::GZIP, PLAIN).await;
-    let path = bench.write("a.csv", packed);
-    let error = bench.open_error(&[&path], fine()).await;
+    let path = fixture.write("a.csv", packed);
+    let error = fixture.open_error(&[&path], finest_splits()).await;
     assert!(error.contains("the file is compressed") && error.contains("option compression=gzip"), "{error}");
-    let table = bench.open(&path, CsvReadOptions { compression: Some(FileCompressionType::GZIP), ..fine() }).await;
+    let table =
+        fixture.open(&path, CsvReadOptions { compression: Some(FileCompressionType::GZIP), ..finest_splits() }).await;
     assert_eq!(names(&table), ["id", "name", "sum"]);
-    let path = bench.write("b.csv", "id, name, n\n1, \"Hill, Tom\", 2\n");
-    let error = bench.read_error(&path, fine(), 1).await;
+    let path = fixture.write("b.csv", "id, name, n\n1, \"Hill, Tom\", 2\n");
+    let error = fixture.read_error(&path, finest_splits(), 1).await;
     assert!(error.contains("line 2: a space is between a separator and a quote"), "{error}");
 }

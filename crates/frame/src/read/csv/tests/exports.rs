@@ -65,7 +65,7 @@ fn western(text: &str) -> Vec<u8> {
 }
 
 fn fail(path: &str, error: &dyn std::error::Error) -> ! {
-    panic!("{path}: {}", chain(error))
+    panic!("{path}: {}", error_chain(error))
 }
 
 /// The rows of a file as strings.
@@ -93,8 +93,8 @@ fn expected(between: &str) -> Vec<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn csv_gives_the_same_answer_in_every_form() {
-    let bench = Bench::new().await;
-    let frames = Frames::of(&bench.cluster);
+    let fixture = Fixture::new().await;
+    let frames = Frames::of(&fixture.cluster);
     let commas = plain(",", "\n");
     let semicolons = european("\n");
     let tabs = plain("\t", "\r\n");
@@ -133,20 +133,20 @@ async fn csv_gives_the_same_answer_in_every_form() {
         ("csv of excel", western(&of_excel)),
     ];
     for (what, bytes) in forms {
-        let path = bench.write(&format!("{what}.csv"), bytes);
+        let path = fixture.write(&format!("{what}.csv"), bytes);
         assert_eq!(answer(&frames, &path).await, expected("T"), "{what}");
     }
-    assert_eq!(answer(&frames, &bench.write("REPORT.CSV", &semicolons)).await, expected("T"));
+    assert_eq!(answer(&frames, &fixture.write("REPORT.CSV", &semicolons)).await, expected("T"));
     for (kind, end) in [(FileCompressionType::GZIP, "gz"), (FileCompressionType::ZSTD, "zst")] {
-        let path = bench.write(&format!("packed.csv.{end}"), compressed(kind, &of_excel).await);
+        let path = fixture.write(&format!("packed.csv.{end}"), compressed(kind, &of_excel).await);
         assert_eq!(answer(&frames, &path).await, expected("T"), "{end}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tsv_gives_the_same_answer_in_every_form() {
-    let bench = Bench::new().await;
-    let frames = Frames::of(&bench.cluster);
+    let fixture = Fixture::new().await;
+    let frames = Frames::of(&fixture.cluster);
     let tabs = plain("\t", "\n");
     let forms: Vec<(&str, Vec<u8>)> = vec![
         ("plain", tabs.clone().into()),
@@ -160,15 +160,15 @@ async fn tsv_gives_the_same_answer_in_every_form() {
         ("windows-1252", western(&tabs)),
     ];
     for (what, bytes) in forms {
-        let path = bench.write(&format!("{what}.tsv"), bytes);
+        let path = fixture.write(&format!("{what}.tsv"), bytes);
         assert_eq!(answer(&frames, &path).await, expected("T"), "{what}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_lines_give_the_same_answer_in_every_form() {
-    let bench = Bench::new().await;
-    let frames = Frames::of(&bench.cluster);
+    let fixture = Fixture::new().await;
+    let frames = Frames::of(&fixture.cluster);
     let object = |[id, name, amount, day, seen, note]: [&str; 6]| {
         let (id, amount): (i64, f64) = (id.parse().unwrap(), amount.parse().unwrap());
         let note = Some(note).filter(|note| !note.is_empty());
@@ -190,8 +190,8 @@ async fn json_lines_give_the_same_answer_in_every_form() {
         ("array.json", format!("[\n{}\n]\n", objects.join(",\n"))),
     ];
     for (name, text) in forms {
-        assert_eq!(answer(&frames, &bench.write(name, text)).await, expected(" "), "{name}");
+        assert_eq!(answer(&frames, &fixture.write(name, text)).await, expected(" "), "{name}");
     }
-    let path = bench.write("packed.jsonl.gz", compressed(FileCompressionType::GZIP, &lines).await);
+    let path = fixture.write("packed.jsonl.gz", compressed(FileCompressionType::GZIP, &lines).await);
     assert_eq!(answer(&frames, &path).await, expected(" "));
 }

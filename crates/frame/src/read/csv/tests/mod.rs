@@ -26,14 +26,14 @@ mod types;
 mod values;
 
 /// A folder of files, and a cluster that reads them.
-struct Bench {
+struct Fixture {
     folder: TempDir,
     cluster: Cluster,
 }
 
-impl Bench {
-    async fn new() -> Bench {
-        Bench { folder: tempfile::tempdir().unwrap(), cluster: Cluster::local(2).await.unwrap() }
+impl Fixture {
+    async fn new() -> Fixture {
+        Fixture { folder: tempfile::tempdir().unwrap(), cluster: Cluster::local(2).await.unwrap() }
     }
 
     fn path(&self, name: &str) -> String {
@@ -53,13 +53,13 @@ impl Bench {
 
     async fn open_error(&self, paths: &[&str], options: CsvReadOptions) -> String {
         let paths = paths.iter().map(|path| (*path).to_owned()).collect();
-        chain(&CsvTable::open(&self.cluster, paths, options).await.unwrap_err())
+        error_chain(&CsvTable::open(&self.cluster, paths, options).await.unwrap_err())
     }
 
     /// Reads the whole table in up to this many partitions.
     async fn read(&self, table: &Arc<CsvTable>, partitions: usize) -> Result<RecordBatch, String> {
         let context = context(partitions);
-        let plan = table.scan(&context.state(), None, &[], None).await.map_err(|error| chain(&error))?;
+        let plan = table.scan(&context.state(), None, &[], None).await.map_err(|error| error_chain(&error))?;
         rows(&context, plan).await
     }
 
@@ -70,7 +70,7 @@ impl Bench {
 }
 
 /// Options with which small files are cut as finely as possible.
-fn fine() -> CsvReadOptions {
+fn finest_splits() -> CsvReadOptions {
     CsvReadOptions { partition_bytes_min: 1, ..CsvReadOptions::default() }
 }
 
@@ -79,7 +79,7 @@ fn context(partitions: usize) -> SessionContext {
 }
 
 /// The text of an error and its causes.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
@@ -92,7 +92,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 /// All rows of a plan, in the order of the partitions.
 async fn rows(context: &SessionContext, plan: Arc<dyn ExecutionPlan>) -> Result<RecordBatch, String> {
     let schema = plan.schema();
-    let partitions = collect_partitioned(plan, context.task_ctx()).await.map_err(|error| chain(&error))?;
+    let partitions = collect_partitioned(plan, context.task_ctx()).await.map_err(|error| error_chain(&error))?;
     Ok(joined(&schema, &partitions.concat()))
 }
 
@@ -101,7 +101,7 @@ fn joined(schema: &SchemaRef, batches: &[RecordBatch]) -> RecordBatch {
 }
 
 /// Reads a file with DataFusion's own reader.
-async fn theirs(path: &str, options: TheirOptions<'_>) -> RecordBatch {
+async fn read_with_datafusion(path: &str, options: TheirOptions<'_>) -> RecordBatch {
     let context = context(1);
     let extension = path.rsplit_once('.').map_or(String::new(), |(_, extension)| format!(".{extension}"));
     let options = options.newlines_in_values(true).file_extension(&extension);
@@ -112,8 +112,8 @@ async fn theirs(path: &str, options: TheirOptions<'_>) -> RecordBatch {
 
 /// Reads a file with DataFusion's own reader and the schema that Arrow infers. DataFusion 55 infers the schema from
 /// pieces that it cuts at newlines, even within quotes, and fails on files such as Stack Overflow's.
-async fn theirs_of_any(path: &str) -> RecordBatch {
-    theirs(path, TheirOptions::new().schema(&schema_of(path))).await
+async fn read_with_arrow_schema(path: &str) -> RecordBatch {
+    read_with_datafusion(path, TheirOptions::new().schema(&schema_of(path))).await
 }
 
 fn schema_of(path: &str) -> Schema {

@@ -9,21 +9,21 @@ use datafusion::physical_plan::statistics::StatisticsContext;
 
 use super::*;
 use crate::read::csv::CsvTableFactory;
-use crate::read::csv::partitioning::{FilePart, deal};
+use crate::read::csv::partitioning::{FilePart, distribute_ranges};
 use starling_bag::stackexchange::{GenerateOptions, generate};
 
-fn posts(bench: &Bench) -> String {
+fn posts(fixture: &Fixture) -> String {
     let mut bytes = Vec::new();
     generate(&GenerateOptions { size: 1_000_000, ..GenerateOptions::default() }, &mut bytes).unwrap();
-    bench.write("posts.csv", bytes)
+    fixture.write("posts.csv", bytes)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_wanted_columns_are_built_in_the_order_they_are_wanted_in() {
-    let bench = Bench::new().await;
-    let path = posts(&bench);
-    let expected = theirs_of_any(&path).await;
-    let table = bench.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..fine() }).await;
+    let fixture = Fixture::new().await;
+    let path = posts(&fixture);
+    let expected = read_with_arrow_schema(&path).await;
+    let table = fixture.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..finest_splits() }).await;
     let context = context(3);
     for columns in [vec![5, 1], vec![13], vec![0, 7, 4], vec![]] {
         let plan = table.scan(&context.state(), Some(&columns), &[], None).await.unwrap();
@@ -36,10 +36,10 @@ async fn only_wanted_columns_are_built_in_the_order_they_are_wanted_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sql_gives_datafusions_answers() {
-    let bench = Bench::new().await;
-    let path = posts(&bench);
+    let fixture = Fixture::new().await;
+    let path = posts(&fixture);
     let ours = context(4);
-    let table = bench.open(&path, fine()).await;
+    let table = fixture.open(&path, finest_splits()).await;
     ours.register_table("posts", table).unwrap();
     let theirs = context(1);
     let schema = schema_of(&path);
@@ -60,12 +60,12 @@ async fn sql_gives_datafusions_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slices_that_travelled_give_the_whole() {
-    let bench = Bench::new().await;
-    posts(&bench);
-    bench.write("y=1/a.csv", "a,b\n1,x\n");
-    let path = posts(&bench);
-    let table = bench.open(&path, fine()).await;
+async fn encoded_slices_together_give_all_rows() {
+    let fixture = Fixture::new().await;
+    posts(&fixture);
+    fixture.write("y=1/a.csv", "a,b\n1,x\n");
+    let path = posts(&fixture);
+    let table = fixture.open(&path, finest_splits()).await;
     let context = context(5);
     let projection = vec![3, 0, 7];
     let plan = table.scan(&context.state(), Some(&projection), &[], None).await.unwrap();
@@ -92,19 +92,19 @@ async fn slices_that_travelled_give_the_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slices_know_of_their_files_only() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     for number in 0..9 {
         let text = format!("a,b\n{}", format!("{number},x\n").repeat(10));
-        bench.write(&format!("d/{number}.csv"), text);
+        fixture.write(&format!("d/{number}.csv"), text);
     }
-    let table = bench.open(&bench.path("d"), fine()).await;
+    let table = fixture.open(&fixture.path("d"), finest_splits()).await;
     let context = context(3);
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     let scan = scan_of(&plan);
     for partition in 0..3 {
         let slice = scan.slice(partition).unwrap();
         let files: Vec<String> =
-            (0..3).map(|number| bench.path(&format!("d/{}.csv", partition * 3 + number))).collect();
+            (0..3).map(|number| fixture.path(&format!("d/{}.csv", partition * 3 + number))).collect();
         assert_eq!(scan.paths(partition), files);
         assert_eq!(slice.paths(0), files);
         let read = rows(&context, slice).await.unwrap();
@@ -116,9 +116,9 @@ async fn slices_know_of_their_files_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_for_few_rows_reads_the_beginning_only() {
-    let bench = Bench::new().await;
-    let path = posts(&bench);
-    let table = bench.open(&path, fine()).await;
+    let fixture = Fixture::new().await;
+    let path = posts(&fixture);
+    let table = fixture.open(&path, finest_splits()).await;
     let context = context(4);
     let plan = table.scan(&context.state(), None, &[], Some(5)).await.unwrap();
     assert_eq!(plan.properties().partitioning.partition_count(), 1);
@@ -133,9 +133,9 @@ async fn a_query_for_few_rows_reads_the_beginning_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_files_make_few_partitions_and_sizes_are_known() {
-    let bench = Bench::new().await;
-    let path = posts(&bench);
-    let table = bench.open(&path, CsvReadOptions { partition_bytes_min: 400_000, ..CsvReadOptions::default() }).await;
+    let fixture = Fixture::new().await;
+    let path = posts(&fixture);
+    let table = fixture.open(&path, CsvReadOptions { partition_bytes_min: 400_000, ..CsvReadOptions::default() }).await;
     let context = context(16);
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     let partitions = plan.properties().partitioning.partition_count();
@@ -149,7 +149,7 @@ async fn small_files_make_few_partitions_and_sizes_are_known() {
 }
 
 #[test]
-fn pieces_are_dealt_out_in_order_and_evenly() {
+fn ranges_are_distributed_in_order_and_evenly() {
     let sizes = [5_u64, 1, 1, 1, 20, 3, 9, 9, 9, 2];
     let mut at = 0;
     let mut pieces: Vec<FilePart> = sizes
@@ -161,7 +161,7 @@ fn pieces_are_dealt_out_in_order_and_evenly() {
         .collect();
     pieces.push(FilePart { file: 1, start: 0, end: 10 });
     for count in 1..12 {
-        let parts = deal(pieces.iter().copied(), count);
+        let parts = distribute_ranges(pieces.iter().copied(), count);
         assert!(parts.len() <= count);
         assert!(parts.iter().all(|parts| !parts.is_empty()));
         let mut end = (0, 0);
@@ -173,22 +173,22 @@ fn pieces_are_dealt_out_in_order_and_evenly() {
         let largest = parts.iter().map(|parts| parts.iter().map(FilePart::nbytes).sum::<u64>()).max();
         assert!(largest.unwrap() <= 70 / count as u64 + 20, "{count}: {parts:?}");
     }
-    assert_eq!(deal([], 3), vec![Vec::new()]);
+    assert_eq!(distribute_ranges([], 3), vec![Vec::new()]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sql_makes_tables() {
-    let bench = Bench::new().await;
-    bench.write("d/y=1/a.csv", "id;body\n1;'x;\n'\n2\n3;-\n");
-    bench.write("d/y=2/a.csv", "id;body\n4;y\n");
-    let folder = bench.path("d/");
-    let factory = CsvTableFactory::new(&bench.cluster);
+    let fixture = Fixture::new().await;
+    fixture.write("d/y=1/a.csv", "id;body\n1;'x;\n'\n2\n3;-\n");
+    fixture.write("d/y=2/a.csv", "id;body\n4;y\n");
+    let folder = fixture.path("d/");
+    let factory = CsvTableFactory::new(&fixture.cluster);
     let mut state = context(2).state();
     state.table_factories_mut().insert("CSV".to_owned(), Arc::new(factory));
     let context = SessionContext::new_with_state(state);
     let run = async |query: &str| {
-        let frame = context.sql(query).await.map_err(|error| chain(&error))?;
-        let batches = frame.collect().await.map_err(|error| chain(&error))?;
+        let frame = context.sql(query).await.map_err(|error| error_chain(&error))?;
+        let batches = frame.collect().await.map_err(|error| error_chain(&error))?;
         Ok::<_, String>(datafusion::arrow::util::pretty::pretty_format_batches(&batches).unwrap().to_string())
     };
     let create = |name: &str, columns: &str, options: &str| {

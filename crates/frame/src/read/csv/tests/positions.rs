@@ -5,7 +5,7 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use proptest::prelude::*;
 
 use super::*;
-use crate::read::csv::boundaries::Cuts;
+use crate::read::csv::boundaries::SplitPoints;
 use crate::read::csv::options::Format;
 use crate::read::csv::reader::{BatchProgress, BatchReader, BatchReaderConfig, ColumnOrigin};
 use crate::read::csv::row_error::RowFaultKind;
@@ -46,7 +46,7 @@ fn read(format: &Format, bytes: &[u8], offset: u64, columns: usize, piece: usize
                 return Ok(rows);
             }
             BatchProgress::More => {
-                let room = reader.room();
+                let room = reader.buffer_space();
                 let nbytes = piece.min(rest.len()).min(room.len());
                 room[..nbytes].copy_from_slice(&rest[..nbytes]);
                 rest = &rest[nbytes..];
@@ -76,7 +76,7 @@ fn oracle(bytes: &[u8], columns: usize) -> Rows {
     records.collect()
 }
 
-fn cut(bytes: &[u8], block_bytes: usize, piece: usize) -> Cuts {
+fn cut(bytes: &[u8], block_bytes: usize, piece: usize) -> SplitPoints {
     let marks = Marks::default();
     let scans: Vec<BlockScan> = bytes
         .chunks(block_bytes)
@@ -88,7 +88,7 @@ fn cut(bytes: &[u8], block_bytes: usize, piece: usize) -> Cuts {
             scan
         })
         .collect();
-    Cuts::of("bytes", marks, block_bytes as u64, &scans)
+    SplitPoints::of("bytes", marks, block_bytes as u64, &scans)
 }
 
 /// The number of pieces that a file was cut into, and the rows of all pieces.
@@ -218,14 +218,14 @@ fn stray_quotes_and_only_they_keep_a_file_in_one_piece() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn posts_are_read_as_datafusion_reads_them_in_any_number_of_partitions() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     for clean in [false, true] {
         let mut bytes = Vec::new();
         generate(&GenerateOptions { size: 2_000_000, clean, ..GenerateOptions::default() }, &mut bytes).unwrap();
-        let path = bench.write(&format!("posts-{clean}.csv"), &bytes);
+        let path = fixture.write(&format!("posts-{clean}.csv"), &bytes);
         // The file has more records than the sample, and columns that are empty at first.
-        let expected = theirs_of_any(&path).await;
-        let table = bench.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..fine() }).await;
+        let expected = read_with_arrow_schema(&path).await;
+        let table = fixture.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..finest_splits() }).await;
         for partitions in [1, 2, 7, 64] {
             let context = context(partitions);
             let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
@@ -241,13 +241,13 @@ async fn posts_are_read_as_datafusion_reads_them_in_any_number_of_partitions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn known_posts_are_read_as_datafusion_reads_them() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     for KnownPosts { path, truths } in known_posts() {
-        let expected = theirs_of_any(&path).await;
+        let expected = read_with_arrow_schema(&path).await;
         assert_eq!(expected.num_rows() as u64, truths["records"], "{path}");
-        let table = bench.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..fine() }).await;
+        let table = fixture.open(&path, CsvReadOptions { schema_infer_max_rec: 1_000_000, ..finest_splits() }).await;
         for partitions in [1, 5] {
-            assert_same(&bench.read(&table, partitions).await.unwrap(), &expected, &path);
+            assert_same(&fixture.read(&table, partitions).await.unwrap(), &expected, &path);
         }
         assert_eq!(table.nbytes(), fs::metadata(&path).unwrap().len());
     }

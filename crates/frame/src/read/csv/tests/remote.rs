@@ -14,11 +14,11 @@ use starling_bag::stackexchange::{GenerateOptions, generate};
 use starling_files::input::Compression;
 
 /// Registers a store with the client's session, and with the contexts that read.
-async fn store(bench: &Bench, readers: &[&SessionContext]) -> Arc<InMemory> {
+async fn store(fixture: &Fixture, readers: &[&SessionContext]) -> Arc<InMemory> {
     let store = Arc::new(InMemory::new());
     let url = ObjectStoreUrl::parse("mem://bucket").unwrap();
     let shared = Arc::clone(&store) as Arc<dyn ObjectStore>;
-    bench.cluster.frames().context().register_object_store(url.as_ref(), Arc::clone(&shared));
+    fixture.cluster.frames().context().register_object_store(url.as_ref(), Arc::clone(&shared));
     for reader in readers {
         reader.register_object_store(url.as_ref(), Arc::clone(&shared));
     }
@@ -31,17 +31,17 @@ async fn put(store: &InMemory, path: &str, bytes: impl Into<bytes::Bytes>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_cut_and_read_as_files_are() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let context = context(5);
-    let store = store(&bench, &[&context]).await;
+    let store = store(&fixture, &[&context]).await;
     let mut bytes = Vec::new();
     generate(&GenerateOptions { size: 1_000_000, ..GenerateOptions::default() }, &mut bytes).unwrap();
     put(&store, "posts/a.csv", bytes.clone()).await;
-    let local = bench.write("a.csv", &bytes);
-    let expected = theirs_of_any(&local).await;
-    let options = CsvReadOptions { schema_infer_max_rec: 1_000_000, ..fine() };
+    let local = fixture.write("a.csv", &bytes);
+    let expected = read_with_arrow_schema(&local).await;
+    let options = CsvReadOptions { schema_infer_max_rec: 1_000_000, ..finest_splits() };
     for url in ["mem://bucket/posts/a.csv", "mem://bucket/posts/*.csv", "mem://bucket/posts/"] {
-        let table = bench.open(url, options.clone()).await;
+        let table = fixture.open(url, options.clone()).await;
         assert_eq!(table.paths(), ["mem://bucket/posts/a.csv"]);
         let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
         assert_eq!(plan.properties().partitioning.partition_count(), 5);
@@ -51,20 +51,20 @@ async fn objects_are_cut_and_read_as_files_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_an_object_is_told_with_its_line() {
-    let bench = Bench::new().await;
+async fn errors_in_an_object_have_their_line() {
+    let fixture = Fixture::new().await;
     let context = context(3);
-    let store = store(&bench, &[&context]).await;
+    let store = store(&fixture, &[&context]).await;
     let row = "1,\"a\n\"\"b\"\"\"\n";
     put(&store, "bad.csv", format!("id,body\n{}2\n{}", row.repeat(500), row.repeat(500))).await;
-    let table = bench.open("mem://bucket/bad.csv", fine()).await;
+    let table = fixture.open("mem://bucket/bad.csv", finest_splits()).await;
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     assert_eq!(plan.properties().partitioning.partition_count(), 3);
     let error = rows(&context, plan).await.unwrap_err();
     assert!(error.contains("mem://bucket/bad.csv, line 1002: the record has 1 fields"), "{error}");
 
     put(&store, "stray.csv", format!("id,body\n{}2,a\"b\n", row.repeat(500))).await;
-    let table = bench.open("mem://bucket/stray.csv", fine()).await;
+    let table = fixture.open("mem://bucket/stray.csv", finest_splits()).await;
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     assert_eq!(plan.properties().partitioning.partition_count(), 1);
     assert_eq!(rows(&context, plan).await.unwrap().num_rows(), 501);
@@ -73,26 +73,26 @@ async fn what_is_wrong_with_an_object_is_told_with_its_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_that_changes_after_planning_is_an_error() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let context = context(3);
-    let store = store(&bench, &[&context]).await;
+    let store = store(&fixture, &[&context]).await;
     put(&store, "a.csv", "id,body\n1,x\n").await;
-    let table = bench.open("mem://bucket/a.csv", fine()).await;
+    let table = fixture.open("mem://bucket/a.csv", finest_splits()).await;
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     put(&store, "a.csv", "id,body\n2,x\n").await;
     let error = rows(&context, plan).await.unwrap_err();
     assert!(error.contains("mem://bucket/a.csv is not the file that was found"), "{error}");
-    let error = bench.open_error(&["mem://bucket/b.csv"], fine()).await;
+    let error = fixture.open_error(&["mem://bucket/b.csv"], finest_splits()).await;
     assert!(error.contains("mem://bucket/b.csv"), "{error}");
-    let error = bench.open_error(&["other://bucket/b.csv"], fine()).await;
+    let error = fixture.open_error(&["other://bucket/b.csv"], finest_splits()).await;
     assert!(error.contains("other://bucket/b.csv"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compressed_objects_are_streamed_with_all_of_their_parts() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let context = context(3);
-    let store = store(&bench, &[&context]).await;
+    let store = store(&fixture, &[&context]).await;
     let packed = |compression: Compression, text: &str| {
         let mut packer = compression.pack().unwrap();
         packer.write_all(text.as_bytes()).unwrap();
@@ -107,22 +107,22 @@ async fn compressed_objects_are_streamed_with_all_of_their_parts() {
         let name = format!("a.csv{}", compression.extension());
         let url = format!("mem://bucket/{name}");
         put(&store, &name, bytes.clone()).await;
-        let table = bench.open(&url, fine()).await;
+        let table = fixture.open(&url, finest_splits()).await;
         let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
         assert_eq!(rows(&context, plan).await.unwrap().num_rows(), 4000, "{name}");
         // The same file is read from a disk.
-        let table = bench.open(&bench.write(&name, &bytes), fine()).await;
+        let table = fixture.open(&fixture.write(&name, &bytes), finest_splits()).await;
         let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
         assert_eq!(rows(&context, plan).await.unwrap().num_rows(), 4000, "{name}");
 
         let half = packed(compression, &format!("a,b\n{}", (0..9000).map(|n| format!("{n},x\n")).collect::<String>()));
         let half = &half[..half.len() - 20];
         put(&store, &name, half.to_vec()).await;
-        for path in [url, bench.write(&name, half)] {
+        for path in [url, fixture.write(&name, half)] {
             // The error comes when the table is opened, if the sample reaches the broken part.
-            let error = match CsvTable::open(&bench.cluster, vec![path], fine()).await {
-                Ok(table) => bench.read(&table, 1).await.unwrap_err(),
-                Err(error) => chain(&error),
+            let error = match CsvTable::open(&fixture.cluster, vec![path], finest_splits()).await {
+                Ok(table) => fixture.read(&table, 1).await.unwrap_err(),
+                Err(error) => error_chain(&error),
             };
             assert!(error.contains(&format!("{name} is not a complete {} file", compression.name())), "{error}");
         }

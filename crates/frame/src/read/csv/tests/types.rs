@@ -42,42 +42,44 @@ const TEXTS: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inferred_types_and_values_are_datafusions() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     for (number, (what, text)) in TEXTS.iter().enumerate() {
-        let path = bench.write(&format!("{number}.csv"), text);
-        let expected = theirs(&path, TheirOptions::new()).await;
-        let table = bench.open(&path, fine()).await;
+        let path = fixture.write(&format!("{number}.csv"), text);
+        let expected = read_with_datafusion(&path, TheirOptions::new()).await;
+        let table = fixture.open(&path, finest_splits()).await;
         for partitions in [1, 3] {
-            assert_same(&bench.read(&table, partitions).await.unwrap(), &expected, what);
+            assert_same(&fixture.read(&table, partitions).await.unwrap(), &expected, what);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dialects_are_datafusions() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "# one\na;b\n'x;\n''y''';1\n# two, with a ' quote\n'z\\'';2\n;3\n");
-    let expected = theirs(&path, TheirOptions::new().delimiter(b';').quote(b'\'').escape(b'\\').comment(b'#')).await;
-    let options = CsvReadOptions { delimiter: b';', quote: b'\'', escape: Some(b'\\'), comment: Some(b'#'), ..fine() };
-    let table = bench.open(&path, options).await;
-    assert_same(&bench.read(&table, 4).await.unwrap(), &expected, "all at once");
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "# one\na;b\n'x;\n''y''';1\n# two, with a ' quote\n'z\\'';2\n;3\n");
+    let expected =
+        read_with_datafusion(&path, TheirOptions::new().delimiter(b';').quote(b'\'').escape(b'\\').comment(b'#')).await;
+    let options =
+        CsvReadOptions { delimiter: b';', quote: b'\'', escape: Some(b'\\'), comment: Some(b'#'), ..finest_splits() };
+    let table = fixture.open(&path, options).await;
+    assert_same(&fixture.read(&table, 4).await.unwrap(), &expected, "all at once");
     assert_eq!(table.warnings(), Vec::<String>::new(), "this was asked for");
 
-    let path = bench.write("b.csv", "1,x\n2,\"y\n\"\n");
-    let expected = theirs(&path, TheirOptions::new().has_header(false)).await;
-    let table = bench.open(&path, CsvReadOptions { has_header: false, ..fine() }).await;
-    assert_same(&bench.read(&table, 4).await.unwrap(), &expected, "no header");
+    let path = fixture.write("b.csv", "1,x\n2,\"y\n\"\n");
+    let expected = read_with_datafusion(&path, TheirOptions::new().has_header(false)).await;
+    let table = fixture.open(&path, CsvReadOptions { has_header: false, ..finest_splits() }).await;
+    assert_same(&fixture.read(&table, 4).await.unwrap(), &expected, "no header");
 
-    let path = bench.write("c.csv", "a,b\n1\n2,x\n");
+    let path = fixture.write("c.csv", "a,b\n1\n2,x\n");
     let schema = Schema::new(vec![Field::new("a", DataType::Int64, true), Field::new("b", DataType::Utf8, true)]);
-    let expected = theirs(&path, TheirOptions::new().truncated_rows(true).schema(&schema)).await;
-    let table = bench.open(&path, CsvReadOptions { truncated_rows: true, ..fine() }).await;
-    assert_same(&bench.read(&table, 4).await.unwrap(), &expected, "truncated rows");
+    let expected = read_with_datafusion(&path, TheirOptions::new().truncated_rows(true).schema(&schema)).await;
+    let table = fixture.open(&path, CsvReadOptions { truncated_rows: true, ..finest_splits() }).await;
+    assert_same(&fixture.read(&table, 4).await.unwrap(), &expected, "truncated rows");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn given_types_are_parsed_as_datafusion_parses_them() {
-    let bench = Bench::new().await;
+    let fixture = Fixture::new().await;
     let utc = Some(Arc::from("+02:00"));
     let dictionary = DataType::Dictionary(Box::new(DataType::Int8), Box::new(DataType::Utf8));
     let columns: Vec<(DataType, [&str; 3])> = vec![
@@ -112,31 +114,31 @@ async fn given_types_are_parsed_as_datafusion_parses_them() {
     for row in 0..3 {
         text += &(columns.iter().map(|(_, values)| values[row]).collect::<Vec<_>>().join(",") + "\n");
     }
-    let path = bench.write("a.csv", text);
-    let expected = theirs(&path, TheirOptions::new().schema(&schema)).await;
-    let table = bench.open(&path, CsvReadOptions { schema: Some(schema), ..fine() }).await;
-    assert_same(&bench.read(&table, 2).await.unwrap(), &expected, "given types");
+    let path = fixture.write("a.csv", text);
+    let expected = read_with_datafusion(&path, TheirOptions::new().schema(&schema)).await;
+    let table = fixture.open(&path, CsvReadOptions { schema: Some(schema), ..finest_splits() }).await;
+    assert_same(&fixture.read(&table, 2).await.unwrap(), &expected, "given types");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn null_values_are_null_beside_the_empty_one_in_every_column() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "a,b,c\n1,NA,x\nNA,\"N\"\"A\",\n-,2,\"NA\"\n");
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "a,b,c\n1,NA,x\nNA,\"N\"\"A\",\n-,2,\"NA\"\n");
     let null_values = vec!["NA".to_owned(), "-".to_owned(), "N\"A".to_owned()];
-    let table = bench.open(&path, CsvReadOptions { null_values, ..fine() }).await;
-    let read = bench.read(&table, 2).await.unwrap();
-    let plain = bench.write("b.csv", "a,b,c\n1,,x\n,,\n,2,\n");
-    assert_same(&read, &theirs(&plain, TheirOptions::new()).await, "nulls");
+    let table = fixture.open(&path, CsvReadOptions { null_values, ..finest_splits() }).await;
+    let read = fixture.read(&table, 2).await.unwrap();
+    let plain = fixture.write("b.csv", "a,b,c\n1,,x\n,,\n,2,\n");
+    assert_same(&read, &read_with_datafusion(&plain, TheirOptions::new()).await, "nulls");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_column_in_which_nothing_was_seen_is_text_unless_all_was_looked_at() {
-    let bench = Bench::new().await;
+async fn an_all_null_column_is_a_string_unless_the_whole_file_was_sampled() {
+    let fixture = Fixture::new().await;
     let text = format!("a,b\n{}5,late\n", "1,\n".repeat(20));
-    let path = bench.write("a.csv", text);
+    let path = fixture.write("a.csv", text);
     let types = async |records| {
-        let table = bench.open(&path, CsvReadOptions { schema_infer_max_rec: records, ..fine() }).await;
-        let read = bench.read(&table, 2).await.unwrap();
+        let table = fixture.open(&path, CsvReadOptions { schema_infer_max_rec: records, ..finest_splits() }).await;
+        let read = fixture.read(&table, 2).await.unwrap();
         assert_eq!(read.num_rows(), 21);
         assert_eq!(read.column(1).null_count(), 20, "nothing is lost");
         table.schema().fields().iter().map(|field| field.data_type().clone()).collect::<Vec<_>>()
@@ -144,30 +146,30 @@ async fn a_column_in_which_nothing_was_seen_is_text_unless_all_was_looked_at() {
     assert_eq!(types(10).await, [DataType::Int64, DataType::Utf8]);
     assert_eq!(types(100).await, [DataType::Int64, DataType::Utf8]);
     assert_eq!(types(0).await, [DataType::Utf8, DataType::Utf8]);
-    let empty = bench.write("b.csv", "a,b\n1,\n2,\n");
-    let table = bench.open(&empty, fine()).await;
+    let empty = fixture.write("b.csv", "a,b\n1,\n2,\n");
+    let table = fixture.open(&empty, finest_splits()).await;
     assert_eq!(table.schema().field(1).data_type(), &DataType::Null);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_decimal_widens_a_column_of_whole_numbers_and_a_late_text_is_told() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", format!("a,b\n{}2.5,x\n", "4,y\n".repeat(1500)));
-    let table = bench.open(&path, fine()).await;
+async fn a_late_decimal_widens_an_integer_column_and_a_late_string_is_an_error() {
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", format!("a,b\n{}2.5,x\n", "4,y\n".repeat(1500)));
+    let table = fixture.open(&path, finest_splits()).await;
     assert_eq!(table.schema().field(0).data_type(), &DataType::Float64);
-    assert_eq!(bench.read(&table, 2).await.unwrap().num_rows(), 1501);
-    let path = bench.write("b.csv", format!("a,b\n{}none,x\n", "4,y\n".repeat(1500)));
-    let error = bench.read_error(&path, fine(), 2).await;
+    assert_eq!(fixture.read(&table, 2).await.unwrap().num_rows(), 1501);
+    let path = fixture.write("b.csv", format!("a,b\n{}none,x\n", "4,y\n".repeat(1500)));
+    let error = fixture.read_error(&path, finest_splits(), 2).await;
     assert!(error.contains("line 1502: \"none\" in column a is not of type Int64"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_of_a_given_schema_is_kept() {
-    let bench = Bench::new().await;
-    let path = bench.write("a.csv", "a\n1\n");
+    let fixture = Fixture::new().await;
+    let path = fixture.write("a.csv", "a\n1\n");
     let metadata = HashMap::from([("unit".to_owned(), "m".to_owned())]);
     let schema = Schema::new(vec![Field::new("x", DataType::Int8, true)]).with_metadata(metadata);
-    let table = bench.open(&path, CsvReadOptions { schema: Some(Arc::new(schema.clone())), ..fine() }).await;
+    let table = fixture.open(&path, CsvReadOptions { schema: Some(Arc::new(schema.clone())), ..finest_splits() }).await;
     assert_eq!(table.schema().as_ref(), &schema);
-    assert_eq!(bench.read(&table, 1).await.unwrap().schema().as_ref(), &schema);
+    assert_eq!(fixture.read(&table, 1).await.unwrap().schema().as_ref(), &schema);
 }

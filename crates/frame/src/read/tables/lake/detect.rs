@@ -12,8 +12,8 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use starling_lake::{LakeFormat, is_iceberg_data_name};
 
-use crate::read::tables::locations::{shown, url_of};
-use crate::read::tables::options::Settings;
+use crate::read::tables::locations::{display_location, url_of};
+use crate::read::tables::options::FormatOptions;
 use crate::read::tables::{FileKind, is_hidden};
 
 /// The number of objects searched for an Iceberg data file: one page of a listing.
@@ -25,7 +25,7 @@ const SEARCHED_LOCATIONS_MAX: usize = 4;
 pub(in crate::read::tables) async fn detect(
     state: &dyn Session,
     locations: &[String],
-    settings: &Settings,
+    settings: &FormatOptions,
 ) -> Option<LakeFormat> {
     let [location] = locations else { return None };
     // The folder may be empty, or not exist.
@@ -68,7 +68,7 @@ async fn find_iceberg_file(store: &dyn ObjectStore, folder: &Path) -> Option<Pat
 /// Fails if a location is inside a table: a partition directory, `data/` of Iceberg, or a match of a glob there.
 pub(in crate::read::tables) async fn refuse_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Result<()> {
     if let Some((format, folder)) = find_enclosing(store, urls).await {
-        return Err(part_of_lake(&urls[0], format, &folder));
+        return Err(inside_lake_error(&urls[0], format, &folder));
     }
     // The matches of a glob are exempt, so that files which were copied out of a table can be read.
     let is_folder = |url: &&ListingTableUrl| {
@@ -81,8 +81,8 @@ pub(in crate::read::tables) async fn refuse_enclosing(store: &dyn ObjectStore, u
                 "{} is a data file of an Iceberg table, which may hold deleted and replaced rows: name the table's \
                  folder, with the option metadata_file if the metadata is elsewhere; the glob {}/**/*.parquet reads \
                  all rows of the files",
-                shown(url, &file),
-                shown(url, url.prefix())
+                display_location(url, &file),
+                display_location(url, url.prefix())
             ));
         }
     }
@@ -90,7 +90,7 @@ pub(in crate::read::tables) async fn refuse_enclosing(store: &dyn ObjectStore, u
 }
 
 /// The format of the table that is at this location or contains it.
-pub(crate) async fn lake_around(store: &dyn ObjectStore, url: &ListingTableUrl) -> Option<LakeFormat> {
+pub(crate) async fn enclosing_lake_format(store: &dyn ObjectStore, url: &ListingTableUrl) -> Option<LakeFormat> {
     match LakeFormat::detect(store, url.prefix()).await {
         None => Some(find_enclosing(store, std::slice::from_ref(url)).await?.0),
         found => found,
@@ -117,7 +117,7 @@ async fn find_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Op
 }
 
 /// The error for files of the table in `folder`, which is in the store of `url`.
-pub(in crate::read::tables) fn part_of_lake(
+pub(in crate::read::tables) fn inside_lake_error(
     url: &ListingTableUrl,
     format: LakeFormat,
     folder: &Path,
@@ -125,6 +125,6 @@ pub(in crate::read::tables) fn part_of_lake(
     plan_datafusion_err!(
         "the location has files of the {format} table {}/, which may hold deleted and replaced rows: name only that folder, and \
          choose rows with WHERE",
-        shown(url, folder).trim_end_matches('/')
+        display_location(url, folder).trim_end_matches('/')
     )
 }

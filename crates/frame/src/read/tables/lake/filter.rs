@@ -9,7 +9,7 @@ use starling_lake::{Comparison, Filter, Value};
 const PARTS_MAX: usize = 100;
 
 pub(super) fn convert_all(filters: &[Expr], schema: &Schema) -> Filter {
-    let mut converter = Converter { schema, parts_left: PARTS_MAX };
+    let mut converter = FilterConverter { schema, parts_left: PARTS_MAX };
     filters.iter().filter_map(|filter| converter.convert(filter)).reduce(and).unwrap_or(Filter::Any)
 }
 
@@ -21,12 +21,12 @@ fn or(left: Filter, right: Filter) -> Filter {
     Filter::Or(Box::new(left), Box::new(right))
 }
 
-struct Converter<'a> {
+struct FilterConverter<'a> {
     schema: &'a Schema,
     parts_left: usize,
 }
 
-impl Converter<'_> {
+impl FilterConverter<'_> {
     /// `None` if the expression can skip no file.
     fn convert(&mut self, expr: &Expr) -> Option<Filter> {
         self.parts_left = self.parts_left.checked_sub(1)?;

@@ -24,11 +24,11 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use futures::StreamExt;
 use starling_lake::{AsOf, ColumnMapping, LakeError, LakeFormat, Snapshot, TableFolder};
 
-pub(crate) use self::detect::lake_around;
-pub(super) use self::detect::{detect, part_of_lake, refuse_enclosing};
+pub(crate) use self::detect::enclosing_lake_format;
+pub(super) use self::detect::{detect, inside_lake_error, refuse_enclosing};
 use super::error::into_query_error;
-use super::locations::{as_directory, shown, url_of};
-use super::options::{Settings, unknown_name};
+use super::locations::{as_directory, display_location, url_of};
+use super::options::{FormatOptions, unknown_name};
 
 /// One snapshot of a table. It is chosen when the table is made, so that all scans of a query agree.
 #[derive(Debug)]
@@ -54,8 +54,8 @@ struct LakeTableError {
     cause: LakeError,
 }
 
-fn failed(format: LakeFormat, url: &ListingTableUrl, cause: LakeError) -> DataFusionError {
-    DataFusionError::External(Box::new(LakeTableError { format, folder: shown(url, url.prefix()), cause }))
+fn lake_error(format: LakeFormat, url: &ListingTableUrl, cause: LakeError) -> DataFusionError {
+    DataFusionError::External(Box::new(LakeTableError { format, folder: display_location(url, url.prefix()), cause }))
 }
 
 impl LakeTable {
@@ -63,7 +63,7 @@ impl LakeTable {
         state: &dyn Session,
         format: LakeFormat,
         location: &str,
-        settings: &Settings,
+        settings: &FormatOptions,
     ) -> Result<LakeTable> {
         let mut settings = settings.clone();
         let metadata_file = settings.remove("format.metadata_file");
@@ -72,8 +72,9 @@ impl LakeTable {
         let url = as_directory(url_of(location).map_err(into_query_error)?)?;
         let folder =
             TableFolder { store: state.runtime_env().object_store(&url)?, url: url.get_url().clone(), metadata_file };
-        let snapshot =
-            Box::pin(starling_lake::open(format, folder, as_of)).await.map_err(|cause| failed(format, &url, cause))?;
+        let snapshot = Box::pin(starling_lake::open(format, folder, as_of))
+            .await
+            .map_err(|cause| lake_error(format, &url, cause))?;
         let mut schema = snapshot.schema();
         if parquet.force_view_types() {
             schema = Arc::new(transform_schema_to_view(&schema));
@@ -107,7 +108,7 @@ impl LakeTable {
 }
 
 /// Removes the options that choose a snapshot.
-fn take_as_of(settings: &mut Settings) -> Result<AsOf> {
+fn take_as_of(settings: &mut FormatOptions) -> Result<AsOf> {
     let given = ["format.version", "format.timestamp"].map(|name| settings.remove(name));
     Ok(match given {
         [None, None] => AsOf::Latest,
@@ -126,7 +127,7 @@ fn take_as_of(settings: &mut Settings) -> Result<AsOf> {
     })
 }
 
-fn parquet_options(state: &dyn Session, format: LakeFormat, settings: &Settings) -> Result<TableParquetOptions> {
+fn parquet_options(state: &dyn Session, format: LakeFormat, settings: &FormatOptions) -> Result<TableParquetOptions> {
     let mut options = state.default_table_options();
     options.set_config_format(ConfigFileType::PARQUET);
     options.alter_with_string_hash_map(settings).map_err(|error| match unknown_name(&error.to_string()) {
@@ -170,7 +171,7 @@ impl TableProvider for LakeTable {
             state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
         }
         let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
-        let mut files = files.map_err(|cause| failed(self.format, &self.url, cause))?;
+        let mut files = files.map_err(|cause| lake_error(self.format, &self.url, cause))?;
         let wanted = project_schema(&self.schema(), projection)?;
         let names: Vec<&str> = wanted.fields().iter().map(|field| field.name().as_str()).collect();
         if files.data.is_empty() {

@@ -58,7 +58,7 @@ impl LakeTable {
             let mut key = self.names_of(&deletes.columns);
             key.extend((!deletes.is_global).then_some(PARTITION));
             let keys = self.scan_files(state, deletes.files, &[&key[..], &[SEQUENCE]].concat()).await?;
-            rows = without_keys(rows, keys, &key)?;
+            rows = apply_equality_deletes(rows, keys, &key)?;
         }
         Ok(rows)
     }
@@ -129,7 +129,7 @@ impl LakeTable {
 }
 
 /// Applies equality deletes: drops the rows that match a delete key with a later sequence number.
-fn without_keys(
+fn apply_equality_deletes(
     rows: Arc<dyn ExecutionPlan>,
     keys: Arc<dyn ExecutionPlan>,
     names: &[&str],

@@ -7,9 +7,9 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use starling_lake::{DataFile, LakeError, LakeFormat, SnapshotFiles};
 
-use super::{LakeTable, failed};
+use super::{LakeTable, lake_error};
 use crate::exec::mesh_exec::MeshSession;
-use crate::read::tables::locations::shown;
+use crate::read::tables::locations::display_location;
 use crate::read::tables::schema_inference::FILES_AT_ONCE;
 
 /// The number of files that are looked up in a store, where each needs a request. If one differs, all are looked up.
@@ -42,9 +42,9 @@ impl LakeTable {
                 continue;
             }
             if self.format == LakeFormat::Delta {
-                let path = shown(&self.url, &file.path);
+                let path = display_location(&self.url, &file.path);
                 let problem = format!("{path} has {} bytes, but the log says {}: restore it", meta.size, file.size);
-                return Err(failed(self.format, &self.url, LakeError::Damaged(problem)));
+                return Err(lake_error(self.format, &self.url, LakeError::Damaged(problem)));
             }
             // The file may have been rewritten, so only its footer knows the number of rows.
             (file.size, file.rows) = (meta.size, None);

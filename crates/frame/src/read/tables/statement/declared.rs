@@ -26,7 +26,7 @@ pub(super) struct NotAsDeclared {
 }
 
 /// Compares the declared columns with those of existing files. A column that no file has is NULL, which is logged.
-pub(super) async fn check(
+pub(super) async fn check_declared_columns(
     state: &dyn Session,
     table: &TableReference,
     declared: &Schema,
@@ -40,7 +40,7 @@ pub(super) async fn check(
         if file.size > 0
             && let Ok(schema) = format.infer_schema(state, &files.store, std::slice::from_ref(file)).await
         {
-            found.push((files.shown(file), schema));
+            found.push((files.display_path(file), schema));
         }
     }
     let Some((path, first)) = found.first() else { return Ok(()) };
@@ -62,13 +62,13 @@ pub(super) async fn check(
 }
 
 fn compare(declared: &[&FieldRef], path: &str, schema: &SchemaRef) -> Result<(), NotAsDeclared> {
-    let is_read = |place: usize, field: &FieldRef| {
+    let is_read = |index: usize, field: &FieldRef| {
         // A different name in the same position does not matter.
-        let is_elsewhere = schema.fields().find(field.name()).is_some_and(|(at, _)| at != place);
-        let theirs = schema.fields().get(place).map(|theirs| theirs.data_type());
-        !is_elsewhere && theirs.is_some_and(|theirs| theirs.equals_datatype(field.data_type()))
+        let is_elsewhere = schema.fields().find(field.name()).is_some_and(|(at, _)| at != index);
+        let stored = schema.fields().get(index).map(|stored| stored.data_type());
+        !is_elsewhere && stored.is_some_and(|stored| stored.equals_datatype(field.data_type()))
     };
-    let other = declared.iter().enumerate().find(|(place, field)| !is_read(*place, field));
+    let other = declared.iter().enumerate().find(|(index, field)| !is_read(*index, field));
     let Some((_, field)) = other else { return Ok(()) };
     let found: Vec<String> =
         schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();

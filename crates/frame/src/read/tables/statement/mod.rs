@@ -18,36 +18,36 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::CreateExternalTable;
 use starling_lake::LakeFormat;
 
-use super::error::{into_query_error, is_nowhere, some_of};
+use super::error::{abbreviate_names, into_query_error, is_missing_on_all_nodes};
 use super::file_table::Declaration;
 use super::lake::{self, LakeTable};
-use super::listing::{FileNames, Listed, list};
+use super::listing::{FileListing, FileNames, list_location};
 use super::locations::url_of;
-use super::options::{explained, known_as};
+use super::options::{explain_option_error, resolve_alias};
 use super::schema_inference::TableFiles;
 use super::{TableError, TableFormat};
 use crate::read::hive::PartitionColumns;
 
 /// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `others`.
 #[derive(Debug)]
-pub(crate) struct StatementTables {
+pub(crate) struct ExternalTableFactory {
     others: Arc<dyn TableProviderFactory>,
 }
 
-impl StatementTables {
+impl ExternalTableFactory {
     /// Takes over the statements of a session, also `STORED AS DELTA` and `STORED AS ICEBERG`.
     pub(crate) fn install(state: &mut SessionState) {
         let factories = state.table_factories_mut();
         for factory in factories.values_mut() {
-            *factory = Arc::new(StatementTables { others: Arc::clone(factory) });
+            *factory = Arc::new(ExternalTableFactory { others: Arc::clone(factory) });
         }
-        factories.insert("DELTA".to_owned(), Arc::new(LakeTables(LakeFormat::Delta)));
-        factories.insert("ICEBERG".to_owned(), Arc::new(LakeTables(LakeFormat::Iceberg)));
+        factories.insert("DELTA".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Delta)));
+        factories.insert("ICEBERG".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Iceberg)));
     }
 }
 
 #[async_trait]
-impl TableProviderFactory for StatementTables {
+impl TableProviderFactory for ExternalTableFactory {
     async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
         let mut seen = HashSet::new();
         if let Some(location) = command.locations.iter().find(|location| !seen.insert(*location)) {
@@ -55,15 +55,15 @@ impl TableProviderFactory for StatementTables {
         }
         let mut command = command.clone();
         let options = std::mem::take(&mut command.options);
-        command.options = options.into_iter().map(|(name, value)| (known_as(name), value)).collect();
+        command.options = options.into_iter().map(|(name, value)| (resolve_alias(name), value)).collect();
         let Some(kind) = TableFormat::of_extension(&command.file_type) else {
             return self.others.create(state, &command).await;
         };
-        let explain = |error| into_query_error(explained(error, kind));
+        let explain = |error| into_query_error(explain_option_error(error, kind));
         if kind == TableFormat::Parquet
             && let Some(format) = lake::detect(state, &command.locations, &command.options).await
         {
-            return LakeTables(format).create(state, &command).await;
+            return LakeTableFactory(format).create(state, &command).await;
         }
         let session = state.as_any().downcast_ref::<SessionState>();
         match session.and_then(|session| session.get_file_format_factory(kind.name())) {
@@ -77,10 +77,10 @@ impl TableProviderFactory for StatementTables {
 }
 
 #[derive(Debug)]
-struct LakeTables(LakeFormat);
+struct LakeTableFactory(LakeFormat);
 
 #[async_trait]
-impl TableProviderFactory for LakeTables {
+impl TableProviderFactory for LakeTableFactory {
     async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
         let [location] = &command.locations[..] else { return plan_err!("{} tables have one location", self.0) };
         let declared = Some(command.schema.inner()).filter(|schema| !schema.fields().is_empty());
@@ -90,9 +90,9 @@ impl TableProviderFactory for LakeTables {
 }
 
 pub(crate) fn is_unbounded(command: &CreateExternalTable) -> bool {
-    let says_so =
+    let is_set =
         |(key, value): (&String, &String)| key.eq_ignore_ascii_case("unbounded") && value.eq_ignore_ascii_case("true");
-    command.unbounded || command.options.iter().any(says_so)
+    command.unbounded || command.options.iter().any(is_set)
 }
 
 /// The columns in the files and the partition columns, as far as the statement declares them.
@@ -142,7 +142,7 @@ pub(crate) async fn create_file_table(
     if let Some(stored) = &stored
         && matches!(kind, TableFormat::Parquet | TableFormat::Avro | TableFormat::Arrow)
     {
-        let checked = declared::check(state, &command.name, stored, kind, &*format, &found).await;
+        let checked = declared::check_declared_columns(state, &command.name, stored, kind, &*format, &found).await;
         checked.map_err(|error| DataFusionError::External(Box::new(error)))?;
     }
     let mut table = found.into_table(state, kind, format, stored, partitions).await.map_err(into_query_error)?;
@@ -171,19 +171,19 @@ async fn find_files(
         if is_declared || url.get_glob().is_some() {
             names = FileNames::All;
         }
-        let mut listed = match list(&*found.store, &url, None, &|name| names.matches(name)).await {
-            Err(error) if is_declared && is_nowhere(&error) => Listed::default(),
+        let mut listed = match list_location(&*found.store, &url, None, &|name| names.matches(name)).await {
+            Err(error) if is_declared && is_missing_on_all_nodes(&error) => FileListing::default(),
             listed => listed?,
         };
         if listed.files.is_empty() && !listed.skipped.is_empty() {
             // No file has a matching extension, so trust the statement's format.
             names = FileNames::All;
-            listed = list(&*found.store, &url, None, &|_| true).await?;
+            listed = list_location(&*found.store, &url, None, &|_| true).await?;
         }
         if !listed.skipped.is_empty() {
             tracing::warn!(
                 "{location} has files with other extensions, which are skipped: {}",
-                some_of(&listed.skipped)
+                abbreviate_names(&listed.skipped)
             );
         }
         let is_file = listed.is_file || listed.files.is_empty() && !url.is_collection();
