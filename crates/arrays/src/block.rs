@@ -32,7 +32,7 @@ impl<'de> Deserialize<'de> for AnyBlock {
     }
 }
 
-/// The elements of one block, for the closures of [`map_blocks`](crate::Array::map_blocks) and for tasks of your own.
+/// The elements of one block, for the closures of [`map_blocks`](crate::Array::map_blocks) and for your own tasks.
 /// Cloning shares the elements.
 pub struct Block<T> {
     /// A contiguous chunk of dtype `T`.
@@ -72,7 +72,7 @@ impl<T: Element<Stored = T>> Block<T> {
             .unwrap_or_else(|error| unreachable!("a block has as many elements as its shape says: {error}"))
     }
 
-    /// The elements in the order of their indices, the last axis fastest.
+    /// The elements in C order.
     pub fn as_slice(&self) -> &[T] {
         self.chunk.elements::<T>().unwrap_or_default()
     }
@@ -121,7 +121,7 @@ pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     Chunk::new::<T>(&shape, convert_elements(elements(array), T::to_stored))
 }
 
-/// The elements in the order of their indices.
+/// The elements in C order.
 fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -> Vec<T> {
     if !array.is_standard_layout() {
         return array.iter().cloned().collect();

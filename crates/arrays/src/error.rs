@@ -19,7 +19,7 @@ pub enum ArrayError {
     /// The expression is invalid. Nothing was computed.
     #[error("{problem} (built at {place})")]
     Built {
-        /// The mistake.
+        /// The error.
         #[source]
         problem: Arc<BuildError>,
         /// The source location of the call.

@@ -29,7 +29,7 @@ pub struct ExplainedStep {
     pub tasks: usize,
     /// The bytes that all tasks together read from files.
     pub read: u64,
-    /// The paths or URLs of these files, and of the folders of Zarr arrays.
+    /// The paths or URLs of these files, and of the directories of Zarr arrays.
     pub files: Vec<String>,
     /// The bytes that they may have to fetch from other workers.
     pub moved: u64,
@@ -55,7 +55,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression.
+    /// The first error in the expression.
     pub fn explain(&self) -> Result<Explanation, ArrayError> {
         let config = PlanConfig::of(self.cluster());
         let plan = plan(&[self.node()?], &|_| None, config)?;

@@ -99,7 +99,7 @@ impl AnyArray {
     /// The plan of the array.
     ///
     /// # Errors
-    /// The first mistake in the expression.
+    /// The first error in the expression.
     pub(crate) fn node(&self) -> Result<&Arc<Node>, ArrayError> {
         self.check().map(|()| &self.node)
     }

@@ -128,7 +128,7 @@ impl<T: Element> Array<T> {
             let (found, wanted) = (node.grid.count(), grid.count());
             if found != wanted {
                 return Err(BuildError::Shape(format!(
-                    "the array has {found} blocks and the result {wanted}: a closure gives one for each"
+                    "the array has {found} blocks and the result {wanted}: a closure returns one block per input block"
                 )));
             }
             function.on::<R>(vec![Arc::clone(node)], grid.clone(), no_overlap(grid))

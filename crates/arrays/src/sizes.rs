@@ -20,7 +20,7 @@ const BLOCKS_MAX: usize = 100_000;
 /// # fn cut(x: Array<f64>) {
 /// x.rechunk(Blocks::Auto);
 /// x.rechunk([100, 0]); // 100 rows each, with all of their columns
-/// x.rechunk(Blocks::Whole(vec![0])); // whole columns, as many as give blocks of about the present size
+/// x.rechunk(Blocks::Whole(vec![0])); // whole columns, in blocks of about the current size
 /// # }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Blocks {
     /// Resolves the grid for a new array.
     ///
     /// # Errors
-    /// If they do not fit the shape.
+    /// If they do not match the shape.
     pub(crate) fn grid(&self, shape: &[usize], dtype: DType) -> Result<Grid, BuildError> {
         match self {
             Blocks::Auto => Ok(auto_grid(shape, dtype)),
@@ -62,7 +62,7 @@ impl Blocks {
     /// Resolves the grid for rechunking an array whose current grid is `now`.
     ///
     /// # Errors
-    /// If they do not fit the shape.
+    /// If they do not match the shape.
     pub(crate) fn grid_from(&self, now: &Grid, dtype: DType) -> Result<Grid, BuildError> {
         let Blocks::Whole(axes) = self else { return self.grid(&now.shape(), dtype) };
         let count = now.axes.len() as isize;

@@ -109,7 +109,7 @@ pub(crate) struct Ending {
     pub(crate) dropped: Vec<bool>,
 }
 
-/// Merges partial results and gives the result of one reduction.
+/// Merges partial results and returns the result of one reduction.
 pub(crate) fn finish_call(ending: Ending, partials: Vec<Future<AnyBlock>>) -> Call<AnyBlock> {
     Call::new(&FINISH).arg::<Ending>(ending).arg::<Vec<Arc<AnyBlock>>>(partials)
 }

@@ -23,10 +23,10 @@ pub enum KernelError {
         found: DType,
     },
     /// A byte is not a `bool`.
-    #[error("a byte is neither 0 nor 1, and so not a boolean")]
+    #[error("a boolean byte is neither 0 nor 1")]
     NotBool,
     /// The buffer is misaligned or too short. This is a bug in this crate.
-    #[error("elements lie outside of their memory, or are not aligned")]
+    #[error("a buffer is too short or misaligned")]
     Misaligned,
     /// An element's index is out of bounds.
     #[error("an array of shape {shape:?} has no element {place:?}")]
@@ -37,7 +37,7 @@ pub enum KernelError {
         shape: Dims,
     },
     /// A slice is out of bounds.
-    #[error("axis {axis} has {whole} elements: {len} from {start} on in steps of {step} do not exist")]
+    #[error("a slice of {len} elements with start {start} and step {step} is out of bounds: axis {axis} has {whole}")]
     Select {
         /// The axis.
         axis: usize,
@@ -97,7 +97,7 @@ pub enum KernelError {
     #[error("{0} does not fit into 64 bits: convert the elements to float64 for an approximate result")]
     Overflow(&'static str),
     /// A program is invalid: it is corrupt, or was built by another version.
-    #[error("a program of an array is not valid: {0}")]
+    #[error("invalid array program: {0}")]
     Program(&'static str),
     /// An index in a list is out of bounds.
     #[error("index {index} is out of range: axis {axis} has {len} elements")]

@@ -23,7 +23,7 @@ pub enum Op {
     FloorDiv,
     /// The remainder with the sign of `b`. Integers give 0 if `b` is 0.
     Rem,
-    /// `a` to the power of `b`. Integers wrap around; negative exponents of integers give 0, except of 1 and -1.
+    /// `a` to the power of `b`. Integers wrap around; negative exponents of integers give 0, except for 1 and -1.
     Pow,
     /// The smaller value; NaN if one is NaN.
     Min,
@@ -111,7 +111,7 @@ pub enum Op {
     Ceil,
     /// Rounds towards 0.
     Trunc,
-    /// Rounds to the nearest, halves to even.
+    /// Rounds to the nearest, ties to even.
     Round,
     /// Inverts booleans and bits.
     Not,
@@ -296,7 +296,7 @@ impl ProgramBuilder {
     /// Adds an instruction and returns its value. `args` must match the operation's arity.
     ///
     /// # Errors
-    /// If the operation does not take the types of the arguments, or there are too many instructions.
+    /// If the operation does not support the types of the arguments, or there are too many instructions.
     pub fn push(&mut self, op: Op, args: &[Src]) -> Result<Src, KernelError> {
         let first = *args.first().ok_or(KernelError::Program("an instruction has no argument"))?;
         let arg = |at: usize| args.get(at).copied().unwrap_or(first);

@@ -60,7 +60,7 @@ impl AnyArray {
     ///
     /// # fn run(x: Array<f64>) {
     /// let rows = x.rechunk([100, 0]); // 100 rows each, with all of their columns
-    /// let columns = x.rechunk(Blocks::Whole(vec![0])); // whole columns, in blocks of about the present size
+    /// let columns = x.rechunk(Blocks::Whole(vec![0])); // whole columns, in blocks of about the current size
     /// # }
     /// ```
     #[track_caller]

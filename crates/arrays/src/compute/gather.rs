@@ -110,7 +110,7 @@ impl BlockStream {
         })
     }
 
-    /// All elements in the order of their indices.
+    /// All elements in C order.
     fn elements<T: Element>(mut self) -> Result<Vec<T::Stored>, ArrayError> {
         let shape = self.grid.shape();
         if shape.contains(&0) {
@@ -133,7 +133,7 @@ impl BlockStream {
             return Ok(chunk);
         }
         let (dtype, found) = (self.dtype, (chunk.dtype(), chunk.shape()));
-        Err(ArrayError::Data(format!("a task gave a block {found:?}, and the array has {dtype} {shape:?} there")))
+        Err(ArrayError::Data(format!("a task returned a block {found:?}, but the array expects {dtype} {shape:?}")))
     }
 }
 

@@ -167,7 +167,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression, the failure of a task, or the loss of the cluster. [`ArrayError::Data`] if
+    /// The first error in the expression, the failure of a task, or the loss of the cluster. [`ArrayError::Data`] if
     /// the elements do not fit into this process.
     pub async fn compute(&self) -> Result<ArrayD<T>, ArrayError> {
         let assemble: Assembler<ArrayD<T>> = BlockStream::array::<T>;
@@ -218,7 +218,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression, or the loss of the cluster.
+    /// The first error in the expression, or the loss of the cluster.
     pub async fn persist(&self) -> Result<Array<T>, ArrayError> {
         Ok(Array::of(self.untyped().persist().await?))
     }

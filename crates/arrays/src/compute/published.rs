@@ -59,7 +59,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression, and the errors of [`Cluster::publish`], as when the name is taken.
+    /// The first error in the expression, and the errors of [`Cluster::publish`], as when the name is taken.
     pub async fn publish(&self, name: impl Into<String>) -> Result<(), ArrayError> {
         let (name, cluster) = (name.into(), self.cluster());
         let Materialized { dtype, grid, blocks } = materialize(self).await?;

@@ -19,7 +19,7 @@ fn codec_error(cause: FailureCause) -> ArrayError {
 }
 
 impl<T: Element + Data> Array<T> {
-    /// The items of a bag as an array with one axis, in the bag's order. Each partition becomes a block.
+    /// The items of a bag as an one-dimensional array, in the bag's order. Each partition becomes a block.
     ///
     /// The bag is computed now, and the workers keep the elements until the array is dropped.
     ///
@@ -44,7 +44,7 @@ impl<T: Element + Data> Array<T> {
         Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
     }
 
-    /// The elements of an array with one axis as the items of a bag, in their order. Each block becomes a partition.
+    /// The elements of an one-dimensional array as the items of a bag, in their order. Each block becomes a partition.
     ///
     /// The array is computed once, and the workers keep the items until the bag is dropped. The call returns as soon as
     /// the tasks are submitted; their errors show when the bag is used.
@@ -97,8 +97,8 @@ impl<T: Element> Array<T> {
         Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
-    /// A bag whose items are the array's blocks, in the order of their indices, the last axis fastest. Each is a
-    /// partition of its own. Otherwise as [`to_bag`](Array::to_bag).
+    /// A bag whose items are the array's blocks, in C order. Each is a partition of its own. Otherwise as
+    /// [`to_bag`](Array::to_bag).
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -112,7 +112,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the array has a mistake.
+    /// If the array has an invalid expression.
     pub async fn to_bag_of_blocks(&self) -> Result<Bag<Block<T>>, ArrayError> {
         let held = materialize(self.untyped()).await?;
         let items = self.cluster().submit_all(held.blocks.iter().cloned().map(item_of_block::task)).await;

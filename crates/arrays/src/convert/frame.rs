@@ -39,7 +39,7 @@ pub enum Nulls {
 }
 
 impl<T: Element> Array<T> {
-    /// A column of a data frame as an array with one axis. Each partition of the frame becomes a block. Where a
+    /// A column of a data frame as an one-dimensional array. Each partition of the frame becomes a block. Where a
     /// partition is one batch of numbers without NULLs, they are not copied.
     ///
     /// The frame is computed now, and the workers keep the elements until the array is dropped. The rows have the order
@@ -107,7 +107,7 @@ impl AnyArray {
     /// the tasks are submitted; their errors show when the frame is used.
     ///
     /// # Errors
-    /// If the names do not fit the array, or it has complex elements.
+    /// If the names do not match the array, or it has complex elements.
     pub async fn to_frame<E>(&self, names: &[&str]) -> Result<FrameOf<E>, ArrayError>
     where
         Cluster: QueryEngine<E>,
@@ -254,7 +254,7 @@ fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, S
         }
         _ if missing > 0 => {
             return Err(format!(
-                "{missing} values are NULL: leave such rows out by WHERE ... IS NOT NULL, or ask for Nulls::Nan"
+                "{missing} values are NULL: filter them with WHERE ... IS NOT NULL, or pass Nulls::Nan"
             ));
         }
         DType::Bool => Chunk::new::<bool>(&[len], column.as_boolean().values().iter().map(u8::from).collect()),

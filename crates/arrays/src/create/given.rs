@@ -171,7 +171,7 @@ fn read(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayE
     if block.0.shape() != shape {
         let found = block.0.shape();
         return Err(ArrayError::Data(format!(
-            "a task gave a block of shape {found:?}, and the array has {shape:?} there"
+            "a task returned a block of shape {found:?}, but the array expects {shape:?}"
         )));
     }
     Ok(block)

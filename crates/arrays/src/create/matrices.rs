@@ -12,8 +12,8 @@ use crate::sizes::Blocks;
 use crate::view::{View, ViewAxis};
 
 impl<T: Element> Array<T> {
-    /// A matrix with ones on a diagonal, and zeros elsewhere. The diagonal 0 is the main one; positive ones lie above
-    /// it, negative ones below.
+    /// A matrix with ones on a diagonal, and zeros elsewhere. Diagonal 0 is the main one; positive ones are above it,
+    /// negative ones below.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
@@ -29,13 +29,13 @@ impl<T: Element> Array<T> {
         (index_array(cluster, &shape, 1, blocks) - row).equal(diagonal as i64).astype()
     }
 
-    /// The elements on a diagonal of the last two axes and below it; those above are 0. The diagonal 0 is the main one.
+    /// The elements on a diagonal of the last two axes and below it; those above are 0. Diagonal 0 is the main one.
     #[track_caller]
     pub fn tril(&self, diagonal: isize) -> Array<T> {
         self.diagonals().less_equal(diagonal as i64).choose(self, T::default())
     }
 
-    /// The elements on a diagonal of the last two axes and above it; those below are 0. The diagonal 0 is the main one.
+    /// The elements on a diagonal of the last two axes and above it; those below are 0. Diagonal 0 is the main one.
     #[track_caller]
     pub fn triu(&self, diagonal: isize) -> Array<T> {
         self.diagonals().greater_equal(diagonal as i64).choose(self, T::default())

@@ -63,7 +63,7 @@ unary! { Real:
     ceil Ceil gives T;
     /// The elements rounded towards 0.
     trunc Trunc gives T;
-    /// The elements rounded to the nearest integer, halves to the even one.
+    /// The elements rounded to the nearest integer, ties to even.
     round Round gives T;
 }
 
@@ -121,8 +121,8 @@ binary! { Element:
 }
 
 binary! { Number:
-    /// The elements to the power of `other`. Integers wrap around, and negative exponents of integers give 0, except of
-    /// 1 and -1.
+    /// The elements to the power of `other`. Integers wrap around, and negative exponents of integers give 0, except
+    /// for 1 and -1.
     pow Pow gives T;
 }
 
@@ -157,9 +157,9 @@ binary! { Float:
     atan2 Atan2 gives T;
     /// The elements with the signs of `other`.
     copysign CopySign gives T;
-    /// `sqrt(self * self + other * other)`, without overflow on the way.
+    /// `sqrt(self * self + other * other)`, without intermediate overflow.
     hypot Hypot gives T;
-    /// `log(exp(self) + exp(other))`, without overflow on the way.
+    /// `log(exp(self) + exp(other))`, without intermediate overflow.
     logaddexp LogAddExp gives T;
 }
 

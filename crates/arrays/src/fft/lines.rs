@@ -30,7 +30,7 @@ pub(super) enum Transform {
     Inverse,
     /// The forward transform of real input, which returns the non-negative frequencies.
     RealForward,
-    /// The inverse of [`Transform::RealForward`], which gives this number of elements.
+    /// The inverse of [`Transform::RealForward`], which returns this number of elements.
     RealInverse { len: usize },
 }
 
@@ -226,7 +226,7 @@ fn fft_error(error: realfft::FftError) -> KernelError {
     KernelError::Argument(format!("the Fourier transform along an axis failed: {error}"))
 }
 
-/// The elements as complex numbers, in the order of their indices.
+/// The elements as complex numbers, in C order.
 fn complex_numbers<F: FftFloat>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
     if let Some(elements) = chunk.elements::<F::Complex>() {
         return Ok(elements.to_vec());

@@ -49,7 +49,7 @@ impl Spectral for Complex64 {
     type Complex = Complex64;
 }
 
-/// Fourier transforms. Those of `float32` are `complex64`, and those of `float64` are `complex128`.
+/// Fourier transforms. `float32` yields `complex64`, and `float64` yields `complex128`.
 impl AnyArray {
     /// The Fourier transform along an axis.
     ///
@@ -122,7 +122,7 @@ impl AnyArray {
         self.fftn_with(axes, Norm::Backward)
     }
 
-    /// As [`fftn`](AnyArray::fftn), with another scale.
+    /// As [`fftn`](AnyArray::fftn), with another normalization.
     ///
     /// ```no_run
     /// # use starling_arrays::fft::Norm;
@@ -142,7 +142,7 @@ impl AnyArray {
         self.ifftn_with(axes, Norm::Backward)
     }
 
-    /// The inverse of [`fftn_with`](AnyArray::fftn_with), with the same scale.
+    /// The inverse of [`fftn_with`](AnyArray::fftn_with), with the same normalization.
     #[track_caller]
     pub fn ifftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
@@ -162,7 +162,7 @@ impl AnyArray {
         self.rfftn_with(axes, Norm::Backward)
     }
 
-    /// As [`rfftn`](AnyArray::rfftn), with another scale.
+    /// As [`rfftn`](AnyArray::rfftn), with another normalization.
     #[track_caller]
     pub fn rfftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
@@ -185,7 +185,7 @@ impl AnyArray {
         self.irfftn_with(len, axes, Norm::Backward)
     }
 
-    /// The inverse of [`rfftn_with`](AnyArray::rfftn_with), with the same scale.
+    /// The inverse of [`rfftn_with`](AnyArray::rfftn_with), with the same normalization.
     #[track_caller]
     pub fn irfftn_with(&self, len: usize, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();

@@ -226,7 +226,9 @@ impl AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| match &axes {
             Axes::These(axes) => views::with_new_axes(node, axes),
-            Axes::All => Err(BuildError::Shape("All names no new axes: give their numbers".to_owned())),
+            Axes::All => {
+                Err(BuildError::Shape("expand_dims does not accept All: give the positions of the new axes".to_owned()))
+            }
         })
     }
 

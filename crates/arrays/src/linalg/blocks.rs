@@ -19,7 +19,7 @@ pub(super) trait Field: Element<Stored = Self> + ComplexField {}
 
 impl<T: Element<Stored = T> + ComplexField> Field for T {}
 
-/// Runs `$body`, which gives a `Result<_, KernelError>`, with `$T` as the Rust type of the elements.
+/// Runs `$body`, which returns a `Result<_, KernelError>`, with `$T` as the Rust type of the elements.
 macro_rules! with_field {
     ($dtype:expr, $T:ident => $body:expr) => {
         match $dtype {

@@ -72,7 +72,7 @@ impl AnyArray {
         (factors.slice_axis(-2, 0, rows), values, factors.slice_axis(-2, rows + 1, columns))
     }
 
-    /// The singular values, the largest first. This is faster than [`svd`](AnyArray::svd).
+    /// The singular values, in descending order. This is faster than [`svd`](AnyArray::svd).
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -124,7 +124,7 @@ impl AnyArray {
         (basis.matmul(&left.slice_axis(-1, 0, rank)), values.slice_axis(-1, 0, rank), right.slice_axis(-2, 0, rank))
     }
 
-    /// The eigenvalues of a Hermitian matrix, the smallest first, and its eigenvectors as columns. Only the elements on
+    /// The eigenvalues of a Hermitian matrix, in ascending order, and its eigenvectors as columns. Only the elements on
     /// the diagonal and below it are read.
     ///
     /// ```no_run
@@ -139,7 +139,7 @@ impl AnyArray {
         (factors.slice_axis(-2, 0, 1).at(-2, 0).real_part(), factors.slice_axis(-2, 1, rows))
     }
 
-    /// The eigenvalues of a Hermitian matrix, the smallest first. This is faster than [`eigh`](AnyArray::eigh).
+    /// The eigenvalues of a Hermitian matrix, in ascending order. This is faster than [`eigh`](AnyArray::eigh).
     ///
     /// ```no_run
     /// # fn run(covariance: starling_arrays::Array<f64>) {

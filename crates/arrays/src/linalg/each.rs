@@ -69,7 +69,7 @@ impl MatrixOp {
         }
     }
 
-    /// The rows and columns of the result, for a matrix of this shape and a number of right sides.
+    /// The rows and columns of the result, for a matrix of this shape and a number of right-hand sides.
     fn shape(self, rows: usize, columns: usize, sides: usize) -> [usize; 2] {
         let least = rows.min(columns);
         match self {
@@ -112,7 +112,7 @@ pub(super) fn is_large(node: &Node) -> bool {
     shape.len() == 2 && shape[0].saturating_mul(shape[1]) > auto_len(node.dtype)
 }
 
-/// The mistake of an array that has fewer than two axes.
+/// The error for an array that has fewer than two axes.
 pub(super) fn not_a_matrix_error(name: &str, shape: &[usize]) -> BuildError {
     BuildError::Shape(format!("{name} takes a matrix, and not an array of shape {shape:?}"))
 }

@@ -33,7 +33,7 @@ pub(super) fn svd<T: Field>(matrix: MatRef<'_, T>) -> Result<[Mat<T>; 3], Kernel
     Ok([factors.U().to_owned(), values, factors.V().adjoint().to_owned()])
 }
 
-/// The singular values as a row, the largest first.
+/// The singular values as a row, in descending order.
 ///
 /// # Errors
 /// As [`svd`].
@@ -42,7 +42,7 @@ pub(super) fn singular_values<T: Field>(matrix: MatRef<'_, T>) -> Result<Mat<T>,
     Ok(Mat::from_fn(1, values.len(), |_, column| T::from_real_impl(&values[column])))
 }
 
-/// The eigenvalues of a Hermitian matrix as a row, the smallest first, and its eigenvectors as columns.
+/// The eigenvalues of a Hermitian matrix as a row, in ascending order, and its eigenvectors as columns.
 ///
 /// # Errors
 /// If the matrix has elements that are not finite.
@@ -52,7 +52,7 @@ pub(super) fn eigen<T: Field>(matrix: MatRef<'_, T>) -> Result<[Mat<T>; 2], Kern
     Ok([Mat::from_fn(1, values.nrows(), |_, column| values[column]), factors.U().to_owned()])
 }
 
-/// The eigenvalues of a Hermitian matrix as a row, the smallest first.
+/// The eigenvalues of a Hermitian matrix as a row, in ascending order.
 ///
 /// # Errors
 /// As [`eigen`].

@@ -26,7 +26,7 @@ impl From<f64> for MatrixNorm {
     }
 }
 
-/// Norms. Those of integers are `float64`.
+/// Norms. Norms of integers are `float64`.
 impl AnyArray {
     /// The square root of the sum of the squares of all elements: the length of a vector, or the Frobenius norm.
     ///

@@ -99,7 +99,7 @@ struct Tsqr {
     op: TsqrOp,
     /// The number of `R` factors that each tree task combines.
     fan_in: usize,
-    /// The shape of the matrix, without right sides.
+    /// The shape of the matrix, without right-hand sides.
     shape: [usize; 2],
 }
 

@@ -112,7 +112,7 @@ impl Node {
     /// An elementwise operation, with broadcasting.
     ///
     /// # Errors
-    /// If the shapes do not fit, or the operation does not take the types.
+    /// If the shapes are incompatible, or the operation does not support the types.
     pub(crate) fn map(op: Op, inputs: Vec<Arc<Node>>) -> Result<Node, BuildError> {
         let shape = inputs.iter().try_fold(Dims::new(), |shape, input| broadcast(&shape, &input.shape()))?;
         let argument = if op == Op::Select { inputs.get(1) } else { inputs.first() };

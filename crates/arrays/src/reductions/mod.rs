@@ -229,13 +229,13 @@ impl<T: Float> Array<T> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::Std { correction }, skips_nan: true }, axes))
     }
 
-    /// As [`argmin`](Array::argmin), without elements that are NaN.
+    /// As [`argmin`](Array::argmin), ignoring NaN.
     #[track_caller]
     pub fn nanargmin(&self, axes: impl Into<Axes>) -> Array<i64> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMin, skips_nan: true }, axes))
     }
 
-    /// As [`argmax`](Array::argmax), without elements that are NaN.
+    /// As [`argmax`](Array::argmax), ignoring NaN.
     #[track_caller]
     pub fn nanargmax(&self, axes: impl Into<Axes>) -> Array<i64> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMax, skips_nan: true }, axes))

@@ -34,7 +34,7 @@ pub(crate) struct PlanConfig {
     pub(crate) workers: usize,
     /// The average transfer that splitting must save per task, to be worth the additional tasks.
     pub(crate) saved_bytes: usize,
-    /// The number of input bytes that one task folds.
+    /// The number of input bytes that one task reduces.
     pub(crate) reduced_bytes: usize,
     /// The memory budget for materializing shared nodes instead of recomputing them.
     pub(crate) cache_bytes: usize,
@@ -52,11 +52,11 @@ pub(crate) struct Plan<'a> {
 pub(crate) enum PlanStep<'a> {
     /// The cluster has the blocks.
     Materialized(Materialized),
-    /// The tasks of a stage. `inputs` are the steps that give the blocks of its inputs.
+    /// The tasks of a stage. `inputs` are the steps that produce the blocks of its inputs.
     Stage { stage: Arc<Stage>, inputs: Vec<usize>, node: &'a Node },
     /// Merges the partial results of an earlier step.
     Merge { partials: MergeLevel, reductions: Vec<Reduction> },
-    /// Merges the last partial results, and gives a block of the result.
+    /// Merges the last partial results, and returns a block of the result.
     Finish { partials: MergeLevel, ending: Ending, node: &'a Node },
     /// Splits the blocks of step `from` into pieces for the tasks of a stage, with one task per needed block.
     Split { stage: Arc<Stage>, from: usize, blocks: Vec<Option<Splitting>> },
@@ -300,7 +300,7 @@ impl<'a> Planner<'a> {
         self.steps.len() - 1
     }
 
-    /// Adds the step that gives a node's blocks.
+    /// Adds the step that produces a node's blocks.
     fn add(&mut self, node: &Arc<Node>, step: PlanStep<'a>) {
         let number = self.push(step);
         self.known.insert(id_of(node), number);
@@ -309,7 +309,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The reduction that gives the blocks of a node, or the node itself.
+    /// The reduction that produces the blocks of a node, or the node itself.
     fn reduction_of(&self, node: &'a Arc<Node>) -> &'a Arc<Node> {
         match &node.kind {
             NodeKind::View { input, .. }

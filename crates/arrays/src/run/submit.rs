@@ -80,7 +80,7 @@ impl<'a> Submission<'a> {
         }
         let plan = self.plan;
         let (PlanStep::Stage { node, .. } | PlanStep::Finish { node, .. }) = &plan.steps[step] else {
-            return Err(ArrayError::Data("a step of a plan gives no blocks".to_owned()));
+            return Err(ArrayError::Data("a step of the plan produces no blocks".to_owned()));
         };
         let mut blocks = Vec::with_capacity(node.grid.count());
         for task in 0..plan.tasks(step) {
@@ -145,7 +145,7 @@ impl<'a> Submission<'a> {
         let mut inputs = Vec::with_capacity(needs.len());
         for (step, task) in needs {
             let input = self.consume_output(*step, *task);
-            inputs.push(input.ok_or_else(|| ArrayError::Data("a task needs one that was not submitted".to_owned()))?);
+            inputs.push(input.ok_or_else(|| ArrayError::Data("a dependency of a task was not submitted".to_owned()))?);
         }
         let call = match &plan.steps[step] {
             PlanStep::Stage { stage, .. } => {
@@ -163,10 +163,10 @@ impl<'a> Submission<'a> {
             PlanStep::Finish { ending, .. } => finish_call(ending.clone(), inputs),
             PlanStep::Split { stage, blocks, .. } => match (blocks.get(task), inputs.pop()) {
                 (Some(Some(splitting)), Some(block)) => split_call(splitting.clone(), self.shared(stage)?, block),
-                _ => return Err(ArrayError::Data("a block is split for no task".to_owned())),
+                _ => return Err(ArrayError::Data("a split block has no dependent task".to_owned())),
             },
             PlanStep::Materialized(_) | PlanStep::Submitted { .. } => {
-                return Err(ArrayError::Data("a block is computed that the cluster has".to_owned()));
+                return Err(ArrayError::Data("a task was requested for a materialized block".to_owned()));
             }
         };
         let output = self.cluster.submit(call);

@@ -58,7 +58,7 @@ pub(crate) fn tree_reduce<T>(
 /// at the caller's location.
 ///
 /// # Errors
-/// The first mistake in the expressions, or that of `build`.
+/// The first error in the expressions, or that of `build`.
 #[track_caller]
 pub(crate) fn try_build<T>(
     array: &AnyArray,

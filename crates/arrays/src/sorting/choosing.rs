@@ -124,7 +124,7 @@ impl AnyArray {
     }
 
     /// The indices of the elements that are not 0: one `int64` array for each axis. NaN is not 0. See
-    /// [`argwhere`](AnyArray::argwhere), which gives them in one array.
+    /// [`argwhere`](AnyArray::argwhere), which returns them in one array.
     ///
     /// ```no_run
     /// # async fn run(x: starling_arrays::AnyArray) -> Result<(), starling_arrays::ArrayError> {

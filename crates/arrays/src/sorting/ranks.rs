@@ -79,7 +79,7 @@ struct Bracket {
     high: Option<usize>,
 }
 
-/// The elements of a run that lie in a bracket.
+/// The elements of a run within a bracket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Window {
     /// The offset of the window in its run.

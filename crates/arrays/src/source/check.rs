@@ -79,7 +79,7 @@ impl Read {
         if view.axes.len() == base.len() && fits {
             Ok(&view.shape)
         } else {
-            Err(KernelError::Program("a view reaches beyond its source"))
+            Err(KernelError::Program("a view is out of bounds"))
         }
     }
 }
@@ -128,7 +128,7 @@ impl Source {
                         let mut expected = shape.clone();
                         expected[axis] = cuts.span(number).len;
                         if input.shape_in(known)? != expected.as_slice() {
-                            return Err(KernelError::Program("an array does not fit those beside it"));
+                            return Err(KernelError::Program("the inputs of a concatenation have incompatible shapes"));
                         }
                     }
                 }
@@ -139,6 +139,6 @@ impl Source {
                 input.shape_in(known)? == from.as_slice() && count(from).is_some() && count(from) == count(shape)
             }
         };
-        if is_right { Ok(()) } else { Err(KernelError::Program("a source does not fit those that it reads")) }
+        if is_right { Ok(()) } else { Err(KernelError::Program("a source is inconsistent with its inputs")) }
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct InputBlocks {
 }
 
 impl InputBlocks {
-    /// The next wanted piece of a block.
+    /// The next required piece of a block.
     fn piece(&mut self, input: &StageInput, key: BlockKey, parts: &[&BlockPart]) -> Result<Chunk, SourceError> {
         let missing = || SourceError::Missing(key.1);
         if input.is_split {
@@ -81,7 +81,7 @@ impl InputBlocks {
     }
 }
 
-/// The wanted piece of a block.
+/// The required piece of a block.
 ///
 /// # Errors
 /// If the block does not have its input's dtype and shape.
@@ -265,7 +265,7 @@ impl<'a> Supply<'a> {
     /// If an operation fails, or the demand was built for another area.
     pub(crate) fn fused(&self, fused: &Fused, area: &Area) -> Result<Chunk, SourceError> {
         let shape = lens(area);
-        let missing = KernelError::Program("it has no result");
+        let missing = KernelError::Program("the program has no output");
         let program = &fused.program;
         match program.outputs.first() {
             // An identity program needs no new buffer.
@@ -326,7 +326,7 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
         let chunk = read_box(&spans.collect())?;
         let wanted: Area = parts.iter().map(|part| part.from.clone()).collect();
         let indices = positions_in(&wanted, &area_of(&inner));
-        Ok(pick(&chunk, &indices.ok_or(KernelError::Program("indices lie outside of their span"))?)?)
+        Ok(pick(&chunk, &indices.ok_or(KernelError::Program("indices are outside their span"))?)?)
     })
 }
 
@@ -399,7 +399,7 @@ fn generate_area(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
         let operand =
             generated_operand(source, &read, &runs).ok_or(KernelError::Program("a source has no elements"))?;
         let chunk = kernel.map(&lens(&runs), &[operand])?.pop();
-        let chunk = chunk.ok_or(KernelError::Program("it has no result"))?;
+        let chunk = chunk.ok_or(KernelError::Program("the program has no output"))?;
         pieces.push(Piece { chunk, to: parts.iter().map(|part| part.to.clone()).collect() });
         Ok::<(), SourceError>(())
     })?;

@@ -20,13 +20,13 @@ use crate::node::{Node, NodeKind, id_of, inputs_of};
 use crate::source::selection::Origin;
 use crate::source::{Fused, Read, Source, SourceKind, StageInput};
 
-/// The largest number of blocks that one task folds.
+/// The largest number of blocks that one task reduces.
 const REDUCED_BLOCKS_MAX: usize = 4096;
 
 /// The same limit if the blocks are inputs of the task.
 const REDUCED_INPUTS_MAX: usize = 256;
 
-/// A stage, and the nodes that it was made of.
+/// A stage, and the nodes that it was built from.
 pub(crate) struct Draft<'a> {
     pub(crate) stage: Stage,
     /// The nodes of the stage's inputs.
@@ -169,7 +169,7 @@ impl<'a> Builder<'a, '_> {
             return Err(KernelError::Program("a reduction has no elements"));
         };
         let mut unbound = self.fused(input)?;
-        let output = *unbound.program.outputs.first().ok_or(KernelError::Program("it has no result"))?;
+        let output = *unbound.program.outputs.first().ok_or(KernelError::Program("the program has no output"))?;
         unbound.program.outputs = vec![output; if labels.is_empty() { reductions.len() } else { 1 }];
         for operand in &unbound.operands {
             self.read(operand.node)?;
@@ -316,7 +316,7 @@ impl<'a> Builder<'a, '_> {
                     | NodeKind::Grouped { .. }
                     | NodeKind::Blocks { .. }
                     | NodeKind::Submitted { .. } => {
-                        return Err(KernelError::Program("a held array is computed where it is read"));
+                        return Err(KernelError::Program("a materialized array cannot be fused"));
                     }
                     _ => {
                         let unbound = self.fused(node)?;
@@ -366,7 +366,7 @@ impl<'a> Builder<'a, '_> {
             NodeKind::Reshaped { input } => {
                 Ok(SourceKind::Reshaped { input: self.known(input)?.clone(), from: input.shape() })
             }
-            _ => Err(KernelError::Program("a source arranges nothing")),
+            _ => Err(KernelError::Program("a node is not a gather, concatenation or reshape")),
         }
     }
 

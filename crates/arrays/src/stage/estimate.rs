@@ -25,7 +25,7 @@ pub(crate) struct TaskBytes {
     pub(crate) memory: usize,
 }
 
-/// The part of a held block that a task needs, in bytes.
+/// The part of a input block that a task needs, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct BlockUsage {
     /// The size of the block.
@@ -48,7 +48,7 @@ impl Stage {
         (0..count).map(|number| (number as u128 * tasks as u128 / count as u128) as usize).collect()
     }
 
-    /// The held blocks that a task needs.
+    /// The input blocks that a task needs.
     pub(crate) fn block_usage(&self, task: usize) -> BTreeMap<BlockKey, BlockUsage> {
         let mut usage: BTreeMap<BlockKey, BlockUsage> = BTreeMap::new();
         for block in self.blocks(task).into_iter().filter(|_| !self.inputs.is_empty()) {

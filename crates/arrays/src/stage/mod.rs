@@ -58,7 +58,7 @@ pub(crate) struct Stage {
 pub(crate) enum StageOutput {
     /// The elements are the result.
     Store { root: Read },
-    /// The elements are folded along some axes.
+    /// The elements are reduced along some axes.
     Reduce(Box<ReductionSpec>),
     /// A closure gets the elements.
     Call(Closure),
@@ -73,9 +73,9 @@ pub(crate) struct ReductionSpec {
     pub(crate) groups: Option<Groups>,
     pub(crate) dtype: DType,
     pub(crate) reductions: Vec<Reduction>,
-    /// True for the axes that are folded.
+    /// True for the axes that are reduced.
     pub(crate) axes: Vec<bool>,
-    /// The number of blocks that one task folds.
+    /// The number of blocks that one task reduces.
     pub(crate) run: usize,
     /// True if one task covers all inputs of an output block, and so returns that block instead of partial results.
     pub(crate) finishes: bool,
@@ -99,7 +99,7 @@ impl Groups {
         area.iter().skip(self.axis).take(1).cloned().collect()
     }
 
-    /// True if there is a label for each index of the folded axis of elements with this shape.
+    /// True if there is a label for each index of the reduced axis of elements with this shape.
     ///
     /// # Errors
     /// If the labels do not exist.
@@ -125,7 +125,7 @@ pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
 }
 
 impl ReductionSpec {
-    /// The number of blocks along the folded axes; 1 for the others.
+    /// The number of blocks along the reduced axes; 1 for the others.
     fn inner(&self, grid: &Grid) -> Dims {
         grid.counts().iter().zip(&self.axes).map(|(count, is_reduced)| if *is_reduced { *count } else { 1 }).collect()
     }
@@ -211,7 +211,7 @@ impl Stage {
         needs
     }
 
-    /// True if tasks get pieces of this held array's blocks.
+    /// True if tasks get pieces of this input array's blocks.
     pub(crate) fn is_split(&self, input: u32) -> bool {
         self.inputs.get(input as usize).is_some_and(|input| input.is_split)
     }

@@ -130,7 +130,7 @@ impl NodeRoles {
         sharing.roles
     }
 
-    /// True if the blocks of the node are held.
+    /// True if the blocks of the node are materialized.
     pub(crate) fn is_kept(&self, node: &Arc<Node>) -> bool {
         let is_always = matches!(
             node.kind,

@@ -9,7 +9,7 @@ use starling_kernels::{Instr, Op, Program, Reduction, Src};
 use super::{Stage, StageOutput};
 use crate::source::{Fused, Read, SourceKind};
 
-/// The number of operations that are shown. The last ones say most about the result.
+/// The number of operations that are shown. The last ones reveal most about the result.
 const SHOWN_MAX: usize = 6;
 
 /// The longest text, in bytes.

@@ -117,8 +117,8 @@ impl AnyArray {
         })
     }
 
-    /// The number of elements in each bin, as `int64`, and the edges of the bins. Elements outside of all bins are left
-    /// out, as is NaN.
+    /// The number of elements in each bin, as `int64`, and the edges of the bins. Elements outside of all bins are
+    /// ignored, as is NaN.
     ///
     /// Nothing is computed yet, unless the edges depend on the elements ([`Bins::Count`]).
     ///
@@ -192,7 +192,7 @@ typed_result! { Real:
 }
 
 impl<T: Real> Array<T> {
-    /// The number of elements in each bin, and the edges of the bins. Elements outside of all bins are left out, as is
+    /// The number of elements in each bin, and the edges of the bins. Elements outside of all bins are ignored, as is
     /// NaN.
     ///
     /// ```no_run

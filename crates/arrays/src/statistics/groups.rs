@@ -22,7 +22,7 @@ const BROADCAST_LABELS_MAX: usize = 1 << 17;
 /// Reductions by group.
 impl AnyArray {
     /// The reduction of the elements of each group along `axis`, which gets the length `groups`. `labels` has the group
-    /// of each index, from 0 on. Indices with a negative label are left out.
+    /// of each index, from 0 on. Indices with a negative label are ignored.
     ///
     /// The mean of an empty group is NaN, and its sum 0. Its smallest and largest element are NaN as well, or
     /// fail the computation if the elements are integers.

@@ -42,7 +42,7 @@ impl AnyArray {
         self.single_quantile(at, axes.into(), false)
     }
 
-    /// As [`quantile`](AnyArray::quantile), without elements that are NaN.
+    /// As [`quantile`](AnyArray::quantile), ignoring NaN.
     #[track_caller]
     pub fn nanquantile(&self, at: f64, axes: impl Into<Axes>) -> AnyArray {
         self.single_quantile(at, axes.into(), true)
@@ -61,7 +61,7 @@ impl AnyArray {
         self.then(&[], |node, _| quantiles(node, &axes, at, false))
     }
 
-    /// As [`quantiles`](AnyArray::quantiles), without elements that are NaN.
+    /// As [`quantiles`](AnyArray::quantiles), ignoring NaN.
     #[track_caller]
     pub fn nanquantiles(&self, at: &[f64], axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
@@ -74,7 +74,7 @@ impl AnyArray {
         self.single_quantile(percent / 100.0, axes.into(), false)
     }
 
-    /// As [`percentile`](AnyArray::percentile), without elements that are NaN.
+    /// As [`percentile`](AnyArray::percentile), ignoring NaN.
     #[track_caller]
     pub fn nanpercentile(&self, percent: f64, axes: impl Into<Axes>) -> AnyArray {
         self.single_quantile(percent / 100.0, axes.into(), true)
@@ -92,7 +92,7 @@ impl AnyArray {
         self.single_quantile(0.5, axes.into(), false)
     }
 
-    /// As [`median`](AnyArray::median), without elements that are NaN.
+    /// As [`median`](AnyArray::median), ignoring NaN.
     #[track_caller]
     pub fn nanmedian(&self, axes: impl Into<Axes>) -> AnyArray {
         self.single_quantile(0.5, axes.into(), true)

@@ -6,34 +6,18 @@ from pathlib import Path
 import numpy as np
 import xarray as xr
 
-ATTRIBUTES = {
-    "units": "°C",
-    "range": [-np.inf, np.inf],
-    "unset": np.nan,
-    "note": 'a "NaN" \\',
-    "word": "NaN",
-}
+ATTRIBUTES = {"units": "°C", "range": [-np.inf, np.inf], "unset": np.nan, "note": 'a "NaN" \\', "word": "NaN"}
 ENCODINGS: dict[str, dict[str, object]] = {
     "plain": {},
     "masked": {"dtype": "f4", "_FillValue": -9999.9},
-    "packed": {
-        "dtype": "i2",
-        "_FillValue": -9999,
-        "scale_factor": 0.0018310546875123457,
-        "add_offset": 3.15,
-    },
+    "packed": {"dtype": "i2", "_FillValue": -9999, "scale_factor": 0.0018310546875123457, "add_offset": 3.15},
     "scaled": {"dtype": "f4", "scale_factor": 0.1},
     "both": {"dtype": "f4", "_FillValue": -1.0, "scale_factor": 0.1},
     "short": {"dtype": "i2", "_FillValue": -1},
     "zero": {"dtype": "u4", "_FillValue": 0},
     "long": {"dtype": "i8", "_FillValue": -(2**63)},
     "missing": {"dtype": "f4", "_FillValue": None, "missing_value": 1e20},
-    "unsigned": {
-        "dtype": "i1",
-        "_FillValue": -1,
-        "_Unsigned": "true",
-        "scale_factor": 0.1,
-    },
+    "unsigned": {"dtype": "i1", "_FillValue": -1, "_Unsigned": "true", "scale_factor": 0.1},
 }
 
 
@@ -42,30 +26,20 @@ def write(folder: Path, version: int) -> None:
     values = np.arange(24.0).reshape(4, 6)
     values[2:, :3] = values[0, 1] = np.nan
     variables = {
-        name: xr.Variable(
-            ("time", "x"), values, ATTRIBUTES, {"chunks": (2, 3), **encoding}
-        )
+        name: xr.Variable(("time", "x"), values, ATTRIBUTES, {"chunks": (2, 3), **encoding})
         for name, encoding in ENCODINGS.items()
     }
     for name in ("theirs.zarr", "shared"):
-        xr.Dataset(variables, attrs=ATTRIBUTES).to_zarr(
-            folder / name, zarr_format=version, consolidated=True
-        )
+        xr.Dataset(variables, attrs=ATTRIBUTES).to_zarr(folder / name, zarr_format=version, consolidated=True)
 
 
 def check(folder: Path, version: int) -> None:
     """Compares what Starling has written with xarray's own reading of the original."""
-    theirs = xr.open_zarr(
-        folder / "theirs.zarr", zarr_format=version, consolidated=True
-    )
+    theirs = xr.open_zarr(folder / "theirs.zarr", zarr_format=version, consolidated=True)
     for group in ("decoded", "copied"):
-        ours = xr.open_zarr(
-            folder / "theirs.zarr", group=group, zarr_format=version, consolidated=True
-        )
+        ours = xr.open_zarr(folder / "theirs.zarr", group=group, zarr_format=version, consolidated=True)
         for name in ENCODINGS:
-            np.testing.assert_array_equal(
-                ours[name].values, theirs[name].values, f"{group}/{name}", strict=True
-            )
+            np.testing.assert_array_equal(ours[name].values, theirs[name].values, f"{group}/{name}", strict=True)
             assert ours[name].dims == ("time", "x")
             assert ours[name].attrs.keys() == ATTRIBUTES.keys()
             assert ours[name].attrs["units"] == "°C"
@@ -78,13 +52,9 @@ def check(folder: Path, version: int) -> None:
     zeros = xr.open_zarr(folder / "zeros.zarr", consolidated=False)
     assert len(zeros) == 13
     for name, variable in zeros.items():
-        np.testing.assert_array_equal(
-            variable.values, np.zeros(variable.shape, name), strict=True
-        )
+        np.testing.assert_array_equal(variable.values, np.zeros(variable.shape, name), strict=True)
 
 
 if __name__ == "__main__":
     for zarr_version in (2, 3):
-        {"write": write, "check": check}[sys.argv[1]](
-            Path(sys.argv[2]) / f"V{zarr_version}", zarr_version
-        )
+        {"write": write, "check": check}[sys.argv[1]](Path(sys.argv[2]) / f"V{zarr_version}", zarr_version)

@@ -11,12 +11,7 @@ import io
 
 import numpy as np
 
-WIDER = {
-    "float32": np.float64,
-    "float64": np.longdouble,
-    "complex64": np.complex128,
-    "complex128": np.clongdouble,
-}
+WIDER = {"float32": np.float64, "float64": np.longdouble, "complex64": np.complex128, "complex128": np.clongdouble}
 
 # Elementwise operations whose results are exact or correctly rounded.
 EXACT = {
@@ -168,11 +163,7 @@ def numpy_index(x, parts):
             start, end, step = part["range"]
             selected = range(x.shape[axis])[start:end][::step]
             stop = selected.stop if selected.stop >= 0 else None
-            index.append(
-                slice(selected.start, stop, selected.step)
-                if len(selected)
-                else slice(0, 0)
-            )
+            index.append(slice(selected.start, stop, selected.step) if len(selected) else slice(0, 0))
         axis += 1
     return tuple(index)
 
@@ -395,11 +386,7 @@ def fold_of(fold):
 def reduce(x, fold, skips_nan, axes, keeps_dims):
     axis = axes_of(axes)
     name, further = fold_of(fold)
-    function = getattr(
-        np,
-        ("nan" if skips_nan else "")
-        + name.lower().replace("countnonzero", "count_nonzero"),
-    )
+    function = getattr(np, ("nan" if skips_nan else "") + name.lower().replace("countnonzero", "count_nonzero"))
     if name in ("ArgMin", "ArgMax"):
         axis = None if axis is None or len(axis) == x.ndim else axis[0]
     return function(x, axis=axis, keepdims=keeps_dims, **further)
@@ -514,12 +501,8 @@ def histogram(x, weights=None, *, bins, part):
 
 @method
 def group_reduce(x, labels, groups, axis, fold):
-    members = [
-        np.compress(np.array(labels) == group, x, axis) for group in range(groups)
-    ]
-    return np.stack(
-        [reduce(member, fold, False, [axis], False) for member in members], axis
-    )
+    members = [np.compress(np.array(labels) == group, x, axis) for group in range(groups)]
+    return np.stack([reduce(member, fold, False, [axis], False) for member in members], axis)
 
 
 @method
@@ -584,10 +567,8 @@ def fft(x, function, axis):
 
 @method
 def random(distribution, parameters, seed, len):
-    """A large sample from NumPy's own generator, since only the distribution is compared."""
-    return getattr(np.random.default_rng(seed), distribution)(
-        *parameters, size=(1 << 21, 1)
-    )
+    """A large sample from the generator of NumPy, since only the distribution is compared."""
+    return getattr(np.random.default_rng(seed), distribution)(*parameters, size=(1 << 21, 1))
 
 
 @method

@@ -37,29 +37,12 @@ def save(x, path, layout):
     further = {
         "plain": {},
         "uncompressed": {"compressors": None},
-        "gzip": {
-            "compressors": numcodecs.GZip(1)
-            if version == "2"
-            else zarr.codecs.GzipCodec(level=1)
-        },
-        "blosc": {
-            "compressors": numcodecs.Blosc()
-            if version == "2"
-            else zarr.codecs.BloscCodec()
-        },
-        "columns": {"order": "F"}
-        if version == "2"
-        else {"filters": [zarr.codecs.TransposeCodec(order=turned)]},
+        "gzip": {"compressors": numcodecs.GZip(1) if version == "2" else zarr.codecs.GzipCodec(level=1)},
+        "blosc": {"compressors": numcodecs.Blosc() if version == "2" else zarr.codecs.BloscCodec()},
+        "columns": {"order": "F"} if version == "2" else {"filters": [zarr.codecs.TransposeCodec(order=turned)]},
         "sharded": {"shards": [2 * len for len in chunks]},
     }[layout]
-    zarr.create_array(
-        path,
-        shape=x.shape,
-        dtype=x.dtype,
-        chunks=chunks,
-        zarr_format=int(version),
-        **further,
-    )[...] = x
+    zarr.create_array(path, shape=x.shape, dtype=x.dtype, chunks=chunks, zarr_format=int(version), **further)[...] = x
 
 
 def answer(request, elements):
@@ -90,9 +73,7 @@ def main():
             text, packed = answer(request, elements)
         except Exception as error:
             text, packed = {"error": f"{type(error).__name__}: {error}"}, Elements()
-        answers.write(
-            json.dumps(text | {"nbytes": packed.size}).encode() + b"\n" + packed.bytes()
-        )
+        answers.write(json.dumps(text | {"nbytes": packed.size}).encode() + b"\n" + packed.bytes())
         answers.flush()
 
 

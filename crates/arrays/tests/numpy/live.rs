@@ -1,6 +1,6 @@
 //! Differential tests against a NumPy subprocess: random expressions, and files that each side writes for the other.
 //!
-//! The Python environment lies in the target directory, and is made once. Without Python or a network these tests are
+//! The Python environment is in the target directory, and is created once. Without Python or a network these tests are
 //! skipped.
 
 use std::cell::RefCell;
@@ -42,7 +42,7 @@ pub(crate) fn python() -> Option<PathBuf> {
 fn environment() -> io::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
     fs::create_dir_all(&folder)?;
-    // Another test may make the environment at the same time.
+    // Another test may create the environment at the same time.
     let lock = File::create(folder.join("lock"))?;
     lock.lock()?;
     let (venv, mark, wanted) = (folder.join("venv"), folder.join("installed"), PACKAGES.join(" "));

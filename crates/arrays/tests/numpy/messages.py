@@ -18,11 +18,7 @@ class Elements:
         if bytes not in self.offsets:
             self.offsets[bytes] = self.size
             self.size += len(bytes)
-        return {
-            "dtype": name_of(x.dtype),
-            "shape": x.shape,
-            "start": self.offsets[bytes],
-        }
+        return {"dtype": name_of(x.dtype), "shape": x.shape, "start": self.offsets[bytes]}
 
     def bytes(self):
         return b"".join(self.offsets)
@@ -33,9 +29,5 @@ def array_of(description, elements):
     dtype, shape = dtype_of(description["dtype"]), description["shape"]
     count = int(np.prod(shape, dtype=int))
     # An empty array may have no bytes at this offset.
-    flat = (
-        np.frombuffer(elements, dtype, count, description["start"])
-        if count
-        else np.empty(0, dtype)
-    )
+    flat = np.frombuffer(elements, dtype, count, description["start"]) if count else np.empty(0, dtype)
     return flat.reshape(shape)

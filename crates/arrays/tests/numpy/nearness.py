@@ -2,15 +2,7 @@
 
 import numpy as np
 
-from expressions import (
-    COMPLEX_ROUNDED,
-    METHODS,
-    ROUNDED,
-    evaluate,
-    fold_of,
-    named,
-    reduce,
-)
+from expressions import COMPLEX_ROUNDED, METHODS, ROUNDED, evaluate, fold_of, named, reduce
 
 # Methods that may return either signed zero.
 ZEROS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
@@ -38,11 +30,7 @@ def nearness(expression, inputs, result):
     name, parameters = named(method)
     arrays = [evaluate(argument, inputs) for argument in arguments]
     if name == "map":
-        return (
-            None
-            if isinstance(parameters["op"], dict)
-            else elementwise(parameters["op"], result, arrays)
-        )
+        return None if isinstance(parameters["op"], dict) else elementwise(parameters["op"], result, arrays)
     if name in ZEROS:
         return {"ulps": 0}
     with np.errstate(all="ignore"):
@@ -87,9 +75,7 @@ def difference(name, parameters, result, arrays):
     if name in ("cov", "corrcoef"):
         return 8 * epsilon * count * (largest(arrays[0]) ** 2 if name == "cov" else 1.0)
     if name == "linalg":
-        return (
-            epsilon * count * float(np.max(np.linalg.cond(arrays[0]))) * largest(result)
-        )
+        return epsilon * count * float(np.max(np.linalg.cond(arrays[0]))) * largest(result)
     if name == "fft":
         return 4 * epsilon * count * largest(arrays[0])
     if name == "arange":

@@ -54,9 +54,7 @@ def plain(dtype, *shape):
     if dtype.kind == "i":
         return random.integers(-9, 10, shape).astype(dtype)
     numbers = random.integers(-36, 37, shape) / 4
-    return (
-        numbers + (1j * random.integers(-36, 37, shape) / 4 if dtype.kind == "c" else 0)
-    ).astype(dtype)
+    return (numbers + (1j * random.integers(-36, 37, shape) / 4 if dtype.kind == "c" else 0)).astype(dtype)
 
 
 SPECIAL = [np.nan, np.inf, -np.inf, 0.0, -0.0, 1.0, -1.0, 0.5, -2.5, 1.5]
@@ -71,24 +69,14 @@ def wild(dtype, *shape):
         return x
     if dtype.kind != "f":
         info = None if dtype.kind == "b" else np.iinfo(dtype)
-        x = (
-            plain(dtype, *shape)
-            if info is None
-            else random.integers(info.min, info.max, shape, dtype, endpoint=True)
-        )
+        x = plain(dtype, *shape) if info is None else random.integers(info.min, info.max, shape, dtype, endpoint=True)
         ends = [] if info is None else [info.min, info.max, 0, 1]
     else:
         digits = 30 if dtype == np.float32 else 250
-        x = (
-            random.normal(size=shape) * 10.0 ** random.uniform(-digits, digits, shape)
-        ).astype(dtype)
+        x = (random.normal(size=shape) * 10.0 ** random.uniform(-digits, digits, shape)).astype(dtype)
         ends = [*SPECIAL, np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
     flat = x.reshape(-1)
-    for index, value in zip(
-        random.permutation(flat.size)[: flat.size // 2],
-        random.permutation(ends),
-        strict=False,
-    ):
+    for index, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends), strict=False):
         flat[index] = value
     return flat.reshape(shape)
 
@@ -101,10 +89,7 @@ def tame(dtype, *shape):
 def within(low, high, dtype, *shape):
     """Numbers, or parts of complex numbers, between two limits."""
     numbers = random.uniform(low, high, shape)
-    return (
-        numbers
-        + (1j * random.uniform(low, high, shape) if np.dtype(dtype).kind == "c" else 0)
-    ).astype(dtype)
+    return (numbers + (1j * random.uniform(low, high, shape) if np.dtype(dtype).kind == "c" else 0)).astype(dtype)
 
 
 def thinned(cases):
@@ -122,14 +107,7 @@ def conversions():
 
 
 # Shapes that broadcast to each other.
-PAIRS = [
-    ((4, 5), (4, 5)),
-    ((4, 1, 3), (5, 3)),
-    ((7,), ()),
-    ((0, 3), (3,)),
-    ((1, 6), (5, 1)),
-    ((), ()),
-]
+PAIRS = [((4, 5), (4, 5)), ((4, 1, 3), (5, 3)), ((7,), ()), ((0, 3), (3,)), ((1, 6), (5, 1)), ((), ())]
 
 
 def operations():
@@ -152,35 +130,20 @@ def operations():
     for op in ["FloorDiv", "Rem"]:
         yield from both(op, REAL, wild, plain)
         yield from both(op, FLOATS)
-    for op, dtype in thinned(
-        itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool", *REAL])
-    ):
+    for op, dtype in thinned(itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool", *REAL])):
         yield from both(op, [dtype])
     for op, dtype in thinned(itertools.product(["And", "Or", "Xor", "Not"], bits)):
         yield from both(op, [dtype]) if op != "Not" else each(op, [dtype])
     for op in ["Shl", "Shr"]:
-        yield from both(
-            op, INTEGERS, wild, lambda dtype, *shape: within(0, 70, dtype, *shape)
-        )
-    yield from both(
-        "Pow", INTEGERS, wild, lambda dtype, *shape: within(0, 9, dtype, *shape)
-    )
-    yield from both(
-        "Pow", FLOATS, lambda dtype, *shape: within(0, 20, dtype, *shape), plain
-    )
-    yield from both(
-        "Pow",
-        FLOATS + COMPLEX,
-        plain,
-        lambda dtype, *shape: plain("int8", *shape).astype(dtype),
-    )
+        yield from both(op, INTEGERS, wild, lambda dtype, *shape: within(0, 70, dtype, *shape))
+    yield from both("Pow", INTEGERS, wild, lambda dtype, *shape: within(0, 9, dtype, *shape))
+    yield from both("Pow", FLOATS, lambda dtype, *shape: within(0, 20, dtype, *shape), plain)
+    yield from both("Pow", FLOATS + COMPLEX, plain, lambda dtype, *shape: plain("int8", *shape).astype(dtype))
     for op in ["Atan2", "Hypot", "CopySign"]:
         yield from both(op, FLOATS)
     yield from both("LogAddExp", FLOATS, plain, plain)
 
-    for op, dtype in thinned(
-        itertools.product(["Neg", "Abs", "Sign", "Square"], [*REAL, "complex64"])
-    ):
+    for op, dtype in thinned(itertools.product(["Neg", "Abs", "Sign", "Square"], [*REAL, "complex64"])):
         yield from each(op, [dtype], tame)
     for op in ["Floor", "Ceil", "Trunc", "Round"]:
         yield from each(op, ["int8", "uint64"])
@@ -214,14 +177,8 @@ def operations():
     }
     for op, (low, high) in ranges.items():
         for dtype in FLOATS:
-            low, high = (
-                (low / 10, high / 10)
-                if high == 700 and dtype == "float32"
-                else (low, high)
-            )
-            yield elementwise(
-                op, np.concat([within(low, high, dtype, 40), wild(dtype, 20)])
-            )
+            low, high = (low / 10, high / 10) if high == 700 and dtype == "float32" else (low, high)
+            yield elementwise(op, np.concat([within(low, high, dtype, 40), wild(dtype, 20)]))
         for dtype in COMPLEX:
             yield elementwise(op, within(0.3, 1.4, dtype, 2, 8))
 
@@ -239,37 +196,14 @@ def operations():
     for dtype in FLOATS:
         x, y = wild(dtype, 9, 7), wild(dtype, 7)
         product = elementwise("Mul", elementwise("Add", x, y), elementwise("Sub", x, y))
-        yield elementwise(
-            "Select",
-            elementwise("Lt", x, y),
-            elementwise("Sqrt", product),
-            elementwise("Neg", x),
-        )
+        yield elementwise("Select", elementwise("Lt", x, y), elementwise("Sqrt", product), elementwise("Neg", x))
 
 
 def far_complex():
     """Complex numbers where simple formulas lose digits or overflow, and on both sides of the branch cuts."""
     far = [3e-6 + 2e-6j, -4e5 + 7e5j, 400 - 1j, 1 + 400j, 1 + 1e-9j, 1e-9 - 1j]
-    cuts = [
-        (2.0, 0.0),
-        (2.0, -0.0),
-        (-2.0, 0.0),
-        (-2.0, -0.0),
-        (0.0, 2.0),
-        (-0.0, -2.0),
-    ]
-    for op in [
-        "Sqrt",
-        "Log",
-        "Asin",
-        "Acos",
-        "Atan",
-        "Asinh",
-        "Acosh",
-        "Atanh",
-        "Tan",
-        "Tanh",
-    ]:
+    cuts = [(2.0, 0.0), (2.0, -0.0), (-2.0, 0.0), (-2.0, -0.0), (0.0, 2.0), (-0.0, -2.0)]
+    for op in ["Sqrt", "Log", "Asin", "Acos", "Atan", "Asinh", "Acosh", "Atanh", "Tan", "Tanh"]:
         yield elementwise(op, np.array(far + [complex(*parts) for parts in cuts]))
 
 
@@ -305,27 +239,13 @@ def views():
         yield call("slice", x(7, 6), parts=parts)
     yield call("slice", x(), parts=[NEW, NEW])
     yield call("slice", x(0, 3), parts=[part(0, None, -1), part(1)])
-    yield call(
-        "slice",
-        x(3, 4, 5),
-        parts=[{"index": 1}, NEW, part(0, None, -1), part(1, None, 2)],
-    )
-    twice = call(
-        "slice", call("t", x(7, 6)), parts=[part(1, None, 2), part(0, None, -2)]
-    )
+    yield call("slice", x(3, 4, 5), parts=[{"index": 1}, NEW, part(0, None, -1), part(1, None, 2)])
+    twice = call("slice", call("t", x(7, 6)), parts=[part(1, None, 2), part(0, None, -2)])
     yield call("slice", twice, parts=[part(1), part(1, 3, -1)])
 
     for axis, index in [(0, 3), (1, -1), (-1, 0)]:
         yield call("at", x(4, 5), axis=axis, index=index)
-    for indices in [
-        [4, 0, 0, -1],
-        [],
-        [1, 3],
-        [2, 1, 0],
-        [3],
-        [5, 5, 5],
-        [-6, 5, 2, 2, 0, 1],
-    ]:
+    for indices in [[4, 0, 0, -1], [], [1, 3], [2, 1, 0], [3], [5, 5, 5], [-6, 5, 2, 2, 0, 1]]:
         yield call("take", x(6, 3), indices=indices, axis=0)
         yield call("take_array", x(2, 6), np.array(indices, np.int64), axis=-1)
     for axes in [None, [0], [0, 2], [-2]]:
@@ -342,13 +262,7 @@ def views():
     yield call("squeeze", x(1, 5, 1), axes=[-1])
     for axis in [0, 1, -1]:
         yield call("expand_dims", x(4, 3), axis=axis)
-    for shape, larger in [
-        ((4, 1), (4, 5)),
-        ((3,), (2, 4, 3)),
-        ((), (3, 2)),
-        ((1, 1), (0, 3)),
-        ((2, 3), (2, 3)),
-    ]:
+    for shape, larger in [((4, 1), (4, 5)), ((3,), (2, 4, 3)), ((), (3, 2)), ((1, 1), (0, 3)), ((2, 3), (2, 3))]:
         yield call("broadcast_to", x(*shape), shape=larger)
     for offset in [0, 2, -3, 9]:
         yield call("diagonal", x(7, 5), offset=offset)
@@ -373,24 +287,12 @@ def assignments():
         yield call("with_slice", wild(dtype, 7, 6), wild(dtype, *shape), parts=parts)
     for dtype in ALL:
         shape = [(5, 4), (4,), ()][ALL.index(dtype) % 3]
-        yield call(
-            "with_where", wild(dtype, 5, 4), plain("bool", 5, 1), wild(dtype, *shape)
-        )
+        yield call("with_where", wild(dtype, 5, 4), plain("bool", 5, 1), wild(dtype, *shape))
         yield call("compress", wild(dtype, 5, 4), plain("bool", 5, 4))
     yield call("compress", wild("int16", 3, 4), np.zeros((3, 4), bool))
     yield call("compress", wild("float64", 0, 4), np.zeros((0, 4), bool))
-    yield call(
-        "compress_along",
-        wild("int32", 6, 4),
-        np.array([1, 0, 0, 1, 1, 0], bool),
-        axis=0,
-    )
-    yield call(
-        "compress_along",
-        wild("complex64", 3, 5),
-        np.array([0, 0, 1, 0, 1], bool),
-        axis=-1,
-    )
+    yield call("compress_along", wild("int32", 6, 4), np.array([1, 0, 0, 1, 1, 0], bool), axis=0)
+    yield call("compress_along", wild("complex64", 3, 5), np.array([0, 0, 1, 0, 1], bool), axis=-1)
     for dtype in ["bool", "int8", "float32", "complex128"]:
         yield call("argwhere", plain(dtype, 3, 4))
     yield call("argwhere", np.array([0.0, -0.0, np.nan, np.inf, 2.0]))
@@ -416,11 +318,7 @@ def arrangements():
     ]:
         yield call("reshape", x(*shape), shape=other)
     yield call("ravel", call("t", x(5, 7)))
-    yield call(
-        "reshape",
-        call("slice", x(7, 6), parts=[part(0, None, -1), part(0, None, 2)]),
-        shape=[3, 7],
-    )
+    yield call("reshape", call("slice", x(7, 6), parts=[part(0, None, -1), part(0, None, 2)]), shape=[3, 7])
     for blocks in [[1, 5], [4, 0], [2, 2]]:
         yield call("rechunk", x(6, 5), blocks=blocks)
     for shift, axis in [(2, 0), (-1, 1), (100, 0), (0, -1)]:
@@ -447,22 +345,16 @@ def arrangements():
     yield call("unstack", x(2, 3, 4), axis=1, part=2)
 
     for dtype in ALL:
-        yield call(
-            "concat", wild(dtype, 2, 3), wild(dtype, 0, 3), wild(dtype, 4, 3), axis=0
-        )
+        yield call("concat", wild(dtype, 2, 3), wild(dtype, 0, 3), wild(dtype, 4, 3), axis=0)
     for axis in [0, 1, -1]:
         yield call("stack", wild("int16", 3, 2), wild("int16", 3, 2), axis=axis)
-    yield call(
-        "concat", wild("float32", 2, 3), call("t", wild("float32", 4, 2)), axis=1
-    )
+    yield call("concat", wild("float32", 2, 3), call("t", wild("float32", 4, 2)), axis=1)
     for shapes in [((3,), (2,)), ((3, 2), (3, 1)), ((), ())]:
         yield call("hstack", *(wild("uint32", *shape) for shape in shapes))
     for shapes in [((3,), (3,)), ((1, 2), (3, 2)), ((), ())]:
         yield call("vstack", *(wild("complex64", *shape) for shape in shapes))
     for which, is_xy in itertools.product(range(2), [True, False]):
-        yield call(
-            "meshgrid", wild("float64", 3), wild("float64", 4), is_xy=is_xy, part=which
-        )
+        yield call("meshgrid", wild("float64", 3), wild("float64", 4), is_xy=is_xy, part=which)
 
 
 def creations():
@@ -512,20 +404,11 @@ ORDERS = ["Min", "Max", "ArgMin", "ArgMax"]
 
 
 def folded(x, fold, axes=None, skips_nan=False, keeps_dims=False):
-    return call(
-        "reduce", x, fold=fold, skips_nan=skips_nan, axes=axes, keeps_dims=keeps_dims
-    )
+    return call("reduce", x, fold=fold, skips_nan=skips_nan, axes=axes, keeps_dims=keeps_dims)
 
 
 def reductions():
-    ways = [
-        ((4, 5), None),
-        ((4, 5), [0]),
-        ((3, 4, 5), [1]),
-        ((3, 4, 5), [-1]),
-        ((40, 1), [0]),
-        ((), None),
-    ]
+    ways = [((4, 5), None), ((4, 5), [0]), ((3, 4, 5), [1]), ((3, 4, 5), [-1]), ((40, 1), [0]), ((), None)]
     ways = itertools.cycle(ways)
     for fold, dtype in thinned(itertools.product(FOLDS, ALL)):
         if fold in ORDERS and np.dtype(dtype).kind == "c":
@@ -533,17 +416,13 @@ def reductions():
         shape, axes = next(ways)
         # A product of few factors fits into every type.
         x = plain(dtype, *(shape if fold != "Prod" else shape[-1:]))
-        yield folded(
-            x, fold, axes if fold != "Prod" else None, keeps_dims=len(shape) > 2
-        )
+        yield folded(x, fold, axes if fold != "Prod" else None, keeps_dims=len(shape) > 2)
     for fold in FOLDS:
         for dtype in FLOATS:
             x = within(-5, 20, dtype, 11, 30)
             if dtype == "float64":
                 yield folded(x, fold, [0])
-                yield folded(
-                    call("slice", x, parts=[part(0, None, -2), part(3)]), fold, [1]
-                )
+                yield folded(call("slice", x, parts=[part(0, None, -2), part(3)]), fold, [1])
                 yield folded(call("t", x), fold)
             # NaN and infinities in some of the rows only.
             x[3, 4], x[3, 9], x[7, 2], x[8, 2] = np.nan, np.inf, -np.inf, np.nan
@@ -552,15 +431,7 @@ def reductions():
                 yield folded(x, fold, [1], skips_nan=True)
         if fold not in ORDERS:
             yield folded(wild("int32", 3, 0), fold, [1])
-            yield folded(
-                call(
-                    "slice",
-                    within(-1, 1, "complex128", 6, 5),
-                    parts=[part(0, None, -1)],
-                ),
-                fold,
-                [0],
-            )
+            yield folded(call("slice", within(-1, 1, "complex128", 6, 5), parts=[part(0, None, -1)]), fold, [0])
     for fold in ["Sum", "Prod", "Mean", {"Var": {"correction": 0}}]:
         x = plain("complex64", 4, 6)
         x[1, 2] = complex(np.nan, 1)
@@ -571,11 +442,7 @@ def reductions():
     # A program that ends in a reduction, and one that continues after it.
     x = within(-9, 9, "float64", 20, 7)
     yield folded(elementwise("Mul", elementwise("Add", x, x), x), "Sum", [0])
-    yield elementwise(
-        "Sub",
-        plain("float64", 8, 4),
-        folded(plain("float64", 8, 4), "Max", [0], keeps_dims=True),
-    )
+    yield elementwise("Sub", plain("float64", 8, 4), folded(plain("float64", 8, 4), "Max", [0], keeps_dims=True))
 
     for name in ["cumulative_sum", "cumulative_prod"]:
         for dtype in ALL:
@@ -604,12 +471,7 @@ def orders():
     holes = np.array([3.0, np.nan, -np.inf, 3.0, np.nan, 0.0, np.inf])
     for which in range(2):
         yield call("unique", holes, part=which)
-    yield call(
-        "search_sorted",
-        np.sort(holes),
-        np.array([np.nan, 0.0, np.inf, 5.0]),
-        is_right=False,
-    )
+    yield call("search_sorted", np.sort(holes), np.array([np.nan, 0.0, np.inf, 5.0]), is_right=False)
     yield call("isin", holes, np.array([np.nan, 3.0]))
     yield call("argsort", holes, axis=0, is_descending=False)
     yield call("sort", wild("int64", 0, 4), axis=0, is_descending=False)
@@ -618,57 +480,26 @@ def orders():
 def statistics():
     for dtype in REAL:
         x = plain(dtype, 5, 8)
-        yield call(
-            "quantiles",
-            x,
-            at=[0, 0.1, 0.5, 0.75, 1],
-            axes=[REAL.index(dtype) % 2],
-            skips_nan=False,
-        )
+        yield call("quantiles", x, at=[0, 0.1, 0.5, 0.75, 1], axes=[REAL.index(dtype) % 2], skips_nan=False)
         yield call("median", x, axes=None, skips_nan=False)
         yield call("digitize", x, edges=[-3, 0, 0.5, 4])
         yield call("histogram", x, bins=[-5, -1, 0, 2.5, 9], part=0)
     x = within(-3, 3, "float64", 4, 5, 6)
     x[1, 2, 3] = x[2, 2, 2] = np.nan
-    yield call(
-        "median",
-        np.array([[1.0, np.inf], [-np.inf, 5.0], [np.inf, np.inf]]),
-        axes=[1],
-        skips_nan=False,
-    )
+    yield call("median", np.array([[1.0, np.inf], [-np.inf, 5.0], [np.inf, np.inf]]), axes=[1], skips_nan=False)
     for skips_nan in [False, True]:
         yield call("median", x, axes=[0, 2], skips_nan=skips_nan)
         yield call("quantiles", x, at=[0.3], axes=[-1], skips_nan=skips_nan)
     for which in range(2):
         yield call("histogram", within(-3, 8, "float64", 50), bins=7, part=which)
-        yield call(
-            "histogram",
-            plain("int16", 6, 6),
-            plain("float64", 6, 6),
-            bins=4,
-            part=which,
-        )
+        yield call("histogram", plain("int16", 6, 6), plain("float64", 6, 6), bins=4, part=which)
     for dtype in INTEGERS:
         yield call("bincount", np.abs(plain(dtype, 5, 6)), bins=12)
     yield call("bincount", np.abs(plain("int32", 30)), plain("float64", 30), bins=10)
     labels = [2, 0, 1, 0, 2, 2, 1, 0]
     for fold in ["Sum", "Mean", "Max", {"Var": {"correction": 0}}]:
-        yield call(
-            "group_reduce",
-            plain("float64", 8, 3),
-            labels=labels,
-            groups=3,
-            axis=0,
-            fold=fold,
-        )
-        yield call(
-            "group_reduce",
-            plain("int32", 3, 8),
-            labels=labels,
-            groups=3,
-            axis=1,
-            fold=fold,
-        )
+        yield call("group_reduce", plain("float64", 8, 3), labels=labels, groups=3, axis=0, fold=fold)
+        yield call("group_reduce", plain("int32", 3, 8), labels=labels, groups=3, axis=1, fold=fold)
     yield call("cov", within(-2, 2, "float64", 4, 9), correction=1)
     yield call("cov", plain("int16", 3, 7), correction=0)
     yield call("corrcoef", within(-2, 2, "float64", 3, 12))
@@ -685,22 +516,10 @@ def products():
         ((2, 1, 3, 4), (5, 4, 3)),
         ((3, 0), (0, 2)),
     ]:
-        yield call(
-            "matmul", within(-1, 1, "float64", *one), within(-1, 1, "float64", *other)
-        )
-    yield call(
-        "matmul",
-        call("t", within(-1, 1, "float32", 30, 20)),
-        within(-1, 1, "float32", 30, 25),
-    )
+        yield call("matmul", within(-1, 1, "float64", *one), within(-1, 1, "float64", *other))
+    yield call("matmul", call("t", within(-1, 1, "float32", 30, 20)), within(-1, 1, "float32", 30, 25))
     yield call("dot", plain("int32", 2, 3, 4), plain("int32", 5, 4, 2))
-    yield call(
-        "tensordot",
-        plain("float64", 3, 4, 5),
-        plain("float64", 5, 3, 2),
-        axes=[0, 2],
-        others=[1, 0],
-    )
+    yield call("tensordot", plain("float64", 3, 4, 5), plain("float64", 5, 3, 2), axes=[0, 2], others=[1, 0])
     for subscripts, *shapes in [
         ("ij,jk->ik", (3, 4), (4, 2)),
         ("ii->i", (4, 4)),
@@ -709,11 +528,7 @@ def products():
         ("...i,i", (2, 3, 4), (4,)),
         ("ij,ij->j", (3, 4), (3, 4)),
     ]:
-        yield call(
-            "einsum",
-            *(plain("int64", *shape) for shape in shapes),
-            subscripts=subscripts,
-        )
+        yield call("einsum", *(plain("int64", *shape) for shape in shapes), subscripts=subscripts)
     yield call("outer", plain("float32", 2, 3), plain("float32", 4))
     yield call("vecdot", plain("complex128", 3, 4), plain("complex128", 4), axis=-1)
     yield call("kron", plain("int8", 2, 3), plain("int8", 2))
@@ -766,22 +581,10 @@ def distributions():
         ("binomial", 500, 0.6),
         ("geometric", 0.2),
     ]:
-        numbers = call(
-            "random",
-            distribution=distribution,
-            parameters=parameters,
-            seed=7,
-            len=20_000,
-        )
+        numbers = call("random", distribution=distribution, parameters=parameters, seed=7, len=20_000)
         limits = np.quantile(evaluate(numbers, []), [0.03, 0.25, 0.5, 0.75, 0.97])
         is_whole = distribution in ("integers", "poisson", "binomial", "geometric")
-        yield folded(
-            elementwise(
-                "Le", numbers, limits.astype(np.int64 if is_whole else np.float64)
-            ),
-            "Mean",
-            [0],
-        )
+        yield folded(elementwise("Le", numbers, limits.astype(np.int64 if is_whole else np.float64)), "Mean", [0])
     yield call("sort", call("permutation", len=50, seed=3), axis=0, is_descending=False)
 
 
@@ -789,24 +592,18 @@ def matrices():
     def regular(dtype, *shape):
         """Well-conditioned square matrices that need pivoting."""
         side = shape[-1]
-        return within(-1, 1, dtype, *shape) + (2 * side * np.eye(side)[::-1]).astype(
-            dtype
-        )
+        return within(-1, 1, dtype, *shape) + (2 * side * np.eye(side)[::-1]).astype(dtype)
 
     for dtype in FLOATS + COMPLEX:
         for shape in [(6, 6), (1, 1), (2, 3, 3)]:
             x = regular(dtype, *shape)
-            yield call(
-                "linalg", x, within(-1, 1, dtype, *shape[:-1], 2), function="solve"
-            )
+            yield call("linalg", x, within(-1, 1, dtype, *shape[:-1], 2), function="solve")
             yield call("linalg", x, function="inv")
             yield call("linalg", x, function="det")
             positive = x @ np.conj(np.matrix_transpose(x))
             yield call("linalg", positive, function="cholesky")
             yield call("linalg", positive, function="eigvalsh")
-        yield call(
-            "linalg", regular(dtype, 5, 5), within(-1, 1, dtype, 5), function="solve"
-        )
+        yield call("linalg", regular(dtype, 5, 5), within(-1, 1, dtype, 5), function="solve")
         for shape in [(9, 4), (3, 7), (2, 5, 3)]:
             yield call("linalg", within(-1, 1, dtype, *shape), function="svdvals")
             yield call("linalg", within(-1, 1, dtype, *shape), function="pinv")
@@ -814,20 +611,11 @@ def matrices():
 
 def transforms():
     for (shape, axis), (real, complex_) in itertools.product(
-        [((16,), 0), ((7, 3), 0), ((2, 13), -1), ((3, 6, 2), 1)],
-        zip(FLOATS, COMPLEX, strict=False),
+        [((16,), 0), ((7, 3), 0), ((2, 13), -1), ((3, 6, 2), 1)], zip(FLOATS, COMPLEX, strict=False)
     ):
-        functions = [
-            ("fft", real),
-            ("fft", complex_),
-            ("ifft", complex_),
-            ("rfft", real),
-            ("irfft", complex_),
-        ]
+        functions = [("fft", real), ("fft", complex_), ("ifft", complex_), ("rfft", real), ("irfft", complex_)]
         for function, dtype in functions:
-            yield call(
-                "fft", within(-1, 1, dtype, *shape), function=function, axis=axis
-            )
+            yield call("fft", within(-1, 1, dtype, *shape), function=function, axis=axis)
 
 
 def with_inputs(expression, inputs):
@@ -867,25 +655,16 @@ def main():
             expression = with_inputs(expression, inputs)
             result = evaluate(expression, inputs)
             result = result.astype(result.dtype.newbyteorder("="))
-            near = (
-                {"within": np.full(result.shape, SHARE_ERROR)}
-                if topic is distributions
-                else None
-            )
+            near = {"within": np.full(result.shape, SHARE_ERROR)} if topic is distributions else None
             near = near or nearness(expression, inputs, result)
             if near and "within" in near:
                 near = {"within": elements.add(near["within"])}
-            case = {
-                "expression": expression,
-                "inputs": [elements.add(x) for x in inputs],
-            }
+            case = {"expression": expression, "inputs": [elements.add(x) for x in inputs]}
             cases.append(case | {"result": elements.add(result), "near": near})
         print(f"{topic.__name__}: {len(cases)} cases so far")
     path = Path(__file__).with_name("cases.gz")
     with open(path, "wb") as file, gzip.GzipFile("", "wb", 9, file, mtime=0) as packed:
-        packed.write(
-            json.dumps(cases, separators=(",", ":")).encode() + b"\n" + elements.bytes()
-        )
+        packed.write(json.dumps(cases, separators=(",", ":")).encode() + b"\n" + elements.bytes())
     print(f"{path}: {path.stat().st_size} bytes")
 
 

@@ -76,7 +76,7 @@ pub(crate) fn all_indices(shape: &[usize]) -> Vec<Dims> {
     (0..count).map(index).collect()
 }
 
-/// The elements in the order of their indices, one by one.
+/// The elements in C order, one by one.
 pub(crate) fn scalars(chunk: &Chunk) -> Vec<Scalar> {
     all_indices(chunk.shape()).iter().map(|index| chunk.get(index).unwrap()).collect()
 }

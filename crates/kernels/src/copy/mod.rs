@@ -341,7 +341,7 @@ impl Piece {
         }
         if own.len() != shape.len() || self.to.len() != shape.len() {
             let (own, axes, targets) = (own.len(), shape.len(), self.to.len());
-            let text = format!("a piece with {own} axes and indices along {targets} does not fit a block with {axes}");
+            let text = format!("a piece with {own} axes and {targets} targets does not match a block with {axes} axes");
             return Err(KernelError::Argument(text));
         }
         for (axis, (target, len)) in self.to.iter().zip(shape).enumerate() {

@@ -199,6 +199,6 @@ impl Lanes {
 fn check_one_dimensional(chunk: &Chunk) -> Result<(), KernelError> {
     match chunk.shape() {
         [_] => Ok(()),
-        shape => Err(KernelError::Argument(format!("sorted elements have one axis, not the shape {shape:?}"))),
+        shape => Err(KernelError::Argument(format!("sorted input must be one-dimensional, not of shape {shape:?}"))),
     }
 }

@@ -90,7 +90,7 @@ impl BlockReduction {
     /// Begins a reduction of elements of type `dtype` to `len` results.
     ///
     /// # Errors
-    /// If the reduction does not take the type.
+    /// If the reduction does not support the type.
     pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<BlockReduction, KernelError> {
         reduction.result(dtype)?;
         let wide = accumulator_dtype(reduction.fold, dtype);
@@ -200,7 +200,7 @@ fn transpose<'a>(dtype: DType, values: &[u8], span: &TileSpan, out: &'a mut Regi
 /// # Errors
 /// If there are none, or one belongs to another reduction or shape.
 pub(super) fn merge(reduction: Reduction, partials: &[&Partial]) -> Result<Partial, KernelError> {
-    const MISMATCH: KernelError = KernelError::Program("partial results do not belong together");
+    const MISMATCH: KernelError = KernelError::Program("partial results have different shapes or reductions");
     let first = partials.first().and_then(|partial| partial.0.first()).ok_or(MISMATCH)?;
     let mut states = new_accumulators(reduction, first.dtype(), first.len(), true)?;
     for partial in partials {

@@ -6,7 +6,7 @@ use crate::copy::take;
 use crate::ops::Prefetcher;
 use crate::{Chunk, Dims, KernelError, Region};
 
-/// The elements that are folded at once.
+/// The elements that are reduced at once.
 const TILE: usize = 512;
 
 /// Reduces each group of elements with the same label. `labels` has one label in `0..groups` per index along `axis`;

@@ -57,7 +57,7 @@ pub enum Fold {
 /// An aggregate function and its NaN policy.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reduction {
-    /// The fold.
+    /// The aggregate function.
     pub fold: Fold,
     /// True if NaN is skipped. Otherwise NaN propagates.
     pub skips_nan: bool,
@@ -96,7 +96,7 @@ impl Reduction {
     /// The type of the result for elements of type `dtype`.
     ///
     /// # Errors
-    /// If the reduction does not take the type.
+    /// If the reduction does not support the type.
     pub fn result(self, dtype: DType) -> Result<DType, KernelError> {
         let kind = dtype.kind();
         match self.fold {

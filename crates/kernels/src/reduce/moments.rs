@@ -30,7 +30,7 @@ pub(super) struct Moments<const PARTS: usize, const SKIPS_NAN: bool> {
 struct RowSums {
     /// The number of rows.
     len: usize,
-    /// The number of elements of each column, if NaN is left out.
+    /// The number of elements of each column, if NaN is ignored.
     counts: Vec<f64>,
     origins: Vec<f64>,
     sums: Vec<f64>,

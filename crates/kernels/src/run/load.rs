@@ -21,7 +21,7 @@ impl<'a> Inputs<'a> {
         operands: &'a [Operand],
     ) -> Result<(Inputs<'a>, Vec<StridedLayout>), KernelError> {
         if dtypes.len() != operands.len() {
-            return Err(KernelError::Program("it has other inputs than operands"));
+            return Err(KernelError::Program("the numbers of inputs and operands differ"));
         }
         if shape.iter().try_fold(1_usize, |len, axis| len.checked_mul(*axis)).is_none() {
             return Err(KernelError::Argument(format!("a block of shape {shape:?} does not fit into memory")));
@@ -137,7 +137,7 @@ impl<'a> Input<'a> {
                     StridedLayout { start: source.start as i64, steps: source.steps.iter().copied().collect() };
                 (InputSource::Random(source), layout)
             }
-            Operand::Random(_) => return Err(KernelError::Program("random numbers have other axes than their run")),
+            Operand::Random(_) => return Err(KernelError::Program("a random operand has the wrong number of axes")),
         };
         let input = Input {
             source,

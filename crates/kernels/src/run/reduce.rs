@@ -24,7 +24,7 @@ impl Kernel {
         region: &Region,
     ) -> Result<Vec<Partial>, KernelError> {
         if [axes.len(), region.starts.len(), region.shape.len()] != [shape.len(); 3] {
-            return Err(KernelError::Program("a reduction has other axes than its elements"));
+            return Err(KernelError::Program("a reduction has the wrong number of axes"));
         }
         if reductions.len() != self.steps.outputs.len() {
             return Err(KernelError::Program("not every output has one reduction"));
@@ -125,7 +125,7 @@ fn results_layout(shape: &[usize], axes: &[bool], order: &[usize]) -> (StridedLa
 /// # Errors
 /// If the block is out of bounds, or the indices overflow.
 fn indices_layout(shape: &[usize], axes: &[bool], region: &Region) -> Result<StridedLayout, KernelError> {
-    const OUTSIDE: KernelError = KernelError::Program("a block lies outside of its array");
+    const OUTSIDE: KernelError = KernelError::Program("a block is out of bounds");
     let mut layout = StridedLayout::flat(axes.len());
     let mut step = 1_i64;
     for axis in (0..axes.len()).rev().filter(|axis| axes[*axis]) {

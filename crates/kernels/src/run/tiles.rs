@@ -106,7 +106,7 @@ impl IterationSpace {
         let tiling = Tiling { row_axis: last - 1, panel_rows: rows, rows, cols: if is_short { cols } else { even } };
         let folds = |axis: usize| folded.is_some_and(|layout| self.layouts[layout].steps[axis] == 0);
         if folded.is_some() && !folds(last) {
-            // The rows of a panel are folded into the same results, which stay in the cache.
+            // The rows of a panel are reduced into the same results, which stay in the cache.
             let row_axis = (0..last).rev().find(|axis| folds(*axis)).unwrap_or(last - 1);
             return Tiling { row_axis, panel_rows: rows.max(FOLDED_ROWS), ..tiling };
         }

@@ -163,7 +163,7 @@ fn scan_with<T: Element>(
     let mut first: Dims = shape.into();
     first[axis] = 1;
     if let Some(wrong) = before.as_ref().filter(|before| before.shape() != first.as_slice()) {
-        let text = format!("results before a block have the shape {first:?}, not {:?}", wrong.shape());
+        let text = format!("the carry of a scan must have the shape {first:?}, not {:?}", wrong.shape());
         return Err(KernelError::Argument(text));
     }
     let before = before.as_ref().map(contiguous_slice::<T>).transpose()?;

@@ -18,7 +18,7 @@ pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError
     let _editing = EDITING.lock();
     let mut members = vec![array];
     let folders = array.rmatch_indices('/').map(|(at, _)| &array[..at]);
-    // The user need not have access to the folder above a store.
+    // The user need not have access to the directory above a store.
     for group in
         folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == ZarrNode::Group(version)))
     {

@@ -18,7 +18,7 @@ use crate::formats::zarr::options::ZarrVersion;
 
 /// The parent groups of an array: its ancestor directories, starting at the first whose name ends in `.zarr`.
 fn groups_above(target: &str) -> Vec<&str> {
-    // In a URL the host is not a folder.
+    // In a URL the host is not a directory.
     let begin = if is_url(target) { target.match_indices('/').nth(2).map_or(target.len(), |(at, _)| at) } else { 0 };
     let folders = target.match_indices('/').filter(|(at, _)| *at > begin).map(|(at, _)| &target[..at]);
     folders.skip_while(|folder| !folder.ends_with(".zarr")).collect()
@@ -56,7 +56,7 @@ pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Resu
                 return Ok(true);
             }
             if is_partial_array {
-                "there is a part of an array: set overwrite to replace it, or choose another path"
+                "there is an incomplete array: set overwrite to replace it, or choose another path"
             } else {
                 "there are other files: choose another path"
             }
@@ -65,7 +65,7 @@ pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Resu
     Err(file_error(target, problem))
 }
 
-/// True for the names of chunks, and of folders of them.
+/// True for the names of chunks, and of directories of them.
 fn is_chunk(name: &str) -> bool {
     let name = name.trim_end_matches('/');
     name == "c" || !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')

@@ -35,9 +35,9 @@ use crate::node::NodeKind;
 use crate::sizes::auto_grid_aligned;
 
 impl<T: Element> Array<T> {
-    /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as make a block. Missing chunks have the
-    /// array's fill value. The elements are the stored ones: [`from_zarr_with`](Array::from_zarr_with) decodes those that
-    /// xarray has masked or scaled.
+    /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as fit into a block. Missing chunks have
+    /// the array's fill value. The elements are the stored ones: [`from_zarr_with`](Array::from_zarr_with) decodes
+    /// those that xarray has masked or scaled.
     ///
     /// Each worker must have the array under this path, which starts from the client's working directory if it is
     /// relative. URLs are described at [`files`](crate::files). An array in a group is named by its path in the group,
@@ -169,7 +169,7 @@ async fn open_on_worker(cluster: &Cluster, path: &str) -> Result<(ZarrSource, Di
     }
 }
 
-/// The path or URL of an array's folder, without a slash at the end.
+/// The path or URL of an array's directory, without a slash at the end.
 fn root_of(path: &str) -> String {
     let root = if is_url(path) { path.to_owned() } else { absolute(path) };
     root.trim_end_matches('/').to_owned()

@@ -217,7 +217,7 @@ fn align_to_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
 /// Writes the chunks of a new array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ChunkWriter {
-    /// The folder or URL that gets the chunks.
+    /// The directory or URL that gets the chunks.
     root: String,
     /// The array's metadata, without attributes.
     metadata: String,

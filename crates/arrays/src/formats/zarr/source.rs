@@ -104,7 +104,7 @@ impl ZarrSource {
         let read = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &single_threaded_options());
         let read = read.and_then(|bytes| Ok(bytes.into_fixed()?));
         let last = store.last();
-        // If the array was deleted, its chunks must not be mistaken for missing ones.
+        // If the array was deleted, its chunks must not be errorn for missing ones.
         if read.is_err() || store.has_missing_files() || !is_url(&self.root) {
             self.check()?;
         }

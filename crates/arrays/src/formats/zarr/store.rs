@@ -156,7 +156,7 @@ impl WritableStorageTraits for Store {
         let path = self.path(key);
         // The temporary directory is removed when the write ends, and must not be recreated.
         if !is_url(&self.root) && !Path::new(&self.root).is_dir() {
-            return Err(StorageError::Other("the write of the array has ended".to_owned()));
+            return Err(StorageError::Other("the write was aborted".to_owned()));
         }
         blobs::write(&path, value).map_err(storage_error)
     }

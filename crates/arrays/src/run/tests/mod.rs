@@ -400,7 +400,7 @@ fn a_plan_of_a_million_blocks_is_small() {
     let sum = reduced(&ones, Fold::Sum, &[true]);
     let plan = plan(&[&sum], &|_| None, CONFIG).unwrap();
     let tasks: Vec<usize> = (0..plan.steps.len()).map(|step| plan.tasks(step)).collect();
-    // A task folds 32 MiB, which are four blocks.
+    // A task reduces 32 MiB, which are four blocks.
     assert_eq!(tasks, [1 << 18, 1 << 12, 1 << 6, 1]);
     assert_eq!(plan.needs(3, 0).len(), 64);
 }

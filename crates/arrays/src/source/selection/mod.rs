@@ -248,7 +248,7 @@ impl AxisSelection {
         blocks.map(part).collect()
     }
 
-    /// Each run as a part of its own.
+    /// Each run as a separate part.
     pub(super) fn by_run(&self) -> Parts {
         let mut position = 0;
         let part = |(number, run): (usize, &Steps)| {
