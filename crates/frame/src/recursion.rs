@@ -24,8 +24,8 @@ use crate::sql::syntax_tree::{Rewriter, visit};
 /// The maximum nesting depth of a statement's expressions, and of its operators.
 pub(crate) const LEVELS_MAX: usize = 1_000;
 
-/// The largest number of operators in a plan. A view or CTE counts once for each use, so that a short statement can have
-/// very many.
+/// The largest number of operators in a plan. A view or CTE counts once for each use, so that a short statement can
+/// have very many.
 const OPERATORS_MAX: usize = 200_000;
 
 /// The largest number of operators and operands in one chain.

@@ -1,6 +1,6 @@
-//! Shuffle data: the record batches that one stage passes to the next. They stay decoded on their own node, and travel to
-//! other nodes as Arrow IPC. Outputs that are large for the worker's memory are spilled immediately, and are read back
-//! one batch at a time.
+//! Shuffle data: the record batches that one stage passes to the next. They stay decoded on their own node, and travel
+//! to other nodes as Arrow IPC. Outputs that are large for the worker's memory are spilled immediately, and are read
+//! back one batch at a time.
 
 mod flat;
 #[cfg(any(test, feature = "fuzzing"))]

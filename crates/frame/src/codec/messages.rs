@@ -85,7 +85,8 @@ pub(crate) struct ExchangeNode {
     /// Equivalence classes of expressions.
     #[prost(message, repeated, tag = "8")]
     pub(crate) equal: Vec<ExpressionsNode>,
-    /// Expressions that are constant within each partition. Sorts omit them, so windows need them to verify their order.
+    /// Expressions that are constant within each partition. Sorts omit them, so windows need them to verify their
+    /// order.
     #[prost(message, optional, tag = "9")]
     pub(crate) partition_constants: Option<ExpressionsNode>,
 }

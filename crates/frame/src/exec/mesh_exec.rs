@@ -197,8 +197,8 @@ impl MeshExec {
         &self.whole
     }
 
-    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future waits
-    /// for the stages and logs the skipped rows.
+    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future
+    /// waits for the stages and logs the skipped rows.
     pub(crate) async fn start(
         &self,
         options: &ConfigOptions,
@@ -374,8 +374,8 @@ impl Submission {
         Ok(tasks)
     }
 
-    /// The inputs of a task. If it reads one part of an exchange's outputs, only that part is fetched. A task can select
-    /// only one part index, so exchanges that need another index are fetched in full.
+    /// The inputs of a task. If it reads one part of an exchange's outputs, only that part is fetched. A task can
+    /// select only one part index, so exchanges that need another index are fetched in full.
     fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
         let mut inputs = StageInputs::default();
         let mut parted = Vec::new();

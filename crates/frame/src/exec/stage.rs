@@ -82,9 +82,9 @@ impl FrameNode {
 
 /// Runs one partition of a stage.
 ///
-/// The version of the task is DataFusion's, followed by two digits for our own encoding of plans and batches. Nodes with
-/// another version must not run stages of the same query: they could hash rows to other partitions, and would misread
-/// plans.
+/// The version of the task is DataFusion's, followed by two digits for our own encoding of plans and batches. Nodes
+/// with another version must not run stages of the same query: they could hash rows to other partitions, and would
+/// misread plans.
 #[task(crate = starling_runtime, json = false, version = 55_02_00_03, module = "starling_collections::frame::stage")]
 pub(crate) fn stage(
     call: &StageCall,

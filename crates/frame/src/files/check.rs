@@ -1,7 +1,7 @@
 //! Detects files that changed after a query was planned.
 //!
-//! A plan contains the sizes, byte ranges and statistics of its files. If a file changes, these are stale, and the result
-//! may be silently wrong. So a worker verifies the files before it runs a plan fragment, and again afterwards.
+//! A plan contains the sizes, byte ranges and statistics of its files. If a file changes, these are stale, and the
+//! result may be silently wrong. So a worker verifies the files before it runs a plan fragment, and again afterwards.
 //!
 //! Copies on different nodes may have different times, and the plan has the newest one. A copy that is newer than the
 //! plan has changed. While the plan runs, no file may change at all.

@@ -1,8 +1,9 @@
 //! An `ObjectStore` over the node's own disk that reads on the calling thread.
 //!
-//! `LocalFileSystem` hands each read to a thread pool. A query task has its own thread, and switching threads costs more
-//! than a read from the page cache. A whole file is returned as an open file, which DataFusion reads directly; ranges
-//! are read here. A written file is renamed into place only once it is synced. `LocalFileSystem` does everything else.
+//! `LocalFileSystem` hands each read to a thread pool. A query task has its own thread, and switching threads costs
+//! more than a read from the page cache. A whole file is returned as an open file, which DataFusion reads directly;
+//! ranges are read here. A written file is renamed into place only once it is synced. `LocalFileSystem` does everything
+//! else.
 
 use std::fmt;
 use std::fs::{self, File, Metadata};

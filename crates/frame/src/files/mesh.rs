@@ -4,8 +4,8 @@
 //! plans with the files that will be read, even if the client does not have them. The client reads a file itself if it
 //! has a copy with the same size and time. Otherwise it reads ranges from a worker.
 //!
-//! Listings and lookups are never served from a cache, so each scan sees a table's current files. Their results are kept
-//! for the plan's reads and placement.
+//! Listings and lookups are never served from a cache, so each scan sees a table's current files. Their results are
+//! kept for the plan's reads and placement.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;

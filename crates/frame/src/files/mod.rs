@@ -2,8 +2,8 @@
 //!
 //! - [`registry`] has a node's stores: its disk, web servers, S3, GCS, Azure and HDFS. Each is created from the node's
 //!   environment when a URL first needs it.
-//! - [`MeshFiles`] replaces the client's own disk under `file://`. It looks up paths on the workers, since they read the
-//!   files, and knows the nodes that have a file ([`MeshFiles::placement_of`]).
+//! - [`MeshFiles`] replaces the client's own disk under `file://`. It looks up paths on the workers, since they read
+//!   the files, and knows the nodes that have a file ([`MeshFiles::placement_of`]).
 //! - [`check`] detects, on a worker, the files that changed after planning.
 //!
 //! ```no_run

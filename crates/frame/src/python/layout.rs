@@ -1,7 +1,8 @@
 //! Repartitions a query's outputs into sizes that suit pandas.
 //!
 //! A large output is split only by a criterion that is [stable](super::stability) under recomputation: position, hash,
-//! or [ranges](super::ranges) if it is sorted. Otherwise it is not split. A query can also assign partitions explicitly.
+//! or [ranges](super::ranges) if it is sorted. Otherwise it is not split. A query can also assign partitions
+//! explicitly.
 
 use std::sync::Arc;
 

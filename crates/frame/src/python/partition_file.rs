@@ -25,8 +25,8 @@ use crate::exec::exchange::batches_of;
 use crate::exec::failure::from_client_error;
 use crate::persist::compute_and_store;
 
-/// A column whose dictionary exceeds this falls back to plain encoding. With the default of 1 MiB, most of the time goes
-/// into dictionaries that save nothing.
+/// A column whose dictionary exceeds this falls back to plain encoding. With the default of 1 MiB, most of the time
+/// goes into dictionaries that save nothing.
 const DICTIONARY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

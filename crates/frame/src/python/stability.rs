@@ -1,8 +1,8 @@
 //! Determines which properties of a plan's output survive recomputation, and so how the output may be split.
 //!
 //! An operator under memory pressure emits its rows in a different order. That also changes values such as
-//! `first_value`, `row_number` and float sums. If these chose a row's partition, recomputing a lost output could put the
-//! row in two partitions or in none.
+//! `first_value`, `row_number` and float sums. If these chose a row's partition, recomputing a lost output could put
+//! the row in two partitions or in none.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Guards against cast unwrapping and preimage rewrites that would change the result of a comparison.
 //!
 //! It turns `CAST(x AS t) = c` into `x = c`, in the optimizer and again in each scan, and `extract(year FROM x) = c`
-//! into a range of `x`. That lets statistics skip row groups. But it is wrong if the cast rounds or shifts values, if `c`
-//! has digits that `x` lacks, or if the type of `x` cannot hold the range.
+//! into a range of `x`. That lets statistics skip row groups. But it is wrong if the cast rounds or shifts values, if
+//! `c` has digits that `x` lacks, or if the type of `x` cannot hold the range.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{ScalarValue, plan_err};

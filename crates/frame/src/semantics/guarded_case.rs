@@ -4,8 +4,8 @@
 //! both terms on all rows. It does not simplify the equivalent `CASE true WHEN k <> 0 THEN ...`, so this rule rewrites
 //! to that form. `coalesce` and similar functions are expanded to `CASE` first.
 //!
-//! DataFusion also evaluates an aggregate's argument on rows that its `FILTER` drops, so the argument is wrapped in such
-//! a `CASE`. And it evaluates the one-sided parts of a join filter on all rows of that side.
+//! DataFusion also evaluates an aggregate's argument on rows that its `FILTER` drops, so the argument is wrapped in
+//! such a `CASE`. And it evaluates the one-sided parts of a join filter on all rows of that side.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Preserves the NULL semantics of `IN` lists.
 //!
-//! DataFusion merges two lists for the same value as if they were sets of constants: `k NOT IN (1, 2) OR k NOT IN (3, 4)`
-//! becomes true, also where `k` is NULL, and a NULL or a column in a list is an element that equals no other. It takes
-//! `k = 1 OR k = 2` for a list too. It does not look into a `CASE` or `IS TRUE`.
+//! DataFusion merges two lists for the same value as if they were sets of constants:
+//! `k NOT IN (1, 2) OR k NOT IN (3, 4)` becomes true, also where `k` is NULL, and a NULL or a column in a list is an
+//! element that equals no other. It takes `k = 1 OR k = 2` for a list too. It does not look into a `CASE` or `IS TRUE`.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,7 @@
 //! Guards against limit pushdown that would change the result.
 //!
-//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has a top-k aggregate, which loses a NaN or panics on it. It is also
-//! chosen below a window function, which needs all groups, and for a sort key that merely shares the name of the
+//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has a top-k aggregate, which loses a NaN or panics on it. It is
+//! also chosen below a window function, which needs all groups, and for a sort key that merely shares the name of the
 //! aggregate's column, as in `SELECT -k AS k`. In these cases the regular aggregate and a sort are used instead.
 //!
 //! DataFusion also pushes limits below windows, but does not add up the lookahead of several windows.

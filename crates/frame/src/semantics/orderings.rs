@@ -33,8 +33,8 @@ use super::output_columns;
 use crate::codec::converter::window_exprs;
 use crate::recursion;
 
-/// Hides the inputs from which an operator would infer a wrong order. This rule runs just before sort enforcement, after
-/// join selection and filter pushdown.
+/// Hides the inputs from which an operator would infer a wrong order. This rule runs just before sort enforcement,
+/// after join selection and filter pushdown.
 #[derive(Debug)]
 pub(crate) struct SoundOrderings;
 

@@ -58,8 +58,8 @@ struct CteUses {
 }
 
 struct CteScope {
-    /// The names of the query's CTEs that are not fully visited yet, in reverse order. They are visited before its other
-    /// subqueries. `None` for a CTE that is `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
+    /// The names of the query's CTEs that are not fully visited yet, in reverse order. They are visited before its
+    /// other subqueries. `None` for a CTE that is `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
     pending: Vec<Option<String>>,
     /// The visited CTEs, with their indices in `reads`.
     defined: HashMap<String, usize>,

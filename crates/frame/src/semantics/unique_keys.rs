@@ -20,8 +20,8 @@ use crate::sql::syntax_tree::Rewriter;
 pub(super) const KEY_DEPENDENT_RULES: [&str; 4] =
     ["replace_distinct_aggregate", "eliminate_join", "eliminate_duplicated_expr", "optimize_projections"];
 
-/// Removes the wrong keys from a plan's schemas. A node gets them back whenever it is rebuilt, so this rule comes before
-/// each of the [`KEY_DEPENDENT_RULES`].
+/// Removes the wrong keys from a plan's schemas. A node gets them back whenever it is rebuilt, so this rule comes
+/// before each of the [`KEY_DEPENDENT_RULES`].
 #[derive(Debug)]
 pub(super) struct SoundUniqueKeys;
 

@@ -16,8 +16,8 @@ const OPTION: &str = "format.escape_formulas";
 /// The characters with which a formula can begin, also after spaces.
 const FORMULA_STARTS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
 
-/// Returns the frame with `'` before each string and column name that a spreadsheet would take for a formula: those that
-/// begin with `=`, `+`, `-`, `@`, a tab or a line break, also after spaces. Numbers stay as they are.
+/// Returns the frame with `'` before each string and column name that a spreadsheet would take for a formula: those
+/// that begin with `=`, `+`, `-`, `@`, a tab or a line break, also after spaces. Numbers stay as they are.
 ///
 /// # Errors
 /// Two columns would get the same name.

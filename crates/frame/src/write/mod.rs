@@ -1,9 +1,9 @@
-//! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in each
-//! partition directory, written by the task that computes it. A write that fails leaves no files.
+//! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in
+//! each partition directory, written by the task that computes it. A write that fails leaves no files.
 //!
 //! On a node's disk the files have hidden temporary names until all are complete. [`starling_files::drafts`] then
-//! renames all of them, or none. In an object store a file appears only when it is complete, so tasks write it under its
-//! final name, and a failure deletes it. Without a shared disk, each node keeps the files that it wrote.
+//! renames all of them, or none. In an object store a file appears only when it is complete, so tasks write it under
+//! its final name, and a failure deletes it. Without a shared disk, each node keeps the files that it wrote.
 //!
 //! [`WriteFilesExec`] is the worker side, a node of a stage's plan. The client side is in [`exec`].
 
@@ -233,8 +233,8 @@ fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
     CsvWriterOptions { writer_options: builder, ..options.clone() }
 }
 
-/// Writes the files of each partition. It returns a row for each file: the number of written rows, the file's path if it
-/// has no final name yet, the node, and the partition directory.
+/// Writes the files of each partition. It returns a row for each file: the number of written rows, the file's path if
+/// it has no final name yet, the node, and the partition directory.
 #[derive(Debug)]
 pub(crate) struct WriteFilesExec {
     input: Arc<dyn ExecutionPlan>,

@@ -299,7 +299,7 @@ async fn objects() -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_a_store_have_their_names_at_once_and_none_is_left_of_a_query_that_fails() {
+async fn objects_get_their_final_names_directly_and_a_failed_query_leaves_none() {
     let fixture = Fixture::new().await;
     for node in &fixture.cluster.nodes()[1..] {
         let call = add_store::task("s3://in-memory".to_owned()).workers([node.id().hex()]);

@@ -85,7 +85,8 @@ impl ResultGrowth {
     }
 }
 
-/// Counts the matches only if the result could be large and much larger than the string, since that takes two more calls.
+/// Counts the matches only if the result could be large and much larger than the string, since that takes two more
+/// calls.
 fn replaced_bytes(
     function: &ScalarUDF,
     call: &ScalarFunctionArgs,

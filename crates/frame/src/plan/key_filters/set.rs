@@ -35,8 +35,8 @@ pub(crate) struct KeySet {
     min_key: i64,
     /// Less than `min_key` if the set is empty.
     max_key: i64,
-    /// True for a bitmap, in which bit `n` represents `min_key + n`. Its last bit is 0, and represents all values outside
-    /// the range.
+    /// True for a bitmap, in which bit `n` represents `min_key + n`. Its last bit is 0, and represents all values
+    /// outside the range.
     is_exact: bool,
     /// Never empty. For a Bloom filter the length is a power of two.
     words: Vec<u64>,

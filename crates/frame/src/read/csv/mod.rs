@@ -4,10 +4,10 @@
 //! (`type_inference`, `value_types`). It warns about probable misreadings (`warnings`), and plans [`CsvScanExec`]s.
 //!
 //! A first pass (`boundaries`) finds record boundaries in parallel, as for bags, and checks that a file's quotes are
-//! consistent. The ranges between them are distributed evenly to partitions (`partitioning`). The second pass (`source`,
-//! `reader`) parses the ranges into Arrow columns (`columns`). Its results equal those of DataFusion's own reader with
-//! `newlines_in_values`, or are errors with file and line. The exception is an empty line in a single-column file,
-//! which is a NULL, as databases write it.
+//! consistent. The ranges between them are distributed evenly to partitions (`partitioning`). The second pass
+//! (`source`, `reader`) parses the ranges into Arrow columns (`columns`). Its results equal those of DataFusion's own
+//! reader with `newlines_in_values`, or are errors with file and line. The exception is an empty line in a
+//! single-column file, which is a NULL, as databases write it.
 
 mod boundaries;
 pub(crate) mod columns;

@@ -1,7 +1,7 @@
 //! Parses the bytes of a range into Arrow batches.
 //!
-//! The caller fills [`BatchReader::buffer_space`] and polls for the next batch. Only projected fields are copied from that
-//! buffer into columns. This module does no I/O.
+//! The caller fills [`BatchReader::buffer_space`] and polls for the next batch. Only projected fields are copied from
+//! that buffer into columns. This module does no I/O.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -81,8 +81,8 @@ impl fmt::Debug for CsvTable {
 }
 
 impl CsvTable {
-    /// Creates a table over the files at these paths, directories, patterns or URLs. Workers find local files and sample
-    /// them. Split points are computed on the first scan.
+    /// Creates a table over the files at these paths, directories, patterns or URLs. Workers find local files and
+    /// sample them. Split points are computed on the first scan.
     ///
     /// # Errors
     /// [`FrameError::Csv`] if there are no files, or their columns cannot be combined.

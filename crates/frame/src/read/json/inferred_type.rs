@@ -22,7 +22,8 @@ const DEPTH_MAX: usize = 32;
 /// The largest number of keys of an object. If there are more, the keys are probably data, and the object becomes text.
 pub(super) const KEYS_MAX: usize = 10_000;
 
-/// The common type of the values at one JSON path. List items, and the values of each object key, have their own shapes.
+/// The common type of the values at one JSON path. List items, and the values of each object key, have their own
+/// shapes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) enum JsonShape {
     /// No values but NULLs.

@@ -43,7 +43,7 @@ impl WindowValues {
         self.indices.as_ref().filter(|_| self.is_dictionary_encoded).map(|keys| (keys, self.values.len()))
     }
 
-    /// The dictionary that the [`keys`](Cells::keys) index.
+    /// The dictionary that the [`keys`](WindowValues::keys) index.
     pub(super) fn dictionary(&self) -> ArrayRef {
         convert_integers(Arc::clone(&self.values), &self.data_type)
     }

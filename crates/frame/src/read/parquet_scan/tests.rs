@@ -194,7 +194,7 @@ async fn row_groups_are_dropped_by_their_statistics_and_by_the_filter_of_a_sort(
 }
 
 #[tokio::test]
-async fn damaged_pages_give_what_datafusion_makes_of_them() {
+async fn corrupt_pages_give_the_same_result_as_datafusion() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let table = Table::of(&[usual_rows().project(&[9, 11]).unwrap()], small_pages()).await;
     let path = table.folder.path().join("0.parquet");

@@ -1,7 +1,9 @@
-//! File listing. One set of rules applies to disks and object stores, to all formats, and to every way to create a table.
+//! File listing. One set of rules applies to disks and object stores, to all formats, and to every way to create a
+//! table.
 //!
 //! A directory contains the files in and below it. A glob selects the files that it matches, and those below the
-//! directories that it matches. Hidden names are skipped at every depth, unless the glob spells out their first character.
+//! directories that it matches. Hidden names are skipped at every depth, unless the glob spells out their first
+//! character.
 
 use std::collections::BTreeSet;
 

@@ -28,8 +28,8 @@ pub(super) fn url_of(location: &str) -> Result<ListingTableUrl, TableError> {
     with_glob(local_url(if folder.is_empty() { "./" } else { folder }, location)?.as_str(), glob, location)
 }
 
-/// The URLs of a location, at least one. A glob is matched on this machine, which is quicker than a listing of all that is
-/// below it.
+/// The URLs of a location, at least one. A glob is matched on this machine, which is quicker than a listing of all that
+/// is below it.
 pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError> {
     if !is_local_glob(location) {
         return Ok(vec![url_of(location)?]);

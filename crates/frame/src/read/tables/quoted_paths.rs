@@ -62,7 +62,8 @@ impl QuotedPaths {
         }
     }
 
-    /// A copy of the state with the paths registered as tables; `None` if there are none. Existing tables take precedence.
+    /// A copy of the state with the paths registered as tables; `None` if there are none. Existing tables take
+    /// precedence.
     pub(crate) async fn open(self, state: &SessionState) -> Result<Option<Box<SessionState>>> {
         let cluster = state.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
         let Some(cluster) = cluster else { return Ok(None) };

@@ -115,7 +115,8 @@ fn unmark(expr: &mut ast::Expr) {
     }
 }
 
-/// The keys of a statement's joins that were planned so far. Each is a list of columns, of which the first has the value.
+/// The keys of a statement's joins that were planned so far. Each is a list of columns, of which the first has the
+/// value.
 #[derive(Debug, Default)]
 pub(super) struct BareKeys(Mutex<HashSet<Vec<Column>>>);
 

@@ -1,7 +1,8 @@
 //! Coalesces the key columns of `USING` and `NATURAL` outer joins.
 //!
-//! DataFusion keeps the keys of both sides. It resolves a bare `id` to the first of them, and `*` to the one whose table
-//! sorts first. An outer join may have NULL in either. So the join gets one more column, which is first in both orders:
+//! DataFusion keeps the keys of both sides. It resolves a bare `id` to the first of them, and `*` to the one whose
+//! table sorts first. An outer join may have NULL in either. So the join gets one more column, which is first in both
+//! orders:
 //!
 //! ```text
 //!  a FULL JOIN b USING (id)   ->   "(a, b)".id = coalesce(a.id, b.id),  a.id, a.x,  b.id, b.y
