@@ -96,7 +96,8 @@ impl Closure {
         let (payload, blocks) = arguments.map_err(|error| locate_error(error, &context))?;
         let task = Tasks::linked().get(self.function.kind).ok_or_else(|| FailureCause::Error {
             message: format!(
-                "{context}: the closure is not in the worker's binary: start the worker from the program that submits it"
+                "{context}: the closure is not in the worker's binary: start the worker from the program that \
+                 submits it"
             ),
             sources: Vec::new(),
         })?;

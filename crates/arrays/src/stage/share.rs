@@ -98,8 +98,8 @@ struct NodeCost {
 }
 
 impl NodeRoles {
-    /// Decides for `roots` and all their inputs. `is_materialized` identifies the nodes that the cluster already has, and
-    /// `cache_bytes` is the memory budget for materializing others.
+    /// Decides for `roots` and all their inputs. `is_materialized` identifies the nodes that the cluster already has,
+    /// and `cache_bytes` is the memory budget for materializing others.
     pub(crate) fn of(
         roots: &[&Arc<Node>],
         is_materialized: &dyn Fn(&Arc<Node>) -> bool,

@@ -35,7 +35,8 @@ pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), Kernel
                 return Err(KernelError::Argument(text));
             }
             let (values, counts) = (values.to_contiguous(), counts.to_contiguous());
-            entries.extend(contiguous_slice::<T>(&values)?.iter().copied().zip(contiguous_slice::<i64>(&counts)?.iter().copied()));
+            let (values, counts) = (contiguous_slice::<T>(&values)?, contiguous_slice::<i64>(&counts)?);
+            entries.extend(values.iter().copied().zip(counts.iter().copied()));
         }
         // The stable sort exploits that each part is already sorted.
         entries.sort_by_key(|(value, _)| <T as SortKey>::key(*value));

@@ -32,7 +32,7 @@ pub(super) trait Accumulator {
     /// Reduces each row into one state, and prefetches.
     fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan);
 
-    /// Accumulates rows into the states of their columns. Call [`flush_rows`](Accumulator::flush_rows) after a run of rows.
+    /// Accumulates rows into per-column states. Call [`flush_rows`](Accumulator::flush_rows) after a run of rows.
     fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan);
 
     /// Merges the buffered rows into the `cols` states that start at `at`.
