@@ -1,7 +1,7 @@
 //! Distributed n-dimensional arrays, divided into blocks like `dask.array`.
 //!
-//! An [`Array`] is lazy: its methods only describe a computation. A method that computes, such as `compute`, submits the
-//! tasks and waits for them.
+//! An [`Array`] is lazy: its methods only describe a computation. A method that computes, such as `compute`, submits
+//! the tasks and waits for them.
 //!
 //! Chains of elementwise operations, and a reduction that follows them, are fused: a task reads each block once, a few
 //! hundred elements at a time.

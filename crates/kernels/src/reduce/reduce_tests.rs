@@ -117,7 +117,8 @@ proptest! {
         let chunk = view(&mut rng, dtype, shape);
         let axes = shape.iter().map(|_| rng.below(3) > 0).collect::<Vec<_>>();
         let kept = shape.iter().zip(&axes).map(|(len, is_folded)| if *is_folded { 1 } else { *len }).collect::<Dims>();
-        let results = all_indices(&kept).into_iter().map(|index| expected(reduction, dtype, &elements(&chunk, &axes, &index)));
+        let results =
+            all_indices(&kept).into_iter().map(|index| expected(reduction, dtype, &elements(&chunk, &axes, &index)));
         let results = results.collect::<Vec<_>>();
 
         let one = partial(&chunk, reduction, &axes, &whole(shape));
@@ -163,7 +164,7 @@ proptest! {
             let elements = members.iter().map(|at| line[*at]).collect::<Vec<_>>();
             let result = expected(reduction, dtype, &elements);
             match reduction.fold {
-                Fold::ArgMin | Fold::ArgMax => result.map(|index| Scalar::new(members[index.get::<i64>() as usize] as i64)),
+                Fold::ArgMin | Fold::ArgMax => result.map(|at| Scalar::new(members[at.get::<i64>() as usize] as i64)),
                 // Empty groups yield NaN, as long as another group has elements.
                 Fold::Min | Fold::Max if dtype.kind() == Kind::Float && labels.iter().any(|label| *label >= 0) => {
                     result.or(Some(Scalar::new(f64::NAN).cast(dtype)))
