@@ -1,4 +1,4 @@
-//! The values that tasks of arrays exchange.
+//! Blocks, the values that array tasks exchange, and their conversion to and from ndarray.
 
 use std::any::Any;
 use std::fmt;
@@ -10,9 +10,9 @@ use starling_kernels::{Chunk, DType, Dims, Element, KernelError};
 use starling_runtime::size;
 use starling_runtime::value::Buffer;
 
-/// The elements of one block, of a type that is known at run time. Its encoding is that of [`Block`].
+/// One block whose dtype is known at run time. It has the same encoding as [`Block`].
 ///
-/// The elements travel beside the message, without a copy. Of a view only its own elements are sent.
+/// The elements are sent out of band, without a copy. For a view, only its own elements are sent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AnyBlock(pub Chunk);
 
@@ -32,10 +32,10 @@ impl<'de> Deserialize<'de> for AnyBlock {
     }
 }
 
-/// The elements of one block, for the closures of [`map_blocks`](crate::Array::map_blocks) and for tasks of your own.
+/// The elements of one block, for the closures of [`map_blocks`](crate::Array::map_blocks) and for your own tasks.
 /// Cloning shares the elements.
 pub struct Block<T> {
-    /// Elements of type `T` that lie one after the other.
+    /// A contiguous chunk of dtype `T`.
     chunk: Chunk,
     element: PhantomData<fn() -> T>,
 }
@@ -72,7 +72,7 @@ impl<T: Element<Stored = T>> Block<T> {
             .unwrap_or_else(|error| unreachable!("a block has as many elements as its shape says: {error}"))
     }
 
-    /// The elements in the order of their indices, the last axis fastest.
+    /// The elements in C order.
     pub fn as_slice(&self) -> &[T] {
         self.chunk.elements::<T>().unwrap_or_default()
     }
@@ -90,7 +90,7 @@ impl<T> fmt::Debug for Block<T> {
     }
 }
 
-/// Takes over the elements. They are copied only if they do not lie in the order of their indices.
+/// Takes ownership of the elements. Copies them only if they are not in C order.
 impl<T: Element, D: Dimension> From<ndarray::Array<T, D>> for Block<T> {
     fn from(array: ndarray::Array<T, D>) -> Block<T> {
         let chunk = chunk_of_array(array)
@@ -113,30 +113,29 @@ impl<'de, T: Element> Deserialize<'de> for Block<T> {
     }
 }
 
-/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their
-/// indices.
+/// Converts an ndarray to a chunk. Copies only if the array is borrowed or not in C order.
 pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     array: ArrayBase<S, D>,
 ) -> Result<Chunk, KernelError> {
     let shape: Dims = array.shape().into();
-    Chunk::new::<T>(&shape, converted(elements(array), T::to_stored))
+    Chunk::new::<T>(&shape, convert_elements(elements(array), T::to_stored))
 }
 
-/// The elements in the order of their indices.
+/// The elements in C order.
 fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -> Vec<T> {
     if !array.is_standard_layout() {
         return array.iter().cloned().collect();
     }
     let count = array.len();
     let (mut elements, start) = array.into_owned().into_raw_vec_and_offset();
-    // The memory may have more elements if the array was cut.
+    // The buffer of a sliced array may hold additional elements.
     elements.drain(..start.unwrap_or_default());
     elements.truncate(count);
     elements
 }
 
-/// The elements as another type. If it is the same one, they are not touched.
-pub(crate) fn converted<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
+/// Converts the elements, or returns the vector untouched if `A` and `B` are the same type.
+pub(crate) fn convert_elements<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
     let mut elements = Some(elements);
     if let Some(same) = (&mut elements as &mut dyn Any).downcast_mut::<Option<Vec<B>>>() {
         return same.take().unwrap_or_default();
@@ -151,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_of_any_type_is_read_as_one_of_its_own_type_and_not_copied() {
+    fn an_any_block_decodes_as_a_typed_block_without_a_copy() {
         let array = ndarray::arr2(&[[1.5, 2.0], [3.0, 4.0]]);
         let block = Block::from(array.clone());
         let encoded = Encoded::of(&AnyBlock(block.chunk().clone())).unwrap();
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn truth_values_come_from_an_ndarray_and_go_back_into_one() {
+    fn booleans_round_trip_through_ndarray() {
         let mask = ndarray::arr2(&[[true, false], [false, false], [true, true]]);
         assert_eq!(Block::from(mask.clone()).to_ndarray(), mask.into_dyn());
     }

@@ -1,7 +1,6 @@
-//! Fused operations over elements at the same index, in the form that is sent to workers.
+//! Programs of fused elementwise operations, in the form that is sent to workers.
 //!
-//! A program is a list of instructions, each of which gives one value that later ones use. Every value has a type of its
-//! own, which follows from the types of the arguments.
+//! A program is a list of instructions in SSA form: each defines one value, whose dtype follows from its arguments.
 
 use std::collections::HashMap;
 
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DType, KernelError, Kind, Scalar};
 
-/// An operation on elements. The arguments have one type, with the exceptions that are named.
+/// An elementwise operation. All arguments have the same dtype, unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Op {
     /// `a + b`; integers wrap around, and `bool`s give the logical or.
@@ -24,7 +23,7 @@ pub enum Op {
     FloorDiv,
     /// The remainder with the sign of `b`. Integers give 0 if `b` is 0.
     Rem,
-    /// `a` to the power of `b`. Integers wrap around; negative exponents of integers give 0, except of 1 and -1.
+    /// `a` to the power of `b`. Integers wrap around; negative exponents of integers give 0, except for 1 and -1.
     Pow,
     /// The smaller value; NaN if one is NaN.
     Min,
@@ -38,11 +37,11 @@ pub enum Op {
     CopySign,
     /// `ln(exp(a) + exp(b))` without overflow.
     LogAddExp,
-    /// The bits or booleans that both have.
+    /// Bitwise or logical and.
     And,
-    /// The bits or booleans that one of them has.
+    /// Bitwise or logical or.
     Or,
-    /// The bits or booleans that only one of them has.
+    /// Bitwise or logical exclusive or.
     Xor,
     /// `a << b`, for integers; 0 if `b` exceeds the bits.
     Shl,
@@ -112,13 +111,13 @@ pub enum Op {
     Ceil,
     /// Rounds towards 0.
     Trunc,
-    /// Rounds to the nearest, halves to even.
+    /// Rounds to the nearest, ties to even.
     Round,
     /// Inverts booleans and bits.
     Not,
-    /// The complex conjugate. Other types stay.
+    /// The complex conjugate; the identity for other types.
     Conj,
-    /// The real part. Other types stay.
+    /// The real part; the identity for other types.
     Real,
     /// The imaginary part; 0 for other types.
     Imag,
@@ -151,7 +150,7 @@ impl Op {
     /// The type of the result for arguments of type `dtype`; for [`Op::Select`] that of the last two.
     ///
     /// # Errors
-    /// If the operation does not take the type.
+    /// If the operation does not support the dtype.
     pub fn result(self, dtype: DType) -> Result<DType, KernelError> {
         use Op::*;
         let kind = dtype.kind();
@@ -201,7 +200,7 @@ pub struct Instr {
     pub args: [Src; 3],
 }
 
-/// Operations over elements at the same index of all inputs.
+/// A sequence of elementwise operations over inputs of one shape.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Program {
     /// The types of the inputs.
@@ -210,20 +209,19 @@ pub struct Program {
     pub constants: Vec<Scalar>,
     /// The instructions in their order.
     pub code: Vec<Instr>,
-    /// The values that the program gives.
+    /// The values that the program returns.
     pub outputs: Vec<Src>,
 }
 
 impl Program {
-    /// The types of the values of all instructions, in their order. Programs come from other nodes, so everything is
-    /// checked.
+    /// Type-checks the program, which may come from another node, and returns the dtype of each instruction.
     ///
     /// # Errors
-    /// If an instruction refers to something that is not there before it, or does not take its arguments.
+    /// If an instruction refers to an undefined value, or does not support the dtypes of its arguments.
     pub fn types(&self) -> Result<Vec<DType>, KernelError> {
         let mut types = Vec::with_capacity(self.code.len());
         for instr in &self.code {
-            types.push(self.typed(&types, instr)?);
+            types.push(self.infer_dtype(&types, instr)?);
         }
         for output in &self.outputs {
             self.dtype_in(&types, *output)?;
@@ -231,7 +229,7 @@ impl Program {
         Ok(types)
     }
 
-    fn typed(&self, types: &[DType], instr: &Instr) -> Result<DType, KernelError> {
+    fn infer_dtype(&self, types: &[DType], instr: &Instr) -> Result<DType, KernelError> {
         let [a, b, c] = instr.args;
         let (a, b, c) = (self.dtype_in(types, a)?, self.dtype_in(types, b)?, self.dtype_in(types, c)?);
         let (dtype, is_alike) = match instr.op.arity() {
@@ -255,7 +253,7 @@ impl Program {
     }
 }
 
-/// Puts a program together. Equal operations are computed once.
+/// Builds a program, with common subexpression elimination.
 #[derive(Debug, Default)]
 pub struct ProgramBuilder {
     program: Program,
@@ -295,10 +293,10 @@ impl ProgramBuilder {
         Ok(constant)
     }
 
-    /// Adds an instruction and returns its value. The number of arguments is that of the operation.
+    /// Adds an instruction and returns its value. `args` must match the operation's arity.
     ///
     /// # Errors
-    /// If the operation does not take the types of the arguments, or there are too many instructions.
+    /// If the operation does not support the types of the arguments, or there are too many instructions.
     pub fn push(&mut self, op: Op, args: &[Src]) -> Result<Src, KernelError> {
         let first = *args.first().ok_or(KernelError::Program("an instruction has no argument"))?;
         let arg = |at: usize| args.get(at).copied().unwrap_or(first);
@@ -306,7 +304,7 @@ impl ProgramBuilder {
         if let Some(known) = self.values.get(&instr) {
             return Ok(*known);
         }
-        let dtype = self.program.typed(&self.types, &instr)?;
+        let dtype = self.program.infer_dtype(&self.types, &instr)?;
         let value = Src::Value(number(self.program.code.len())?);
         self.program.code.push(instr);
         self.types.push(dtype);
@@ -327,7 +325,7 @@ impl ProgramBuilder {
         self.program.inputs.len()
     }
 
-    /// The program that gives these values.
+    /// Finishes the program with these outputs.
     pub fn finish(mut self, outputs: Vec<Src>) -> Program {
         self.program.outputs = outputs;
         self.program

@@ -1,21 +1,21 @@
-//! Arrays in other blocks and shapes, and arrays put together.
+//! Array manipulation: rechunking, reshaping, concatenation, padding and rolling.
 //!
-//! No method gives blocks above twice the largest ones of its inputs, apart from such that repeat elements, whose
-//! blocks may have the usual size. Elements only move where blocks meet in a new way:
+//! Output blocks are at most twice the size of the largest input block; methods that repeat elements may also use the
+//! default block size. Data is transferred only where block boundaries change:
 //!
-//! | method | what moves |
+//! | method | data transferred |
 //! |---|---|
-//! | `concat`, `stack`, `hstack`, `vstack`, `split`, `unstack`, `tile` of several blocks | nothing |
-//! | `reshape`, `ravel`, `repeat` | nothing if blocks are whole runs of the axes that are joined or split; else these |
-//! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at the edges of blocks |
-//! | `rechunk` | what is not in its place |
+//! | `concat`, `stack`, `hstack`, `vstack`, `split`, `unstack`, `tile` of several blocks | none |
+//! | `reshape`, `ravel`, `repeat` | none if blocks are contiguous in the merged or split axes; else a rechunk |
+//! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at block edges |
+//! | `rechunk` | the elements that change their block |
 
+mod concatenate;
 #[cfg(test)]
 pub(crate) mod evaluate;
-mod join;
+mod join_split;
 mod pad;
 mod reshape;
-mod several;
 #[cfg(test)]
 mod tests;
 
@@ -26,15 +26,15 @@ use starling_kernels::{DType, Dims, Op};
 use crate::error::BuildError;
 use crate::handle::AnyArray;
 use crate::node::Node;
-use crate::node::rechunk::{rechunked, unshared};
-use crate::node::views::{expanded, ranged};
+use crate::node::rechunk::{into_owned_node, rechunk_node};
+use crate::node::views::{expand_axis, slice_axis_node};
 use crate::sizes::Blocks;
 use crate::typed_methods::typed;
 use crate::view::Steps;
 
-pub(crate) use self::join::concatenated;
+pub(crate) use self::concatenate::concatenate_nodes;
 pub use self::pad::PadMode;
-pub(crate) use self::pad::framed;
+pub(crate) use self::pad::pad_edge_blocks;
 pub(crate) use self::reshape::reshaped;
 
 typed! {
@@ -50,28 +50,28 @@ typed! {
     diff(axis: isize);
 }
 
-/// Other blocks and shapes.
+/// Rechunking and shape manipulation.
 impl AnyArray {
-    /// The same array in other blocks. Elements that are generated, such as random ones or those of a file, are made in
-    /// these blocks at once.
+    /// Changes the block shape. Generated or loaded arrays, such as random numbers or files, are produced directly in
+    /// the new blocks.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
     ///
     /// # fn run(x: Array<f64>) {
     /// let rows = x.rechunk([100, 0]); // 100 rows each, with all of their columns
-    /// let columns = x.rechunk(Blocks::Whole(vec![0])); // whole columns, in blocks of about the present size
+    /// let columns = x.rechunk(Blocks::Whole(vec![0])); // whole columns, in blocks of about the current size
     /// # }
     /// ```
     #[track_caller]
     pub fn rechunk(&self, blocks: impl Into<Blocks>) -> AnyArray {
         let blocks = blocks.into();
-        self.then(&[], |node, _| Ok(rechunked(node, blocks.grid_from(&node.grid, node.dtype)?)))
+        self.then(&[], |node, _| Ok(rechunk_node(node, blocks.grid_from(&node.grid, node.dtype)?)))
     }
 
-    /// The elements in the same order, in another shape. One length may be -1, and follows from the others.
+    /// Reshapes in C order. One length may be -1, and is then inferred.
     ///
-    /// Blocks do not grow. If the shapes differ only in axes that are joined or split, the others keep their blocks.
+    /// Blocks do not grow. Axes that are neither merged nor split keep their chunks.
     ///
     /// ```no_run
     /// # fn run(days: starling_arrays::Array<f64>) {
@@ -80,10 +80,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn reshape(&self, shape: impl AsRef<[isize]>) -> AnyArray {
-        self.then(&[], |node, _| reshaped(node, &wanted_shape(&node.shape(), shape.as_ref())?))
+        self.then(&[], |node, _| reshaped(node, &infer_shape(&node.shape(), shape.as_ref())?))
     }
 
-    /// All elements along one axis, in the order of their indices, the last axis fastest.
+    /// Flattens the array to one dimension, in C order.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -95,13 +95,13 @@ impl AnyArray {
         self.reshape([-1])
     }
 
-    /// As [`ravel`](AnyArray::ravel), by NumPy's other name for it. Both methods leave this array as it is.
+    /// An alias of [`ravel`](AnyArray::ravel). Neither modifies this array.
     #[track_caller]
     pub fn flatten(&self) -> AnyArray {
         self.ravel()
     }
 
-    /// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
+    /// Shifts the elements circularly along an axis by `shift` indices.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -110,11 +110,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn roll(&self, shift: isize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| Ok(pad::rolled(node, shift, node.axis(axis)?)))
+        self.then(&[], |node, _| Ok(pad::roll_node(node, shift, node.axis(axis)?)))
     }
 
-    /// The array with further elements beyond its edges: for each axis, their numbers before the first element and
-    /// behind the last one.
+    /// Pads the array. `widths` has the number of elements to add before and after each axis.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, PadMode};
@@ -125,11 +124,11 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn pad(&self, widths: impl AsRef<[(usize, usize)]>, mode: PadMode) -> AnyArray {
-        self.then(&[], |node, _| pad::padded(node, widths.as_ref(), mode))
+        self.then(&[], |node, _| pad::pad_node(node, widths.as_ref(), mode))
     }
 
-    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each index
-    /// as often as it is wanted in [`take`](AnyArray::take).
+    /// Repeats each element `count` times along an axis. For a different count per element, pass repeated indices to
+    /// [`take`](AnyArray::take).
     ///
     /// ```no_run
     /// # fn run(hours: starling_arrays::Array<f64>) {
@@ -138,11 +137,11 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn repeat(&self, count: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| join::repeated(node, count, node.axis(axis)?))
+        self.then(&[], |node, _| concatenate::repeat_node(node, count, node.axis(axis)?))
     }
 
-    /// The whole array several times along each axis. With fewer counts than axes, they belong to the last axes; with
-    /// more, the array gets new first axes.
+    /// Repeats the entire array `counts` times along each axis. Fewer counts than axes apply to the last axes; more
+    /// counts prepend new axes.
     ///
     /// ```no_run
     /// # fn run(pattern: starling_arrays::Array<f64>) {
@@ -153,17 +152,17 @@ impl AnyArray {
     pub fn tile(&self, counts: impl AsRef<[usize]>) -> AnyArray {
         self.then(&[], |node, _| {
             let counts = counts.as_ref();
-            let mut tiled = join::with_axes(node, counts.len())?;
+            let mut tiled = concatenate::with_axes(node, counts.len())?;
             let first = tiled.grid.axes.len() - counts.len();
             for (axis, count) in (first..).zip(counts).filter(|(_, count)| **count != 1) {
-                tiled = Arc::new(join::tiled(&tiled, *count, axis)?);
+                tiled = Arc::new(concatenate::tile_node(&tiled, *count, axis)?);
             }
-            Ok(unshared(tiled))
+            Ok(into_owned_node(tiled))
         })
     }
 
-    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at index `n`.
-    /// NumPy's `sliding_window_view`.
+    /// NumPy's `sliding_window_view`: all windows of `len` consecutive elements along an axis, as a new last axis.
+    /// Window `n` starts at index `n`.
     ///
     /// A plan has one step for each index of a window. For windows of thousands of elements,
     /// [`map_overlap`](crate::Array::map_overlap) is cheaper.
@@ -177,22 +176,22 @@ impl AnyArray {
     pub fn sliding_windows(&self, len: usize, axis: isize) -> AnyArray {
         self.then(&[], |node, _| {
             let axis = node.axis(axis)?;
-            let places = node.grid.axes[axis].len();
-            if len == 0 || len > places {
+            let indices = node.grid.axes[axis].len();
+            if len == 0 || len > indices {
                 return Err(BuildError::Shape(format!(
-                    "windows of length {len} do not fit axis {axis} of length {places}"
+                    "windows of length {len} do not fit axis {axis} of length {indices}"
                 )));
             }
             let shifted = (0..len).map(|start| {
-                let places = Steps { start, step: 1, len: places - len + 1 };
-                expanded(&Arc::new(ranged(node, axis, places)), -1).map(Arc::new)
+                let indices = Steps { start, step: 1, len: indices - len + 1 };
+                expand_axis(&Arc::new(slice_axis_node(node, axis, indices)), -1).map(Arc::new)
             });
-            concatenated(shifted.collect::<Result<_, _>>()?, node.grid.axes.len())
+            concatenate_nodes(shifted.collect::<Result<_, _>>()?, node.grid.axes.len())
         })
     }
 
-    /// The difference of each element of an axis and the one before it, so that the axis becomes one shorter. For
-    /// `bool`, it is true where both differ.
+    /// The first discrete difference along an axis, which becomes one shorter. For `bool`, it is true where consecutive
+    /// elements differ.
     ///
     /// ```no_run
     /// # fn run(heights: starling_arrays::Array<f64>) {
@@ -204,7 +203,7 @@ impl AnyArray {
         self.then(&[], |node, _| {
             let axis = node.axis(axis)?;
             let len = node.grid.axes[axis].len().saturating_sub(1);
-            let from = |start: usize| Arc::new(ranged(node, axis, Steps { start, step: 1, len }));
+            let from = |start: usize| Arc::new(slice_axis_node(node, axis, Steps { start, step: 1, len }));
             let (next, own) = (from(len.min(1)), from(0));
             let op = if node.dtype == DType::Bool { Op::Ne } else { Op::Sub };
             let grid = own.grid.clone();
@@ -213,15 +212,15 @@ impl AnyArray {
     }
 }
 
-/// The shape that a list of lengths says, of which one may be -1.
-fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
-    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
+/// Resolves a target shape in which one length may be -1.
+fn infer_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
+    let mismatch = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
     let known = wanted.iter().filter(|len| **len != -1);
-    let known = known.map(|len| usize::try_from(*len).map_err(|_| unfit())).collect::<Result<Dims, _>>()?;
-    let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(unfit)?;
+    let known = known.map(|len| usize::try_from(*len).map_err(|_| mismatch())).collect::<Result<Dims, _>>()?;
+    let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(mismatch)?;
     let free = || {
         let count: usize = from.iter().product();
-        if others == 0 || !count.is_multiple_of(others) { Err(unfit()) } else { Ok(count / others) }
+        if others == 0 || !count.is_multiple_of(others) { Err(mismatch()) } else { Ok(count / others) }
     };
     match wanted.len() - known.len() {
         0 => Ok(known),

@@ -1,9 +1,9 @@
-//! Arrays in another shape, without blocks that grow.
+//! `reshape`, planned so that blocks do not grow.
 //!
-//! Both shapes are taken apart into groups of axes with the same number of elements, such as the last two of `[365,
-//! 721, 1440]` and the last one of `[365, 1_038_240]`. The axes of each group are first joined into one, which is then
-//! split. Joining and splitting only give each block another shape: the blocks are first cut so that each is one run of
-//! its group's elements. Axes that stay the same keep their blocks.
+//! Both shapes are divided into groups of axes with equal size, such as the last two of `[365, 721, 1440]` and the last
+//! of `[365, 1_038_240]`. The axes of each group are merged into one, which is then split. The input is first rechunked
+//! so that each block is contiguous within its group; merging and splitting then only reshape each block. Unchanged
+//! axes keep their chunks.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use starling_runtime::task::Future;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::{in_grid, unshared};
-use crate::node::views::{check_axes, viewed};
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::sizes::bounded;
+use crate::node::rechunk::{into_owned_node, rechunk_to};
+use crate::node::views::{apply_view, check_axes};
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::sizes::limit_block_size;
 use crate::view::{View, ViewAxis};
 
-/// The elements in the same order, in another shape.
+/// Reshapes in C order.
 ///
 /// # Errors
 /// If the shape has another number of elements.
@@ -41,26 +41,31 @@ pub(crate) fn reshaped(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildE
         return Ok(Node { dtype: node.dtype, grid: Grid::whole(shape), kind: nothing });
     }
     if let NodeKind::Full(value) = node.kind {
-        let grid = bounded(Grid::whole(shape), &[], node.grid.largest());
+        let grid = limit_block_size(Grid::whole(shape), &[], node.grid.largest());
         return Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Full(value) });
     }
-    let (long, wanted) = (long_axes(&from), long_axes(shape));
+    let (long, wanted) = (squeezed_shape(&from), squeezed_shape(shape));
     if long == wanted {
-        return Ok(viewed(node, resized(&from, shape)));
+        return Ok(apply_view(node, unit_axes_view(&from, shape)));
     }
-    let groups = groups(&long, &wanted);
-    let squeezed = if long == from { Arc::clone(node) } else { Arc::new(viewed(node, resized(&from, &long))) };
-    let split = split(joined(squeezed, &groups), &groups, &wanted);
-    Ok(if wanted.as_slice() == shape { unshared(split) } else { viewed(&split, resized(&wanted, shape)) })
+    let groups = match_axis_groups(&long, &wanted);
+    let squeezed =
+        if long == from { Arc::clone(node) } else { Arc::new(apply_view(node, unit_axes_view(&from, &long))) };
+    let split = split_axes(merge_axes(squeezed, &groups), &groups, &wanted);
+    Ok(if wanted.as_slice() == shape {
+        into_owned_node(split)
+    } else {
+        apply_view(&split, unit_axes_view(&wanted, shape))
+    })
 }
 
-/// The lengths of the axes that have several indices.
-fn long_axes(shape: &[usize]) -> Dims {
+/// The shape without axes of length 1.
+fn squeezed_shape(shape: &[usize]) -> Dims {
     shape.iter().copied().filter(|len| *len != 1).collect()
 }
 
-/// The view with other axes of length 1. The long axes of both shapes are the same.
-fn resized(from: &[usize], to: &[usize]) -> View {
+/// The view that only adds or removes axes of length 1. Both shapes must agree in all other axes.
+fn unit_axes_view(from: &[usize], to: &[usize]) -> View {
     let mut long = (0_u8..).zip(to).filter(|(_, len)| **len != 1).map(|(axis, _)| axis);
     let axes = from.iter().map(|len| match len {
         1 => ViewAxis { axis: None, start: 0, step: 0 },
@@ -69,14 +74,14 @@ fn resized(from: &[usize], to: &[usize]) -> View {
     View { axes: axes.collect(), shape: to.into() }
 }
 
-/// Neighbouring axes of two shapes that have the same number of elements.
-struct Group {
+/// Adjacent axes of the old and the new shape that have the same number of elements.
+struct AxisGroup {
     from: Range<usize>,
     to: Range<usize>,
 }
 
-/// The smallest groups. Both shapes have the same number of elements, and no axis of length 0 or 1.
-fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
+/// Finds the smallest groups. The shapes must have equal size, and no axis of length 0 or 1.
+fn match_axis_groups(from: &[usize], to: &[usize]) -> Vec<AxisGroup> {
     let mut groups = Vec::new();
     let (mut left, mut right) = (0, 0);
     while left < from.len() && right < to.len() {
@@ -92,13 +97,13 @@ fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
                 right += 1;
             }
         }
-        groups.push(Group { from: first.0..left, to: first.1..right });
+        groups.push(AxisGroup { from: first.0..left, to: first.1..right });
     }
     groups
 }
 
-/// The array with one axis for each group.
-fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
+/// Merges the axes of each group into one.
+fn merge_axes(node: Arc<Node>, groups: &[AxisGroup]) -> Arc<Node> {
     if groups.iter().all(|group| group.from.len() == 1) {
         return node;
     }
@@ -107,36 +112,35 @@ fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
         let cuts = &node.grid.axes[group.from.clone()];
         let shape: Dims = cuts.iter().map(Cuts::len).collect();
         let elements: usize = cuts.iter().map(Cuts::longest).product();
-        let runs = if is_run(cuts) { Grid { axes: cuts.into() } } else { runs(&shape, elements) };
-        after.axes.push(run_cuts(&runs));
+        let runs = if is_contiguous(cuts) { Grid { axes: cuts.into() } } else { contiguous_grid(&shape, elements) };
+        after.axes.push(flat_boundaries(&runs));
         before.axes.extend(runs.axes);
     }
-    block_by_block(&node, before, after)
+    reshape_blockwise(&node, before, after)
 }
 
-/// The array of shape `to`. It now has one axis for each group.
-fn split(node: Arc<Node>, groups: &[Group], to: &[usize]) -> Arc<Node> {
+/// Splits each group's single axis into the axes of the shape `to`.
+fn split_axes(node: Arc<Node>, groups: &[AxisGroup], to: &[usize]) -> Arc<Node> {
     if groups.iter().all(|group| group.to.len() == 1) {
         return node;
     }
     let (mut before, mut after) = (Grid::default(), Grid::default());
     for (group, cuts) in groups.iter().zip(&node.grid.axes) {
         let shape = &to[group.to.clone()];
-        let runs = rows(cuts, shape).unwrap_or_else(|| runs(shape, cuts.longest()));
-        before.axes.push(run_cuts(&runs));
+        let runs = grid_of_rows(cuts, shape).unwrap_or_else(|| contiguous_grid(shape, cuts.longest()));
+        before.axes.push(flat_boundaries(&runs));
         after.axes.extend(runs.axes);
     }
-    block_by_block(&node, before, after)
+    reshape_blockwise(&node, before, after)
 }
 
-/// True if each block is one run of the elements in their order: its first axes have one index each, and its last ones
-/// are whole.
-fn is_run(cuts: &[Cuts]) -> bool {
+/// True if each block is contiguous in C order: it has length 1 along leading axes, and spans trailing axes fully.
+fn is_contiguous(cuts: &[Cuts]) -> bool {
     cuts.iter().skip_while(|cuts| cuts.longest() <= 1).skip(1).all(|cuts| cuts.count() == 1)
 }
 
-/// Blocks that are runs of at most this number of elements, and at least about half as many.
-fn runs(shape: &[usize], elements: usize) -> Grid {
+/// Contiguous blocks of at most `elements`, and at least about half as many.
+fn contiguous_grid(shape: &[usize], elements: usize) -> Grid {
     let mut row: usize = shape.iter().product();
     let mut is_cut = false;
     let axes = shape.iter().map(|len| {
@@ -151,8 +155,8 @@ fn runs(shape: &[usize], elements: usize) -> Grid {
     Grid { axes: axes.collect() }
 }
 
-/// The cuts between the blocks of `runs` in the order of all elements.
-fn run_cuts(runs: &Grid) -> Cuts {
+/// The boundaries of contiguous blocks in the flattened array.
+fn flat_boundaries(runs: &Grid) -> Cuts {
     if let [cuts] = runs.axes.as_slice() {
         return cuts.clone();
     }
@@ -160,8 +164,8 @@ fn run_cuts(runs: &Grid) -> Cuts {
     Cuts::of_lengths((0..runs.count()).map(len))
 }
 
-/// The blocks of an array of this shape whose elements lie between `cuts`, if each of them has whole rows.
-fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
+/// Converts flat block boundaries to a grid for `shape`; `None` unless each block consists of complete rows.
+fn grid_of_rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
     let row: usize = shape.iter().skip(1).product();
     let first = match cuts {
         Cuts::Regular { len, .. } if cuts.count() == 1 => Cuts::whole(len / row),
@@ -175,24 +179,24 @@ fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
     Some(Grid { axes: std::iter::once(first).chain(others).collect() })
 }
 
-/// The array with blocks `before`, each of which gets the shape of that with the same number in `after`.
-fn block_by_block(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
-    let input = in_grid(node, before);
-    let kind = if is_run(&input.grid.axes) {
+/// Rechunks to `before`, then reshapes each block to the corresponding block of `after`.
+fn reshape_blockwise(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
+    let input = rechunk_to(node, before);
+    let kind = if is_contiguous(&input.grid.axes) {
         NodeKind::Reshaped { input }
     } else {
-        NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(BlockShapes { grid: after.clone() }) }
+        NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(BlockwiseReshape { grid: after.clone() }) }
     };
     Arc::new(Node { dtype: node.dtype, grid: after, kind })
 }
 
-/// Gives each block another shape, where blocks are not runs of all elements.
-struct BlockShapes {
+/// Reshapes each block separately, for blocks that are not contiguous in the array as a whole.
+struct BlockwiseReshape {
     /// The blocks of the result.
     grid: Grid,
 }
 
-impl Algorithm for BlockShapes {
+impl Algorithm for BlockwiseReshape {
     fn name(&self) -> String {
         "reshape".to_owned()
     }
@@ -204,7 +208,7 @@ impl Algorithm for BlockShapes {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter()).enumerate();
         let blocks = blocks.map(|(number, block)| {
@@ -216,7 +220,7 @@ impl Algorithm for BlockShapes {
     }
 }
 
-/// A block in another shape.
+/// Reshapes one block.
 #[task(crate = starling_runtime, json = false)]
 fn in_shape(block: &AnyBlock, shape: &Dims) -> Result<AnyBlock, KernelError> {
     block.0.reshaped(shape).map(AnyBlock)

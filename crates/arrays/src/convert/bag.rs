@@ -1,4 +1,4 @@
-//! Arrays of a bag's items, and bags of an array's elements or blocks.
+//! Conversions between arrays and bags.
 
 use starling_bag::Bag;
 use starling_core::failure::FailureCause;
@@ -8,18 +8,18 @@ use starling_macros::task;
 use starling_runtime::task::items::{Buckets, ItemBlock};
 use starling_runtime::value::Data;
 
-use super::joined;
+use super::concatenate_blocks;
 use crate::block::{AnyBlock, Block};
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::run::held;
+use crate::run::materialize;
 
-fn damaged(cause: FailureCause) -> ArrayError {
+fn codec_error(cause: FailureCause) -> ArrayError {
     ArrayError::Data(cause.to_string())
 }
 
 impl<T: Element + Data> Array<T> {
-    /// The items of a bag as an array with one axis, in the bag's order. Each partition becomes a block.
+    /// The items of a bag as an one-dimensional array, in the bag's order. Each partition becomes a block.
     ///
     /// The bag is computed now, and the workers keep the elements until the array is dropped.
     ///
@@ -41,10 +41,10 @@ impl<T: Element + Data> Array<T> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| block_of_items::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(joined(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
+        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
     }
 
-    /// The elements of an array with one axis as the items of a bag, in their order. Each block becomes a partition.
+    /// The elements of an one-dimensional array as the items of a bag, in their order. Each block becomes a partition.
     ///
     /// The array is computed once, and the workers keep the items until the bag is dropped. The call returns as soon as
     /// the tasks are submitted; their errors show when the bag is used.
@@ -57,7 +57,7 @@ impl<T: Element + Data> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the array has another number of axes, or a mistake.
+    /// If the array is not one-dimensional, or its expression is invalid.
     pub async fn to_bag(&self) -> Result<Bag<T>, ArrayError> {
         self.check()?;
         if self.ndim() != 1 {
@@ -65,14 +65,14 @@ impl<T: Element + Data> Array<T> {
             let reason = format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis first");
             return Err(ArrayError::Data(reason));
         }
-        let held = held(self.untyped()).await?;
+        let held = materialize(self.untyped()).await?;
         let items = self.cluster().submit_all(held.blocks.iter().cloned().map(items_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
 }
 
 impl<T: Element> Array<T> {
-    /// The blocks in a bag, one after the other along their first axis. All other axes must be equal. Otherwise as
+    /// Concatenates the blocks in a bag along their first axis. All other axes must be equal. Otherwise as
     /// [`from_bag`](Array::from_bag).
     ///
     /// ```no_run
@@ -89,16 +89,16 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the bag cannot be computed, or its blocks do not fit each other.
+    /// If the bag cannot be computed, or its blocks have incompatible shapes.
     pub async fn from_bag_of_blocks(bag: &Bag<Block<T>>) -> Result<Array<T>, ArrayError> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| join_blocks::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(joined(bag.cluster(), T::DTYPE, None, blocks).await?))
+        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
-    /// A bag whose items are the array's blocks, in the order of their indices, the last axis fastest. Each is a
-    /// partition of its own. Otherwise as [`to_bag`](Array::to_bag).
+    /// A bag whose items are the array's blocks, in C order. Each is a partition of its own. Otherwise as
+    /// [`to_bag`](Array::to_bag).
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -112,9 +112,9 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the array has a mistake.
+    /// If the array has an invalid expression.
     pub async fn to_bag_of_blocks(&self) -> Result<Bag<Block<T>>, ArrayError> {
-        let held = held(self.untyped()).await?;
+        let held = materialize(self.untyped()).await?;
         let items = self.cluster().submit_all(held.blocks.iter().cloned().map(item_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
@@ -126,7 +126,7 @@ fn block_of_items(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError>
     let chunk = with_element!(dtype, T => {
         let mut elements = Vec::new();
         for bucket in &items.0 {
-            let items = bucket.items.decode::<T>().map_err(damaged)?;
+            let items = bucket.items.decode::<T>().map_err(codec_error)?;
             elements.extend(items.into_iter().map(<T as Element>::to_stored));
         }
         Chunk::new::<T>(&[elements.len()], elements)
@@ -142,22 +142,22 @@ fn items_of_block(block: &AnyBlock) -> Result<Buckets, ArrayError> {
         let elements = chunk.elements::<T>().unwrap_or_default();
         ItemBlock::of(elements.iter().map(|element| <T as Element>::of_stored(*element)))
     });
-    items.map(Buckets::one).map_err(damaged)
+    items.map(Buckets::one).map_err(codec_error)
 }
 
 /// The block as the only item of a partition.
 #[task(crate = starling_runtime, json = false)]
 fn item_of_block(block: &AnyBlock) -> Result<Buckets, ArrayError> {
-    ItemBlock::of([block]).map(Buckets::one).map_err(damaged)
+    ItemBlock::of([block]).map(Buckets::one).map_err(codec_error)
 }
 
-/// The blocks in a partition, one after the other along their first axis.
+/// Concatenates the blocks in a partition along their first axis.
 #[task(crate = starling_runtime, json = false)]
 fn join_blocks(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError> {
     let mut shape = Dims::new();
     let mut pieces = Vec::new();
     for bucket in &items.0 {
-        for AnyBlock(chunk) in bucket.items.decode::<AnyBlock>().map_err(damaged)? {
+        for AnyBlock(chunk) in bucket.items.decode::<AnyBlock>().map_err(codec_error)? {
             if chunk.dtype() != dtype || chunk.shape().is_empty() {
                 return Err(ArrayError::Data(format!(
                     "a block has {} in the shape {:?}, but needs {dtype} and at least one axis",

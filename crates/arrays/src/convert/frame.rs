@@ -1,4 +1,4 @@
-//! Columns of data frames as arrays, and arrays as tables.
+//! Conversions between arrays and data frames.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use starling_kernels::{Chunk, DType, Dims, Element, Scalar};
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 
-use super::joined;
+use super::concatenate_blocks;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::{AnyArray, Array};
-use crate::node::rechunk::whole_along;
+use crate::node::rechunk::rechunk_whole_axes;
 use crate::run::Run;
 
 /// The largest number of rows in a batch of a new table.
@@ -34,12 +34,12 @@ pub enum Nulls {
     /// A NULL is an error.
     #[default]
     Error,
-    /// A NULL becomes NaN. Integers and bool have none, so there it is an error too.
+    /// A NULL becomes NaN. For integers and booleans, which have no NaN, it is still an error.
     Nan,
 }
 
 impl<T: Element> Array<T> {
-    /// A column of a data frame as an array with one axis. Each partition of the frame becomes a block. Where a
+    /// A column of a data frame as an one-dimensional array. Each partition of the frame becomes a block. Where a
     /// partition is one batch of numbers without NULLs, they are not copied.
     ///
     /// The frame is computed now, and the workers keep the elements until the array is dropped. The rows have the order
@@ -107,7 +107,7 @@ impl AnyArray {
     /// the tasks are submitted; their errors show when the frame is used.
     ///
     /// # Errors
-    /// If the names do not fit the array, or it has complex elements.
+    /// If the names do not match the array, or it has complex elements.
     pub async fn to_frame<E>(&self, names: &[&str]) -> Result<FrameOf<E>, ArrayError>
     where
         Cluster: QueryEngine<E>,
@@ -130,20 +130,20 @@ impl AnyArray {
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let schema = schema_of(node.dtype, &names)?;
-        let node = if shape.len() == 2 { whole_along(node, &[1]) } else { Arc::clone(node) };
-        let held = Run::new(self.cluster()).held(&node).await?;
+        let node = if shape.len() == 2 { rechunk_whole_axes(node, &[1]) } else { Arc::clone(node) };
+        let held = Run::new(self.cluster()).materialize(&node).await?;
         let tables =
             self.cluster().submit_all(held.blocks.iter().cloned().map(|block| table_of::task(block, &names))).await;
         Ok(self.cluster().frame_of(schema, tables)?)
     }
 }
 
-/// The type of a column's elements, if arrays have it.
+/// The dtype for an Arrow type, if there is one.
 fn dtype_of(data_type: &DataType) -> Option<DType> {
     DType::ALL.into_iter().find(|dtype| data_type_of(*dtype).as_ref() == Some(data_type))
 }
 
-/// The type of a column with these elements. There is none for complex numbers.
+/// The Arrow type for a dtype. There is none for complex numbers.
 fn data_type_of(dtype: DType) -> Option<DataType> {
     Some(match dtype {
         DType::Bool => DataType::Boolean,
@@ -161,7 +161,7 @@ fn data_type_of(dtype: DType) -> Option<DataType> {
     })
 }
 
-/// The columns as an array. A single column may be `is_flat`, so that the array has one axis.
+/// Converts columns to an array. With `is_flat`, a single column becomes a one-dimensional array.
 async fn columns_as_array<E>(
     frame: FrameOf<E>,
     columns: &[&str],
@@ -197,10 +197,10 @@ where
     let (cluster, outputs) = Cluster::compute_partitions(frame).await?;
     let calls = outputs.into_iter().map(|output| block_of_table::task(output, dtype, nulls, width));
     let blocks = cluster.submit_all(calls).await;
-    joined(&cluster, dtype, Some(width.into_iter().collect()), blocks).await
+    concatenate_blocks(&cluster, dtype, Some(width.into_iter().collect()), blocks).await
 }
 
-/// The columns of a partition as a block: rows and `width` columns, or only rows.
+/// Converts a partition to a block of shape `[rows, width]`, or `[rows]` without a width.
 #[task(crate = starling_runtime, json = false)]
 fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usize>) -> Result<AnyBlock, ArrayError> {
     let mut rows = 0;
@@ -223,16 +223,16 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
     Ok(AnyBlock(assemble(dtype, &shape, Scalar::new(false).cast(dtype), &pieces)?))
 }
 
-/// An Arrow buffer as the owner of bytes.
-struct Shared(Buffer);
+/// Lets an Arrow buffer back a `Bytes` without a copy.
+struct BufferOwner(Buffer);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for BufferOwner {
     fn as_ref(&self) -> &[u8] {
         self.0.as_slice()
     }
 }
 
-/// The elements of a column. Numbers without NULLs are shared with it.
+/// Converts a column to a chunk. Numeric columns without NULLs are not copied.
 fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, String> {
     if dtype_of(column.data_type()) != Some(dtype) {
         return Err(format!("it is of type {}, not {dtype}", column.data_type()));
@@ -254,7 +254,7 @@ fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, S
         }
         _ if missing > 0 => {
             return Err(format!(
-                "{missing} values are NULL: leave such rows out by WHERE ... IS NOT NULL, or ask for Nulls::Nan"
+                "{missing} values are NULL: filter them with WHERE ... IS NOT NULL, or pass Nulls::Nan"
             ));
         }
         DType::Bool => Chunk::new::<bool>(&[len], column.as_boolean().values().iter().map(u8::from).collect()),
@@ -263,7 +263,7 @@ fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, S
             let size = dtype.nbytes();
             let values = data.buffers().first().ok_or("it has no values")?;
             let values = values.slice_with_length(data.offset() * size, len * size);
-            Chunk::of_bytes(dtype, &[len], Bytes::from_owner(Shared(values)))
+            Chunk::of_bytes(dtype, &[len], Bytes::from_owner(BufferOwner(values)))
         }
     };
     chunk.map_err(|error| error.to_string())
@@ -286,19 +286,19 @@ fn table_of(block: &AnyBlock, names: &[String]) -> Result<Parts, ArrayError> {
     let rows = chunk.shape().first().copied().unwrap_or_default();
     let column = |number: usize| {
         let column = if chunk.shape().len() == 1 { chunk.clone() } else { chunk.at(1, number)? };
-        column_of(&column).map_err(misfit)
+        column_of(&column).map_err(table_error)
     };
     let columns = (0..names.len()).map(column).collect::<Result<Vec<ArrayRef>, _>>()?;
-    let batch = RecordBatch::try_new(schema_of(chunk.dtype(), names)?, columns).map_err(misfit)?;
+    let batch = RecordBatch::try_new(schema_of(chunk.dtype(), names)?, columns).map_err(table_error)?;
     let cuts = (0..rows).step_by(BATCH_ROWS);
     Ok(output_of(cuts.map(|start| batch.slice(start, BATCH_ROWS.min(rows - start))).collect()))
 }
 
-fn misfit(error: ArrowError) -> ArrayError {
+fn table_error(error: ArrowError) -> ArrayError {
     ArrayError::Data(format!("a block cannot be put into a table: {error}"))
 }
 
-/// The elements of a chunk with one axis as a column. Numbers are shared with it if they lie one after the other.
+/// Converts a one-dimensional chunk to a column. Contiguous numeric chunks are not copied.
 fn column_of(chunk: &Chunk) -> Result<ArrayRef, ArrowError> {
     let chunk = chunk.to_contiguous();
     if let Some(elements) = chunk.elements::<bool>() {

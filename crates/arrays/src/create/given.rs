@@ -1,4 +1,4 @@
-//! Arrays of elements that exist already: in this process, or in the outputs of tasks.
+//! `from_ndarray` and `from_futures`: arrays of existing data, in this process or in the outputs of tasks.
 
 use std::sync::Arc;
 
@@ -14,18 +14,17 @@ use crate::block::{AnyBlock, Block, chunk_of_array};
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
-use crate::node::{Algorithm, Held, NodeKind};
+use crate::node::{Algorithm, Materialized, NodeKind};
 use crate::sizes::Blocks;
 
-/// Blocks of the client's own elements travel in the arguments of tasks if none has more bytes than this.
+/// Local blocks are passed inline in task arguments if none is larger than this; otherwise they are scattered.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 impl<T: Element> Array<T> {
-    /// An array of the client's own elements. Copies them only if `array` borrows them, or if they do not lie in the
-    /// order of their indices.
+    /// An array of local data. Copies it only if `array` is borrowed or not in C order.
     ///
-    /// Each computation sends the elements to the workers, and sends them again if a worker is lost with some of them.
-    /// [`persist`](Array::persist) sends them only once; but then the cluster cannot make up for such a loss.
+    /// Each computation sends the data to the workers, and resends it if a worker that holds some of it is lost.
+    /// [`persist`](Array::persist) sends it only once, but the cluster then cannot recover from such a loss.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Blocks};
@@ -43,11 +42,11 @@ impl<T: Element> Array<T> {
         blocks: impl Into<Blocks>,
     ) -> Array<T> {
         let shape: Dims = array.shape().into();
-        Array::of(AnyArray::given(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
+        Array::of(AnyArray::from_chunk(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
     }
 
-    /// An array whose blocks are the outputs of tasks. `blocks` says how they lie in the array, and `futures` are in
-    /// the order of their indices, the last axis fastest. A block of another shape fails the tasks that need it.
+    /// An array whose blocks are the outputs of tasks, like Dask's `from_delayed`. `blocks` is the block grid, and
+    /// `futures` are in C order. A block of the wrong shape fails the tasks that need it.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Block, Grid};
@@ -66,19 +65,19 @@ impl<T: Element> Array<T> {
                 let shape: Dims = blocks.spans(number).iter().map(|span| span.len).collect();
                 cluster.submit(read_call(future, shape))
             });
-            Ok(NodeKind::Held(Held { dtype: T::DTYPE, grid: blocks.clone(), blocks: read.collect() }))
+            Ok(NodeKind::Materialized(Materialized { dtype: T::DTYPE, grid: blocks.clone(), blocks: read.collect() }))
         } else {
             let problem = format!("{} futures do not fill the {count} blocks of shape {shape:?}", futures.len());
             Err(BuildError::Shape(problem))
         };
-        Array::of(AnyArray::made(cluster, T::DTYPE, &shape, blocks, kind))
+        Array::of(AnyArray::new_leaf(cluster, T::DTYPE, &shape, blocks, kind))
     }
 }
 
 impl AnyArray {
-    /// An array of elements that are in this process.
+    /// An array of a local chunk.
     #[track_caller]
-    pub(crate) fn given(
+    pub(crate) fn from_chunk(
         cluster: &Cluster,
         shape: &[usize],
         dtype: DType,
@@ -87,20 +86,20 @@ impl AnyArray {
     ) -> AnyArray {
         let blocks = blocks.into().grid(shape, dtype);
         let kind = blocks.clone().and_then(|grid| {
-            let algorithm = Arc::new(Given { elements: chunk?, grid });
+            let algorithm = Arc::new(LocalData { elements: chunk?, grid });
             Ok(NodeKind::Submitted { inputs: Vec::new(), algorithm })
         });
-        AnyArray::made(cluster, dtype, shape, blocks.unwrap_or_default(), kind)
+        AnyArray::new_leaf(cluster, dtype, shape, blocks.unwrap_or_default(), kind)
     }
 }
 
-/// Elements that are in this process, and go to the workers when they are computed with.
-struct Given {
+/// Local data, which is sent to the workers when a computation needs it.
+struct LocalData {
     elements: Chunk,
     grid: Grid,
 }
 
-impl Given {
+impl LocalData {
     /// A view of the elements of a block.
     fn block(&self, number: usize) -> Result<AnyBlock, KernelError> {
         let mut spans = self.grid.spans(number).into_iter().enumerate();
@@ -110,7 +109,7 @@ impl Given {
     }
 }
 
-impl Algorithm for Given {
+impl Algorithm for LocalData {
     fn name(&self) -> String {
         "from_ndarray".to_owned()
     }
@@ -122,7 +121,7 @@ impl Algorithm for Given {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        _: Vec<Held>,
+        _: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         Box::pin(async move {
             let blocks: Vec<AnyBlock> =
@@ -135,18 +134,18 @@ impl Algorithm for Given {
     }
 }
 
-/// Holds a block that came with the arguments, or one of another job.
+/// Returns its argument: an inline block, or a block of another job.
 #[task(crate = starling_runtime, json = false)]
 pub(crate) fn held(block: &AnyBlock) -> AnyBlock {
     block.clone()
 }
 
-/// Gives the output of a task of the program's own the type of an array's blocks.
+/// Converts the output of a user task to an `AnyBlock`.
 fn read_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBlock> {
     Call::new(&READ).arg::<Block<T>>(block).arg::<DType>(T::DTYPE).arg::<Dims>(shape)
 }
 
-// The attribute knows no arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has its encoding.
+// `#[task]` cannot take arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has the same encoding.
 static READ: TaskDef = TaskDef {
     name: concat!(module_path!(), "::read"),
     signature: "(Value,DType,Dims) -> AnyBlock",
@@ -163,7 +162,7 @@ static READ: TaskDef = TaskDef {
 
 inventory::submit! { Linked(&READ) }
 
-/// The block, if it has this type and shape.
+/// Decodes a block, and checks its dtype and shape.
 fn read(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayError> {
     let block: AnyBlock = value.encode()?.decode()?;
     if block.0.dtype() != dtype {
@@ -172,7 +171,7 @@ fn read(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayE
     if block.0.shape() != shape {
         let found = block.0.shape();
         return Err(ArrayError::Data(format!(
-            "a task gave a block of shape {found:?}, and the array has {shape:?} there"
+            "a task returned a block of shape {found:?}, but the array expects {shape:?}"
         )));
     }
     Ok(block)

@@ -1,10 +1,10 @@
 //! Fourier transforms, with the feature `fft`.
 //!
-//! An axis is transformed in one block, so the others are cut if blocks would grow. Several axes are transformed one
-//! after the other; only if blocks have them whole do no elements move in between.
+//! A transformed axis must be in one block, so the other axes are split if blocks would grow. Several axes are
+//! transformed in sequence, with a rechunk in between unless the blocks already span them.
 //!
-//! Signs and scales are those of NumPy: a transform sums `x[k] * exp(-2 pi i j k / n)`, and an inverse transform
-//! divides by `n`. Methods that end in `_with` take another scale.
+//! Signs and normalization follow NumPy: the forward transform sums `x[k] * exp(-2 pi i j k / n)`, and the inverse
+//! divides by `n`. Methods that end in `_with` take a [`Norm`].
 
 mod lines;
 mod norm;
@@ -18,13 +18,13 @@ use starling_kernels::{Complex32, Complex64};
 
 pub use self::norm::Norm;
 
-use self::lines::{Transform, transformed};
+use self::lines::{Transform, transform_axis};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 use crate::node::axes::Axes;
 use crate::sizes::Blocks;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 use crate::types::{Float, Inexact};
 
 /// An element type that has Fourier transforms: `f32`, `f64` or a complex number.
@@ -49,7 +49,7 @@ impl Spectral for Complex64 {
     type Complex = Complex64;
 }
 
-/// Fourier transforms. Those of `float32` are `complex64`, and those of `float64` are `complex128`.
+/// Fourier transforms. `float32` yields `complex64`, and `float64` yields `complex128`.
 impl AnyArray {
     /// The Fourier transform along an axis.
     ///
@@ -83,8 +83,8 @@ impl AnyArray {
         self.rfftn(axis)
     }
 
-    /// The inverse of [`rfft`](AnyArray::rfft). `len` is the number of real elements along the axis, which the
-    /// transform does not tell: it may be odd or even.
+    /// The inverse of [`rfft`](AnyArray::rfft). `len` is the length of the real output, which may be odd or even and so
+    /// cannot be inferred.
     #[track_caller]
     pub fn irfft(&self, len: usize, axis: isize) -> AnyArray {
         self.irfftn(len, axis)
@@ -122,7 +122,7 @@ impl AnyArray {
         self.fftn_with(axes, Norm::Backward)
     }
 
-    /// As [`fftn`](AnyArray::fftn), with another scale.
+    /// As [`fftn`](AnyArray::fftn), with another normalization.
     ///
     /// ```no_run
     /// # use starling_arrays::fft::Norm;
@@ -133,7 +133,7 @@ impl AnyArray {
     #[track_caller]
     pub fn fftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| along(node, &named(node, &axes)?, Transform::Forward, norm))
+        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Forward, norm))
     }
 
     /// The inverse of [`fftn`](AnyArray::fftn).
@@ -142,11 +142,11 @@ impl AnyArray {
         self.ifftn_with(axes, Norm::Backward)
     }
 
-    /// The inverse of [`fftn_with`](AnyArray::fftn_with), with the same scale.
+    /// The inverse of [`fftn_with`](AnyArray::fftn_with), with the same normalization.
     #[track_caller]
     pub fn ifftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| along(node, &named(node, &axes)?, Transform::Inverse, norm))
+        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Inverse, norm))
     }
 
     /// The Fourier transform of real numbers along several axes, without the second half of the last one that is named.
@@ -162,15 +162,19 @@ impl AnyArray {
         self.rfftn_with(axes, Norm::Backward)
     }
 
-    /// As [`rfftn`](AnyArray::rfftn), with another scale.
+    /// As [`rfftn`](AnyArray::rfftn), with another normalization.
     #[track_caller]
     pub fn rfftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
-            let axes = named(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis()) };
-            let halved = along(node, &[*last], Transform::RealForward, norm)?;
-            if others.is_empty() { Ok(halved) } else { along(&Arc::new(halved), others, Transform::Forward, norm) }
+            let axes = resolve_axes(node, &axes)?;
+            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
+            let halved = transform_axes(node, &[*last], Transform::RealForward, norm)?;
+            if others.is_empty() {
+                Ok(halved)
+            } else {
+                transform_axes(&Arc::new(halved), others, Transform::Forward, norm)
+            }
         })
     }
 
@@ -181,23 +185,22 @@ impl AnyArray {
         self.irfftn_with(len, axes, Norm::Backward)
     }
 
-    /// The inverse of [`rfftn_with`](AnyArray::rfftn_with), with the same scale.
+    /// The inverse of [`rfftn_with`](AnyArray::rfftn_with), with the same normalization.
     #[track_caller]
     pub fn irfftn_with(&self, len: usize, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
-            let axes = named(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis()) };
+            let axes = resolve_axes(node, &axes)?;
+            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
             let real = Transform::RealInverse { len };
             if others.is_empty() {
-                return along(node, &[*last], real, norm);
+                return transform_axes(node, &[*last], real, norm);
             }
-            along(&Arc::new(along(node, others, Transform::Inverse, norm)?), &[*last], real, norm)
+            transform_axes(&Arc::new(transform_axes(node, others, Transform::Inverse, norm)?), &[*last], real, norm)
         })
     }
 
-    /// The elements of a transform with the frequency 0 in the middle of these axes: [`All`](crate::All), one, or a
-    /// list.
+    /// Shifts the zero frequency to the center of these axes: [`All`](crate::All), one, or a list.
     ///
     /// ```no_run
     /// # fn run(signal: starling_arrays::Array<f64>) {
@@ -206,17 +209,17 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn fftshift(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.shifted(axes.into(), |len| (len / 2) as isize)
+        self.shift_axes(axes.into(), |len| (len / 2) as isize)
     }
 
     /// The inverse of [`fftshift`](AnyArray::fftshift).
     #[track_caller]
     pub fn ifftshift(&self, axes: impl Into<Axes>) -> AnyArray {
-        self.shifted(axes.into(), |len| -((len / 2) as isize))
+        self.shift_axes(axes.into(), |len| -((len / 2) as isize))
     }
 
     #[track_caller]
-    fn shifted(&self, axes: Axes, shift: fn(usize) -> isize) -> AnyArray {
+    fn shift_axes(&self, axes: Axes, shift: fn(usize) -> isize) -> AnyArray {
         let shape = self.shape();
         let axes = match axes {
             Axes::All => (0..shape.len() as isize).collect(),
@@ -225,7 +228,7 @@ impl AnyArray {
         let mut result = self.clone();
         for axis in axes {
             let own = if axis < 0 { axis + shape.len() as isize } else { axis };
-            // An axis that does not exist is told by `roll`.
+            // `roll` reports an axis that does not exist.
             let len = shape.get(own as usize).copied().unwrap_or_default();
             result = result.roll(shift(len), axis);
         }
@@ -233,7 +236,7 @@ impl AnyArray {
     }
 }
 
-known! { Spectral:
+typed_result! { Spectral:
     fft(axis: isize) gives T::Complex;
     ifft(axis: isize) gives T::Complex;
     fft2() gives T::Complex;
@@ -273,8 +276,8 @@ impl<T: Float + Spectral> Array<T> {
     }
 }
 
-/// The frequencies that belong to the indices of a transform of `len` elements, which are `spacing` apart: from 0 on,
-/// and behind the middle the negative ones.
+/// The sample frequencies of a transform of `len` samples that are `spacing` apart: the non-negative frequencies, then
+/// the negative ones.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, Blocks, fft};
@@ -290,16 +293,15 @@ pub fn fftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Bl
     waves.astype::<f64>() / (len as f64 * spacing)
 }
 
-/// The frequencies that belong to the indices of [`rfft`](AnyArray::rfft) for `len` real elements, which are `spacing`
-/// apart.
+/// The sample frequencies of [`rfft`](AnyArray::rfft) for `len` real samples that are `spacing` apart.
 #[track_caller]
 pub fn rfftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Blocks>) -> Array<f64> {
     let waves = Array::<i64>::arange(cluster, 0, (len / 2) as i64 + 1, 1, blocks);
     waves.astype::<f64>() / (len as f64 * spacing)
 }
 
-/// The axes in the order in which they are named.
-fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
+/// Resolves the axes, in the order given.
+fn resolve_axes(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     axes.flags(node)?;
     match axes {
         Axes::All => Ok((0..node.grid.axes.len()).collect()),
@@ -307,16 +309,16 @@ fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     }
 }
 
-/// The array transformed along one of these axes after the other.
-fn along(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
-    let Some((first, others)) = axes.split_first() else { return Err(no_axis()) };
-    let mut result = transformed(node, *first, transform, norm)?;
+/// Transforms each of these axes in turn.
+fn transform_axes(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
+    let Some((first, others)) = axes.split_first() else { return Err(no_axis_error()) };
+    let mut result = transform_axis(node, *first, transform, norm)?;
     for axis in others {
-        result = transformed(&Arc::new(result), *axis, transform, norm)?;
+        result = transform_axis(&Arc::new(result), *axis, transform, norm)?;
     }
     Ok(result)
 }
 
-fn no_axis() -> BuildError {
+fn no_axis_error() -> BuildError {
     BuildError::Shape("a Fourier transform needs an axis: name one, or All of an array that has some".to_owned())
 }

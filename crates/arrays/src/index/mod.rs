@@ -1,7 +1,7 @@
-//! Indexing: slices, axes in another order or shape, chosen indices, and assignment.
+//! Indexing: slices, transposition, `take` and assignment.
 //!
-//! A slice or a transposed array is a view: it costs nothing until it is computed, and then only its own elements are.
-//! Its blocks stay where they are. Methods that replace elements give a new array.
+//! Slices and transposes are lazy views: only their own elements are computed, and their blocks stay on their workers.
+//! Assignment returns a new array.
 
 mod assign;
 
@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use ndarray::SliceInfoElem;
 use starling_kernels::{DType, Element};
 
-use crate::arrange::{concatenated, reshaped};
+use crate::arrange::{concatenate_nodes, reshaped};
 use crate::axis_map::AxisMap;
 use crate::compute::chunk_of;
 use crate::elementwise::IntoOperand;
@@ -23,8 +23,8 @@ use crate::grid::Cuts;
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 use crate::node::axes::Axes;
-use crate::node::rechunk::arranged;
-use crate::node::views::{self, place, ranged, repeated_to};
+use crate::node::rechunk::gather_node;
+use crate::node::views::{self, broadcast_node, resolve_index, slice_axis_node};
 use crate::typed_methods::typed;
 use crate::view::Steps;
 
@@ -46,11 +46,11 @@ typed! {
 
 /// Indexing, and the order of axes.
 impl AnyArray {
-    /// The elements that `slice` names, an ndarray `s![]`: ranges with steps, single indices, which leave out their
-    /// axis, and `NewAxis`. Negative numbers count from the end. Axes that are not named are taken whole.
+    /// Slices the array with ndarray's `s![]`: ranges with steps, single indices, which drop their axis, and `NewAxis`.
+    /// Negative indices count from the end. Omitted axes are taken in full.
     ///
-    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the indices 7 to 2. NumPy's `a[2:8:-1]` is
-    /// empty. A range beyond the end of its axis is a mistake, not cut short.
+    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the indices 7 to 2, whereas NumPy's
+    /// `a[2:8:-1]` is empty. An out-of-bounds range is an error; it is not clipped.
     ///
     /// ```no_run
     /// use ndarray::{NewAxis, s};
@@ -67,7 +67,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::sliced(node, slice.as_ref()))
     }
 
-    /// The elements at one index of an axis, which is left out. Negative numbers count from the end.
+    /// Selects one index of an axis, and drops the axis. Negative indices count from the end.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -89,16 +89,16 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn take(&self, indices: impl AsRef<[i64]>, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| taken(node, indices.as_ref(), axis))
+        self.then(&[], |node, _| take_node(node, indices.as_ref(), axis))
     }
 
-    /// The elements at those indices of an axis that an array of `int64` with one axis names. This computes and fetches
-    /// the indices, and not the elements. See [`take`](AnyArray::take).
+    /// [`take`](AnyArray::take) with a one-dimensional `int64` array of indices. This computes and fetches the indices,
+    /// but not the elements.
     ///
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
-    /// # async fn run(x: AnyArray, places: AnyArray) -> Result<(), ArrayError> {
-    /// let rows = x.take_array(&places, 0).await?;
+    /// # async fn run(x: AnyArray, indices: AnyArray) -> Result<(), ArrayError> {
+    /// let rows = x.take_array(&indices, 0).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -120,9 +120,9 @@ impl AnyArray {
                 let shape = indices.shape();
                 return Err(built(BuildError::Shape(format!("indices of shape {shape:?} are not one-dimensional"))));
             }
-            let places = chunk_of(&indices).await?.to_contiguous();
-            let places = places.elements::<i64>().unwrap_or_default();
-            let Node { dtype, grid, kind } = taken(node, places, axis).map_err(built)?;
+            let selected = chunk_of(&indices).await?.to_contiguous();
+            let selected = selected.elements::<i64>().unwrap_or_default();
+            let Node { dtype, grid, kind } = take_node(node, selected, axis).map_err(built)?;
             Ok(AnyArray::new(array.cluster(), dtype, grid, kind))
         })
     }
@@ -137,10 +137,10 @@ impl AnyArray {
     #[track_caller]
     pub fn flip(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::flipped(node, &axes))
+        self.then(&[], |node, _| views::flip_axes(node, &axes))
     }
 
-    /// The axes in another order: axis `n` of the result is axis `order[n]`.
+    /// Permutes the axes: axis `n` of the result is axis `order[n]`.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::Array<u8>) {
@@ -152,7 +152,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::permuted(node, order.as_ref()))
     }
 
-    /// The axes in reverse order: rows become columns.
+    /// Transposes the array by reversing its axes.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -161,10 +161,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn t(&self) -> AnyArray {
-        self.then(&[], |node, _| Ok(views::transposed(node)))
+        self.then(&[], |node, _| Ok(views::transpose_node(node)))
     }
 
-    /// The last two axes in each other's place, so that each matrix of a stack is transposed.
+    /// Swaps the last two axes, which transposes each matrix of a stack.
     ///
     /// ```no_run
     /// # fn run(matrices: starling_arrays::Array<f64>) {
@@ -176,7 +176,7 @@ impl AnyArray {
         self.swapaxes(-2, -1)
     }
 
-    /// Two axes in each other's place.
+    /// Swaps two axes.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -185,10 +185,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn swapaxes(&self, one: isize, other: isize) -> AnyArray {
-        self.then(&[], |node, _| views::swapped(node, one, other))
+        self.then(&[], |node, _| views::swap_axes(node, one, other))
     }
 
-    /// The axis `from` at position `to`, and the others in their order.
+    /// Moves axis `from` to position `to`. The other axes keep their order.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::Array<u8>) {
@@ -197,10 +197,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn moveaxis(&self, from: isize, to: isize) -> AnyArray {
-        self.then(&[], |node, _| views::moved(node, from, to))
+        self.then(&[], |node, _| views::move_axis(node, from, to))
     }
 
-    /// The elements without these axes, each of which has the length 1. [`All`](crate::All) stands for every such axis.
+    /// Removes these axes, which must have length 1. [`All`](crate::All) removes every axis of length 1.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -210,11 +210,10 @@ impl AnyArray {
     #[track_caller]
     pub fn squeeze(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::squeezed(node, &axes))
+        self.then(&[], |node, _| views::squeeze_axes(node, &axes))
     }
 
-    /// The elements with further axes of length 1, which get these numbers: one, or a list. -1 stands for the last axis
-    /// of the result.
+    /// Inserts axes of length 1 at these positions of the result: one, or a list. -1 is the last axis.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -227,12 +226,13 @@ impl AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| match &axes {
             Axes::These(axes) => views::with_new_axes(node, axes),
-            Axes::All => Err(BuildError::Shape("All names no new axes: give their numbers".to_owned())),
+            Axes::All => {
+                Err(BuildError::Shape("expand_dims does not accept All: give the positions of the new axes".to_owned()))
+            }
         })
     }
 
-    /// The elements repeated to a larger shape: axes of length 1 are repeated, and missing first axes are added. This
-    /// takes no memory.
+    /// Broadcasts to `shape` by NumPy's rules. This uses no memory.
     ///
     /// ```no_run
     /// # fn run(row: starling_arrays::Array<f64>) {
@@ -241,7 +241,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn broadcast_to(&self, shape: impl AsRef<[usize]>) -> AnyArray {
-        self.then(&[], |node, _| repeated_to(node, shape.as_ref()))
+        self.then(&[], |node, _| broadcast_node(node, shape.as_ref()))
     }
 
     /// The diagonals of the matrices along the last two axes, as a last axis. `offset` counts to the right of the main
@@ -257,8 +257,8 @@ impl AnyArray {
         self.then(&[], |node, _| diagonal(node, offset))
     }
 
-    /// A new array with `values` in place of the elements that `slice` names: NumPy's `x[slice] = values`. The values
-    /// have the type of the array, and are repeated to the shape of the slice. This array stays as it is.
+    /// NumPy's `x[slice] = values`, as a new array. The values have the array's dtype, and are broadcast to the shape
+    /// of the slice.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray, border: starling_arrays::AnyArray) {
@@ -270,8 +270,8 @@ impl AnyArray {
         self.then(&[values], |node, others| assign::with_slice(node, slice.as_ref(), &others[0]))
     }
 
-    /// A new array with `values` where `mask` is true: NumPy's `x[mask] = values`. Both are repeated to the shape of
-    /// this array, which stays as it is. The values have its type.
+    /// NumPy's `x[mask] = values`, as a new array. The mask and the values are broadcast to the array's shape. The
+    /// values have its dtype.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray, gaps: starling_arrays::AnyArray, zero: starling_arrays::AnyArray) {
@@ -285,13 +285,12 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// The elements at those indices of an axis that another array names. This computes and fetches the indices, and
-    /// not the elements. See [`take`](Array::take).
+    /// [`take`](Array::take) with an array of indices. This computes and fetches the indices, but not the elements.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
-    /// # async fn run(x: Array<f64>, places: Array<i64>) -> Result<(), ArrayError> {
-    /// let rows = x.take_array(&places, 0).await?;
+    /// # async fn run(x: Array<f64>, indices: Array<i64>) -> Result<(), ArrayError> {
+    /// let rows = x.take_array(&indices, 0).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -304,8 +303,8 @@ impl<T: Element> Array<T> {
         Box::pin(async move { taken.await.map(Array::of) })
     }
 
-    /// A new array with `values`, an array or a single value, in place of the elements that `slice` names: NumPy's
-    /// `x[slice] = values`. The values are repeated to the shape of the slice. This array stays as it is.
+    /// NumPy's `x[slice] = values`, as a new array. `values` is an array or a scalar, and is broadcast to the shape of
+    /// the slice.
     ///
     /// ```no_run
     /// use ndarray::s;
@@ -319,8 +318,8 @@ impl<T: Element> Array<T> {
         Array::of(self.untyped().with_slice(slice, values.into_operand(self.cluster()).untyped()))
     }
 
-    /// A new array with `values`, an array or a single value, where `mask` is true: NumPy's `x[mask] = values`. Both
-    /// are repeated to the shape of this array, which stays as it is.
+    /// NumPy's `x[mask] = values`, as a new array. `values` is an array or a scalar. It and the mask are broadcast to
+    /// the array's shape.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -334,30 +333,31 @@ impl<T: Element> Array<T> {
 }
 
 /// The elements at these indices of an axis.
-fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
+fn take_node(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let cuts = &node.grid.axes[axis];
-    let places = indices.iter().map(|index| place(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
-    if let Some(steps) = steady(&places) {
-        return Ok(ranged(node, axis, steps));
+    let selected =
+        indices.iter().map(|index| resolve_index(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
+    if let Some(steps) = as_strided(&selected) {
+        return Ok(slice_axis_node(node, axis, steps));
     }
     let mut grid = node.grid.clone();
-    grid.axes[axis] = Cuts::regular(places.len(), cuts.longest());
+    grid.axes[axis] = Cuts::regular(selected.len(), cuts.longest());
     let mut maps = vec![AxisMap::Same; grid.axes.len()];
-    maps[axis] = AxisMap::List(places.into());
-    Ok(arranged(node, maps, grid))
+    maps[axis] = AxisMap::List(selected.into());
+    Ok(gather_node(node, maps, grid))
 }
 
-/// The indices as steps of the same length, if they are that.
-fn steady(places: &[usize]) -> Option<Steps> {
-    let (start, len) = (places.first().copied().unwrap_or_default(), places.len());
-    let step = places.get(1).map_or(1, |second| *second as isize - start as isize);
-    let is_steady = places.windows(2).all(|pair| pair[1] as isize - pair[0] as isize == step);
-    (is_steady && step != 0).then_some(Steps { start, step, len })
+/// The indices as a strided range, if they are evenly spaced.
+fn as_strided(selected: &[usize]) -> Option<Steps> {
+    let (start, len) = (selected.first().copied().unwrap_or_default(), selected.len());
+    let step = selected.get(1).map_or(1, |second| *second as isize - start as isize);
+    let is_strided = selected.windows(2).all(|pair| pair[1] as isize - pair[0] as isize == step);
+    (is_strided && step != 0).then_some(Steps { start, step, len })
 }
 
-/// The diagonals of the last two axes. Each piece between two cuts is a square within one block. In one row, its
-/// diagonal is every index that is one more than the square's side from the last.
+/// The diagonals of the last two axes. Between two block boundaries the diagonal crosses a square within one block; in
+/// the flattened square, it is the slice with step `side + 1`.
 fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let (row, column) = (node.axis(-2)?, node.axis(-1)?);
     let (rows, columns) = (&node.grid.axes[row], &node.grid.axes[column]);
@@ -366,20 +366,20 @@ fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let mut pieces = Vec::new();
     let mut done = 0;
     while done < len || pieces.is_empty() {
-        let left = |cuts: &Cuts, place: usize| {
-            let span = cuts.span(cuts.block_of(place));
-            span.start + span.len - place
+        let left = |cuts: &Cuts, index: usize| {
+            let span = cuts.span(cuts.block_of(index));
+            span.start + span.len - index
         };
         let (down, across) = (below + done, right + done);
         let side = if len == 0 { 0 } else { left(rows, down).min(left(columns, across)).min(len - done) };
-        let run = |place: usize| Steps { start: if side == 0 { 0 } else { place }, step: 1, len: side };
-        let square = ranged(&Arc::new(ranged(node, row, run(down))), column, run(across));
+        let run = |index: usize| Steps { start: if side == 0 { 0 } else { index }, step: 1, len: side };
+        let square = slice_axis_node(&Arc::new(slice_axis_node(node, row, run(down))), column, run(across));
         let mut shape = square.shape();
         shape.truncate(row);
         shape.push(side * side);
         let line = Arc::new(reshaped(&Arc::new(square), &shape)?);
-        pieces.push(Arc::new(ranged(&line, row, Steps { start: 0, step: side as isize + 1, len: side })));
+        pieces.push(Arc::new(slice_axis_node(&line, row, Steps { start: 0, step: side as isize + 1, len: side })));
         done += side;
     }
-    concatenated(pieces, row)
+    concatenate_nodes(pieces, row)
 }

@@ -1,4 +1,4 @@
-//! Decompositions of single matrices by `faer`, on one thread.
+//! Single-threaded factorizations of in-memory matrices, using `faer`.
 
 use faer::linalg::cholesky::llt::factor::LltError;
 use faer::linalg::matmul::matmul;
@@ -11,7 +11,7 @@ use starling_kernels::KernelError;
 
 use super::blocks::Field;
 
-/// An orthonormal basis of the columns, and the triangular matrix that gives the matrix from it.
+/// The thin QR decomposition.
 pub(super) fn qr<T: Field>(matrix: MatRef<'_, T>) -> (Mat<T>, Mat<T>) {
     let factors = Qr::new(matrix);
     (factors.compute_thin_Q(), factors.thin_R().to_owned())
@@ -33,7 +33,7 @@ pub(super) fn svd<T: Field>(matrix: MatRef<'_, T>) -> Result<[Mat<T>; 3], Kernel
     Ok([factors.U().to_owned(), values, factors.V().adjoint().to_owned()])
 }
 
-/// The singular values as a row, the largest first.
+/// The singular values as a row, in descending order.
 ///
 /// # Errors
 /// As [`svd`].
@@ -42,7 +42,7 @@ pub(super) fn singular_values<T: Field>(matrix: MatRef<'_, T>) -> Result<Mat<T>,
     Ok(Mat::from_fn(1, values.len(), |_, column| T::from_real_impl(&values[column])))
 }
 
-/// The eigenvalues of a Hermitian matrix as a row, the smallest first, and its eigenvectors as columns.
+/// The eigenvalues of a Hermitian matrix as a row, in ascending order, and its eigenvectors as columns.
 ///
 /// # Errors
 /// If the matrix has elements that are not finite.
@@ -52,7 +52,7 @@ pub(super) fn eigen<T: Field>(matrix: MatRef<'_, T>) -> Result<[Mat<T>; 2], Kern
     Ok([Mat::from_fn(1, values.nrows(), |_, column| values[column]), factors.U().to_owned()])
 }
 
-/// The eigenvalues of a Hermitian matrix as a row, the smallest first.
+/// The eigenvalues of a Hermitian matrix as a row, in ascending order.
 ///
 /// # Errors
 /// As [`eigen`].
@@ -65,10 +65,10 @@ fn no_convergence(values: &str) -> KernelError {
     KernelError::Argument(format!("the {values} do not converge: the matrix has elements that are NaN or infinite"))
 }
 
-/// The lower triangular factor of rows from `start` on of a block column, whose square at the top is positive definite.
+/// Cholesky-factors a block column whose positive definite diagonal block starts at row `start`.
 ///
 /// # Errors
-/// If it is not.
+/// If the diagonal block is not positive definite.
 pub(super) fn cholesky<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Result<Mat<T>, KernelError> {
     let width = matrix.ncols();
     let mut lower = matrix.to_owned();
@@ -86,9 +86,9 @@ pub(super) fn cholesky<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Result<
     Ok(lower)
 }
 
-/// Factors of a block column, of which the rows before `start` are done.
+/// The LU factors of a block column whose rows before `start` are already eliminated.
 pub(super) struct Panel<T> {
-    /// The rows from `start` on, in the order in which they are pivots.
+    /// The pivoting permutation of the rows from `start` on.
     pub(super) order: Vec<usize>,
     /// The lower factor from row `start` on, with ones on its diagonal.
     pub(super) lower: Mat<T>,
@@ -97,10 +97,10 @@ pub(super) struct Panel<T> {
 }
 
 impl<T: Field> Panel<T> {
-    /// The pivots. The sign of the order of rows is in the first one, so that their product is that of the determinant.
+    /// The pivots. The first includes the sign of the permutation, so that their product is the determinant's factor.
     pub(super) fn pivots(&self) -> Vec<T> {
         let start = self.upper.nrows() - self.upper.ncols();
-        let mut pivots: Vec<T> = (0..self.upper.ncols()).map(|place| self.upper[(start + place, place)]).collect();
+        let mut pivots: Vec<T> = (0..self.upper.ncols()).map(|index| self.upper[(start + index, index)]).collect();
         if let Some(first) = pivots.first_mut().filter(|_| is_odd(&self.order)) {
             *first = -*first;
         }
@@ -108,22 +108,22 @@ impl<T: Field> Panel<T> {
     }
 }
 
-/// True if an odd number of exchanges gives the order.
+/// True if the permutation is odd.
 fn is_odd(order: &[usize]) -> bool {
     let mut is_seen = vec![false; order.len()];
     let mut is_odd = false;
     for start in 0..order.len() {
-        let mut place = start;
-        while !std::mem::replace(&mut is_seen[place], true) {
-            place = order[place];
-            is_odd ^= place != start;
+        let mut index = start;
+        while !std::mem::replace(&mut is_seen[index], true) {
+            index = order[index];
+            is_odd ^= index != start;
         }
     }
     is_odd
 }
 
-/// Factors a block column with pivots from its own rows. If a pivot is 0, all further ones are made 0, and `lower` is
-/// an identity.
+/// LU-factors a block column with partial pivoting. After a zero pivot, all later pivots are set to 0, and `lower` is
+/// the identity.
 pub(super) fn lu<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Panel<T> {
     let (above, below) = matrix.split_at_row(start);
     let factors = PartialPivLu::new(below);
@@ -140,8 +140,8 @@ pub(super) fn lu<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Panel<T> {
     Panel { order: factors.P().arrays().0.to_vec(), lower, upper }
 }
 
-/// The mistake of a matrix whose equations have no single solution.
-pub(super) fn singular(pivot: usize) -> KernelError {
+/// The error for a singular matrix.
+pub(super) fn singular_error(pivot: usize) -> KernelError {
     KernelError::Argument(format!(
         "the matrix is singular: pivot {pivot} is 0. The method lstsq finds the best solution of such equations"
     ))
@@ -149,11 +149,11 @@ pub(super) fn singular(pivot: usize) -> KernelError {
 
 /// The first zero on the diagonal.
 pub(super) fn zero_on_diagonal<T: Field>(matrix: MatRef<'_, T>) -> Option<usize> {
-    (0..matrix.nrows().min(matrix.ncols())).find(|place| matrix[(*place, *place)] == T::of_i64(0))
+    (0..matrix.nrows().min(matrix.ncols())).find(|index| matrix[(*index, *index)] == T::of_i64(0))
 }
 
-/// Solves for the unknowns of a lower triangular block column, and takes them out of the rows below.
-pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
+/// Forward substitution with a lower triangular block column, and the update of the rows below.
+pub(super) fn forward_substitute<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
     let (square, below) = lower.split_at_row(lower.ncols());
     let (mut unknowns, rest) = right.split_at_row_mut(lower.ncols());
     if is_unit {
@@ -164,8 +164,8 @@ pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatM
     matmul(rest, Accum::Add, below, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
 
-/// Solves for the unknowns of an upper triangular block column, and takes them out of the rows above.
-pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
+/// Back substitution with an upper triangular block column, and the update of the rows above.
+pub(super) fn back_substitute<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     let start = upper.nrows() - upper.ncols();
     let (above, square) = upper.split_at_row(start);
     let (rest, right) = right.split_at_row_mut(start);
@@ -174,16 +174,16 @@ pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     matmul(rest, Accum::Add, above, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
 
-/// Subtracts the product of a finished block column of a Cholesky factor from a later one, whose first row is `start`.
-pub(super) fn take_out<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
+/// The Cholesky trailing update of a later block column, whose diagonal block starts at row `start`.
+pub(super) fn cholesky_update<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
     let below = finished.subrows(start, finished.nrows() - start);
     let own = below.subrows(0, later.ncols());
     let later = later.split_at_row_mut(start).1;
     matmul(later, Accum::Add, below, own.adjoint(), T::of_i64(-1), Par::Seq);
 }
 
-/// The solution of least squares with the smallest norm, from the triangular factor of a matrix with `unknowns` columns
-/// and the right sides behind them. Singular values below `cutoff` times the largest one count as 0.
+/// The minimum-norm least-squares solution, from the `R` factor of `[A | B]`, where `A` has `unknowns` columns.
+/// Singular values below `cutoff` times the largest count as 0.
 ///
 /// # Errors
 /// If the matrix has elements that are not finite.
@@ -196,11 +196,11 @@ pub(super) fn least_squares<T: Field>(
     let rows = matrix.nrows().min(unknowns);
     let [left, values, rest] = svd(matrix.subrows(0, rows))?;
     let mut parts = left.adjoint() * right.subrows(0, rows);
-    let magnitude = |place: usize| values[(0, place)].cast::<f64>();
-    for place in 0..parts.nrows() {
-        let is_zero = magnitude(place) <= cutoff * magnitude(0);
-        for part in parts.as_mut().row_mut(place).iter_mut() {
-            *part = if is_zero { T::of_i64(0) } else { *part / values[(0, place)] };
+    let magnitude = |index: usize| values[(0, index)].cast::<f64>();
+    for index in 0..parts.nrows() {
+        let is_zero = magnitude(index) <= cutoff * magnitude(0);
+        for part in parts.as_mut().row_mut(index).iter_mut() {
+            *part = if is_zero { T::of_i64(0) } else { *part / values[(0, index)] };
         }
     }
     Ok(rest.adjoint() * parts)

@@ -15,8 +15,8 @@ pub enum MatrixNorm {
     Frobenius,
     /// The sum of the singular values. Needs the feature `linalg`.
     Nuclear,
-    /// NumPy's numbers: 1 is the largest sum of a column's absolute values, infinity that of a row, and 2 the largest
-    /// singular value, which needs the feature `linalg`. With a minus, they are the smallest ones.
+    /// NumPy's `ord`: 1 is the maximum absolute column sum, infinity the maximum absolute row sum, and 2 the largest
+    /// singular value, which needs the feature `linalg`. Negative orders take the minimum instead.
     Order(f64),
 }
 
@@ -26,7 +26,7 @@ impl From<f64> for MatrixNorm {
     }
 }
 
-/// Norms. Those of integers are `float64`.
+/// Norms. Norms of integers are `float64`.
 impl AnyArray {
     /// The square root of the sum of the squares of all elements: the length of a vector, or the Frobenius norm.
     ///
@@ -88,14 +88,14 @@ impl AnyArray {
         let extreme = |order: f64| Reduction::new(if order > 0.0 { Fold::Max } else { Fold::Min });
         match norm {
             MatrixNorm::Frobenius => self.vector_norm(2.0, [-2, -1]),
-            MatrixNorm::Nuclear => self.stretches().reduce(Reduction::new(Fold::Sum), -1),
+            MatrixNorm::Nuclear => self.singular_values().reduce(Reduction::new(Fold::Sum), -1),
             MatrixNorm::Order(order) if order.abs() == 1.0 => {
                 self.magnitudes().reduce(Reduction::new(Fold::Sum), -2).reduce(extreme(order), -1)
             }
             MatrixNorm::Order(order) if order.is_infinite() => {
                 self.magnitudes().reduce(Reduction::new(Fold::Sum), -1).reduce(extreme(order), -1)
             }
-            MatrixNorm::Order(order) if order.abs() == 2.0 => self.stretches().reduce(extreme(order), -1),
+            MatrixNorm::Order(order) if order.abs() == 2.0 => self.singular_values().reduce(extreme(order), -1),
             MatrixNorm::Order(order) => {
                 let problem =
                     format!("matrices have no norm of order {order}: give 1, 2 or infinity, or their negatives");
@@ -113,19 +113,19 @@ impl AnyArray {
     /// The singular values.
     #[cfg(feature = "linalg")]
     #[track_caller]
-    fn stretches(&self) -> AnyArray {
+    fn singular_values(&self) -> AnyArray {
         self.inexact().svdvals()
     }
 
-    /// The mistake that there are no singular values.
+    /// An error, since singular values need the feature `linalg`.
     #[cfg(not(feature = "linalg"))]
     #[track_caller]
-    fn stretches(&self) -> AnyArray {
+    fn singular_values(&self) -> AnyArray {
         let problem = "this norm needs singular values: build starling with the feature `linalg`";
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 
-    /// The elements, integers and booleans as `float64`.
+    /// Casts integers and booleans to `float64`.
     #[track_caller]
     fn inexact(&self) -> AnyArray {
         if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) }

@@ -1,8 +1,8 @@
-//! Decompositions of matrices with many more rows than columns.
+//! Tall-and-skinny QR (TSQR), and the SVD and least squares based on it.
 //!
-//! Each block of rows is factored by itself. Their triangular factors, which are small, meet in a tree, each node of
-//! which factors those of some others below each other. The orthonormal factor then follows from the root back to the
-//! blocks: each node gives its children the rows of its own factor that belong to them.
+//! Each row block is factored independently. The small `R` factors are reduced in a tree, in which each node factors
+//! its children's stacked `R`s. `Q` is then reconstructed from the root down: each node passes to its children their
+//! rows of its own `Q`.
 //!
 //! ```text
 //! blocks    Q0 R0   Q1 R1   Q2 R2   Q3 R3
@@ -10,7 +10,7 @@
 //! root                  Q R                  row block n of the result is Qn * (rows of Q for Rn)
 //! ```
 //!
-//! The singular value decomposition is that of the last triangular factor, from whose left vectors the way back starts.
+//! For the SVD, the root's `R` is decomposed, and its left singular vectors seed the reconstruction.
 
 use std::sync::Arc;
 
@@ -22,29 +22,28 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{Field, block, check_dtype, matrix, part, pick, plain, precision, with_field};
-use super::each::{check_size, no_matrix};
+use super::blocks::{Field, block, check_dtype, machine_epsilon, matrix, part, pick, to_matrix_chunk, with_field};
+use super::each::{check_size, not_a_matrix_error};
 use super::factors::{least_squares, qr, singular_values, svd, triangle};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::products::suited;
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
+use crate::products::fit_chunks;
 use crate::sizes::auto_len;
-use crate::sorting::blocks::{FAN_IN, TaskError, joined};
+use crate::sorting::blocks::{FAN_IN, TaskError, concatenate_chunks};
 
-/// The results of a decomposition. Several ones lie below each other, as rows of one array.
+/// The decomposition to compute. Several results are stacked vertically in one array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TallOp {
-    /// The orthonormal factor, and below it the triangular one.
+pub(super) enum TsqrOp {
+    /// `Q` stacked above `R`.
     Qr,
-    /// The left singular vectors as columns, below them the singular values, and below these the right singular vectors
-    /// as rows.
+    /// `U`, the singular values as a row, and `Vh`, stacked vertically.
     Svd,
     /// The singular values as a row.
     SingularValues,
-    /// The solution of least squares for the right sides, which are a second input.
+    /// The least-squares solution. The right-hand sides are a second input.
     LeastSquares,
 }
 
@@ -52,31 +51,31 @@ pub(super) enum TallOp {
 ///
 /// # Errors
 /// If the elements are integers, the array is not a matrix, or it has too many columns.
-pub(super) fn tall(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TallOp) -> Result<Node, BuildError> {
+pub(super) fn tsqr(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TsqrOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();
-    let [rows, columns] = shape[..] else { return Err(no_matrix(op.name(), &shape)) };
+    let [rows, columns] = shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
     check_size(op.name(), [rows.min(columns), columns], node.dtype.nbytes())?;
     let sides = right.and_then(|right| right.shape().get(1).copied()).unwrap_or_default();
     let width = (columns + sides).max(1);
     let elements = auto_len(node.dtype);
     // Blocks that are not taller than wide would leave all work to the tree.
-    let cuts = suited(&node.grid.axes[0], (elements / width).max(2 * width));
+    let cuts = fit_chunks(&node.grid.axes[0], (elements / width).max(2 * width));
     let fan_in = (elements / width.saturating_mul(width)).clamp(2, FAN_IN);
-    Ok(tall_in_blocks(node, right, op, cuts, fan_in))
+    Ok(tsqr_in_blocks(node, right, op, cuts, fan_in))
 }
 
-/// As [`tall`], in blocks of these rows, `fan_in` of which meet in each task of the tree.
-pub(super) fn tall_in_blocks(
+/// As [`tsqr`], with explicit row blocks and tree fan-in.
+pub(super) fn tsqr_in_blocks(
     node: &Arc<Node>,
     right: Option<&Arc<Node>>,
-    op: TallOp,
+    op: TsqrOp,
     cuts: Cuts,
     fan_in: usize,
 ) -> Node {
     let in_rows = |node: &Arc<Node>| {
         let columns = node.grid.axes[1].len();
-        in_grid(node, Grid { axes: [cuts.clone(), Cuts::whole(columns)].into_iter().collect() })
+        rechunk_to(node, Grid { axes: [cuts.clone(), Cuts::whole(columns)].into_iter().collect() })
     };
     let columns = node.grid.axes[1].len();
     let inputs: Vec<Arc<Node>> = std::iter::once(node).chain(right).map(in_rows).collect();
@@ -86,47 +85,47 @@ pub(super) fn tall_in_blocks(
         Grid { axes: [rows, Cuts::whole(columns)].into_iter().collect() }
     };
     let grid = match op {
-        TallOp::Qr => result(&[columns], columns),
-        TallOp::Svd => result(&[1, columns], columns),
-        TallOp::SingularValues => Grid::whole(&[1, columns.min(cuts.len())]),
-        TallOp::LeastSquares => Grid::whole(&[columns, inputs.get(1).map_or(0, |right| right.grid.axes[1].len())]),
+        TsqrOp::Qr => result(&[columns], columns),
+        TsqrOp::Svd => result(&[1, columns], columns),
+        TsqrOp::SingularValues => Grid::whole(&[1, columns.min(cuts.len())]),
+        TsqrOp::LeastSquares => Grid::whole(&[columns, inputs.get(1).map_or(0, |right| right.grid.axes[1].len())]),
     };
-    let algorithm = Arc::new(Tall { op, fan_in, shape: [cuts.len(), columns] });
+    let algorithm = Arc::new(Tsqr { op, fan_in, shape: [cuts.len(), columns] });
     Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm } }
 }
 
-/// A decomposition over blocks that have whole rows.
-struct Tall {
-    op: TallOp,
-    /// The number of triangular factors that meet in a task.
+/// TSQR over blocks of complete rows.
+struct Tsqr {
+    op: TsqrOp,
+    /// The number of `R` factors that each tree task combines.
     fan_in: usize,
-    /// The shape of the matrix, without right sides.
+    /// The shape of the matrix, without right-hand sides.
     shape: [usize; 2],
 }
 
-impl TallOp {
+impl TsqrOp {
     fn name(self) -> &'static str {
         match self {
-            TallOp::Qr => "qr",
-            TallOp::Svd | TallOp::SingularValues => "svd",
-            TallOp::LeastSquares => "lstsq",
+            TsqrOp::Qr => "qr",
+            TsqrOp::Svd | TsqrOp::SingularValues => "svd",
+            TsqrOp::LeastSquares => "lstsq",
         }
     }
 
-    /// True if the result has the orthonormal factor, or what follows from it.
+    /// True if the result needs `Q`.
     fn keeps_basis(self) -> bool {
-        matches!(self, TallOp::Qr | TallOp::Svd)
+        matches!(self, TsqrOp::Qr | TsqrOp::Svd)
     }
 }
 
-impl Tall {
-    /// The number of parts of a factor in the tree: the triangular one, and the orthonormal one's rows for each child.
+impl Tsqr {
+    /// The number of parts of a tree task's output: `R`, and the rows of `Q` for each child.
     fn parts(&self) -> usize {
         self.fan_in + 1
     }
 
-    /// The factors of the blocks, then those of each further level of the tree up to its root.
-    fn factored(&self, cluster: &Cluster, inputs: &[Held]) -> Vec<Vec<Future<Parts>>> {
+    /// Submits the tree, and returns its levels from the leaves to the root.
+    fn factor_qr(&self, cluster: &Cluster, inputs: &[Materialized]) -> Vec<Vec<Future<Parts>>> {
         let keeps_basis = self.op.keeps_basis();
         let count = inputs.first().map_or(0, |input| input.blocks.len());
         let of_blocks = (0..count).map(|number| {
@@ -144,8 +143,8 @@ impl Tall {
         levels
     }
 
-    /// The orthonormal factor times `start`, or by itself.
-    fn expanded(
+    /// Submits the reconstruction of `Q`, multiplied by `start` if it is given.
+    fn reconstruct_q(
         &self,
         cluster: &Cluster,
         levels: &[Vec<Future<Parts>>],
@@ -170,7 +169,7 @@ impl Tall {
     }
 }
 
-impl Algorithm for Tall {
+impl Algorithm for Tsqr {
     fn name(&self) -> String {
         self.op.name().to_owned()
     }
@@ -183,35 +182,35 @@ impl Algorithm for Tall {
             factors += level;
         }
         match self.op {
-            TallOp::Qr => 2 * factors + blocks,
-            TallOp::Svd => 2 * factors + blocks + 3,
-            TallOp::SingularValues | TallOp::LeastSquares => factors + 1,
+            TsqrOp::Qr => 2 * factors + blocks,
+            TsqrOp::Svd => 2 * factors + blocks + 3,
+            TsqrOp::SingularValues | TsqrOp::LeastSquares => factors + 1,
         }
     }
 
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let levels = self.factored(cluster, &inputs);
+        let levels = self.factor_qr(cluster, &inputs);
         let Some(root) = levels.last().and_then(|level| level.first()) else { unreachable!("an array has a block") };
         let blocks = match self.op {
-            TallOp::Qr => {
-                let mut blocks = self.expanded(cluster, &levels, None);
+            TsqrOp::Qr => {
+                let mut blocks = self.reconstruct_q(cluster, &levels, None);
                 blocks.push(cluster.submit(pick::task(root, 0).part(0, self.parts(), 0)));
                 blocks
             }
-            TallOp::Svd => {
+            TsqrOp::Svd => {
                 let factors = cluster.submit(vectors_of_triangle::task(root).part(0, self.parts(), 0));
                 let [left, values, right] =
                     [0, 1, 2].map(|part| cluster.submit(pick::task(&factors, part).part(part, 3, 0)));
-                let mut blocks = self.expanded(cluster, &levels, Some(left));
+                let mut blocks = self.reconstruct_q(cluster, &levels, Some(left));
                 blocks.extend([values, right]);
                 blocks
             }
-            TallOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
-            TallOp::LeastSquares => {
+            TsqrOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
+            TsqrOp::LeastSquares => {
                 let [rows, columns] = self.shape;
                 vec![cluster.submit(solve_triangle::task(root, columns, rows).part(0, self.parts(), 0))]
             }
@@ -220,27 +219,27 @@ impl Algorithm for Tall {
     }
 }
 
-/// Factors some rows of a matrix, and of the right sides beside it.
+/// Factors one row block, with its right-hand sides appended as columns.
 #[task(crate = starling_runtime, json = false)]
 fn factor_rows(rows: &[Arc<AnyBlock>], keeps_basis: bool) -> Result<Parts, KernelError> {
     let rows: Vec<&Chunk> = rows.iter().map(|rows| &rows.0).collect();
-    let matrix = joined(&rows, 1)?;
-    with_field!(matrix.dtype(), T => factored::<T>(&matrix, &[matrix.shape()[0]], keeps_basis))
+    let matrix = concatenate_chunks(&rows, 1)?;
+    with_field!(matrix.dtype(), T => factor_qr::<T>(&matrix, &[matrix.shape()[0]], keeps_basis))
 }
 
-/// Factors triangular factors below each other.
+/// Factors vertically stacked `R` factors.
 #[task(crate = starling_runtime, json = false)]
 fn factor_triangles(factors: &[Arc<Parts>], keeps_basis: bool) -> Result<Parts, TaskError> {
     let triangles = factors.iter().map(|factor| part::<AnyBlock>(factor, 0)).collect::<Result<Vec<_>, _>>()?;
     let triangles: Vec<&Chunk> = triangles.iter().map(|triangle| &triangle.0).collect();
     let heights: Vec<usize> = triangles.iter().map(|triangle| triangle.shape()[0]).collect();
-    let matrix = joined(&triangles, 0)?;
-    Ok(with_field!(matrix.dtype(), T => factored::<T>(&matrix, &heights, keeps_basis))?)
+    let matrix = concatenate_chunks(&triangles, 0)?;
+    Ok(with_field!(matrix.dtype(), T => factor_qr::<T>(&matrix, &heights, keeps_basis))?)
 }
 
-/// The triangular factor, and behind it, if wanted, the orthonormal one in parts of these numbers of rows.
-fn factored<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Result<Parts, KernelError> {
-    let chunk = plain(chunk);
+/// Returns `R`, followed if `keeps_basis` by `Q` in parts of these heights.
+fn factor_qr<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Result<Parts, KernelError> {
+    let chunk = to_matrix_chunk(chunk);
     let matrix = matrix::<T>(&chunk)?;
     if !keeps_basis {
         return Ok(Parts::live([block(triangle(matrix).as_ref())?]));
@@ -255,7 +254,7 @@ fn factored<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Re
     Ok(Parts::live(parts))
 }
 
-/// Some rows of an orthonormal factor, times `start` if there is one.
+/// One part of `Q`, multiplied by `start` if it is given.
 #[task(crate = starling_runtime, json = false)]
 fn rows_of_basis(factor: &Parts, number: usize, start: &[Arc<AnyBlock>]) -> Result<AnyBlock, TaskError> {
     let rows = part::<AnyBlock>(factor, number)?;
@@ -264,7 +263,7 @@ fn rows_of_basis(factor: &Parts, number: usize, start: &[Arc<AnyBlock>]) -> Resu
 }
 
 fn product<T: Field>(left: &Chunk, right: &Chunk) -> Result<AnyBlock, KernelError> {
-    let (left, right) = (plain(left), plain(right));
+    let (left, right) = (to_matrix_chunk(left), to_matrix_chunk(right));
     let product: Mat<T> = matrix::<T>(&left)? * matrix::<T>(&right)?;
     block(product.as_ref())
 }
@@ -276,23 +275,22 @@ fn vectors_of_triangle(factor: &Parts) -> Result<Parts, TaskError> {
         let [left, values, right] = svd(matrix::<T>(triangle)?)?;
         Ok(Parts::live([block(left.as_ref())?, block(values.as_ref())?, block(right.as_ref())?]))
     }
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
     Ok(with_field!(triangle.dtype(), T => parts::<T>(&triangle))?)
 }
 
 /// The singular values of a triangular factor.
 #[task(crate = starling_runtime, json = false)]
 fn values_of_triangle(factor: &Parts) -> Result<AnyBlock, TaskError> {
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
     Ok(with_field!(triangle.dtype(), T => block(singular_values(matrix::<T>(&triangle)?)?.as_ref()))?)
 }
 
-/// The solution of least squares with this number of unknowns, from the triangular factor of a matrix and its right
-/// sides. `rows` are those of the matrix.
+/// The least-squares solution from the `R` factor of `[A | B]`, where `A` has `rows` rows and `unknowns` columns.
 #[task(crate = starling_runtime, json = false)]
 fn solve_triangle(factor: &Parts, unknowns: usize, rows: usize) -> Result<AnyBlock, TaskError> {
-    let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);
-    let cutoff = precision(triangle.dtype()) * rows.max(unknowns) as f64;
+    let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
+    let cutoff = machine_epsilon(triangle.dtype()) * rows.max(unknowns) as f64;
     let solved = with_field!(triangle.dtype(), T => {
         block(least_squares(matrix::<T>(&triangle)?, unknowns, cutoff)?.as_ref())
     });

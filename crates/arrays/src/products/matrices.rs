@@ -1,58 +1,57 @@
-//! Products of the matrices in two blocks, on one thread.
+//! Single-threaded batched matrix multiplication of blocks.
 //!
-//! Large matrices of floating-point numbers go to the kernels of `faer` with the feature `linalg`, and to those of
-//! `ndarray` without it. Integers, booleans and small matrices take a plain loop.
+//! Large floating-point matrices use `faer` with the feature `linalg`, and `ndarray` without it. Integers, booleans and
+//! small matrices use a naive loop.
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 use starling_kernels::{Chunk, Complex32, Complex64, Dims, Element, KernelError};
 
-/// Up to this number of multiplications, a plain loop is done before a large kernel has begun.
-const SMALL: usize = 512;
+/// Up to this many multiplications, the naive loop beats the setup cost of an optimized kernel.
+const NAIVE_MULTIPLICATIONS_MAX: usize = 512;
 
-/// The part of the right matrix that a plain loop keeps in the CPU's cache.
-const CACHED: (usize, usize) = (64, 1024);
+/// The tile of the right matrix that the naive loop keeps in the cache.
+const CACHE_TILE: (usize, usize) = (64, 1024);
 
-/// The axes of two blocks, by what they mean in a product of matrices.
+/// The roles of two blocks' axes in a batched matrix product.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct ProductAxes {
-    /// The axes of the left block: first those that count matrices, then those of rows, then those that are summed
-    /// over.
+    /// The axes of the left block: batch axes, then row axes, then contracted axes.
     pub(super) left: Dims,
-    /// The axes of the right block: first those that count matrices, then those that are summed over, then those of
-    /// columns.
+    /// The axes of the right block: batch axes, then contracted axes, then column axes.
     pub(super) right: Dims,
-    /// The number of axes that count matrices.
+    /// The number of batch axes.
     pub(super) stack: usize,
-    /// The number of axes that are summed over.
+    /// The number of contracted axes.
     pub(super) summed: usize,
 }
 
 /// The sum of `before` and of the products of each pair of blocks. The result has this shape.
 ///
 /// # Errors
-/// If the blocks do not fit each other.
+/// If the blocks have incompatible shapes.
 pub(super) fn sum_of_products<T: Multiply>(
     before: Option<&Chunk>,
     pairs: &[(&Chunk, &Chunk)],
     axes: &ProductAxes,
     shape: &[usize],
 ) -> Result<Chunk, KernelError> {
-    let unfit = || KernelError::Argument("the blocks of a product do not fit each other".to_owned());
+    let mismatch = || KernelError::Argument("the blocks of a product do not fit each other".to_owned());
     let mut sums = match before {
-        Some(before) => before.to_contiguous().elements::<T>().ok_or_else(unfit)?.to_vec(),
+        Some(before) => before.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec(),
         None => vec![T::Stored::default(); shape.iter().product()],
     };
     for (left, right) in pairs {
         let (left, right) = (left.permuted(&axes.left)?, right.permuted(&axes.right)?);
         let rows = left.shape().len().saturating_sub(axes.stack + axes.summed);
-        let (left, right) = (stackable(left, axes.stack, rows), stackable(right, axes.stack, axes.summed));
+        let (left, right) =
+            (to_matrix_layout(left, axes.stack, rows), to_matrix_layout(right, axes.stack, axes.summed));
         let left = Stack::of::<T>(&left, axes.stack, rows)?;
         let right = Stack::of::<T>(&right, axes.stack, axes.summed)?;
         let ([count, rows, inner], [others, terms, columns]) = (left.lens, right.lens);
         if (count, inner) != (others, terms) || count * rows * columns != sums.len() {
-            return Err(unfit());
+            return Err(mismatch());
         }
         if sums.is_empty() || inner == 0 {
             continue;
@@ -70,11 +69,11 @@ pub(super) fn sum_of_products<T: Multiply>(
 /// If their shapes or types differ.
 pub(super) fn sum_of_blocks<T: Multiply>(blocks: &[&Chunk]) -> Result<Chunk, KernelError> {
     let Some((first, others)) = blocks.split_first() else { return Err(KernelError::Empty("a sum of blocks")) };
-    let unfit = || KernelError::Argument("the blocks of a sum do not fit each other".to_owned());
-    let mut sums = first.to_contiguous().elements::<T>().ok_or_else(unfit)?.to_vec();
+    let mismatch = || KernelError::Argument("the blocks of a sum do not fit each other".to_owned());
+    let mut sums = first.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec();
     for other in others {
         let other = other.to_contiguous();
-        let terms = other.elements::<T>().filter(|_| other.shape() == first.shape()).ok_or_else(unfit)?;
+        let terms = other.elements::<T>().filter(|_| other.shape() == first.shape()).ok_or_else(mismatch)?;
         for (sum, term) in sums.iter_mut().zip(terms) {
             *sum = T::plus(*sum, *term);
         }
@@ -82,14 +81,14 @@ pub(super) fn sum_of_blocks<T: Multiply>(blocks: &[&Chunk]) -> Result<Chunk, Ker
     Chunk::new::<T>(first.shape(), sums)
 }
 
-/// A matrix whose rows have their elements one behind the other, or its columns if `is_transposed`.
+/// A row-major matrix, or a column-major one if `is_transposed`.
 #[derive(Clone, Copy)]
 pub(crate) struct Matrix<'a, S> {
     /// The elements from the first one on.
     elements: &'a [S],
     rows: usize,
     columns: usize,
-    /// The distance between neighbouring rows, or between columns if `is_transposed`.
+    /// The leading dimension: the stride between rows, or between columns if `is_transposed`.
     step: usize,
     is_transposed: bool,
 }
@@ -100,7 +99,7 @@ impl<S: Copy> Matrix<'_, S> {
         self.elements[if self.is_transposed { column * self.step + row } else { row * self.step + column }]
     }
 
-    /// The elements row by row, and the distance between neighbouring rows.
+    /// The elements in row-major order, and the row stride.
     fn by_rows(&self) -> (Cow<'_, [S]>, usize) {
         if !self.is_transposed {
             return (Cow::Borrowed(self.elements), self.step);
@@ -123,36 +122,36 @@ impl<'a, S> Matrix<'a, S> {
     }
 }
 
-/// Matrices of one shape, one behind the other.
+/// A strided batch of matrices.
 pub(crate) struct Stack<'a, S> {
-    /// All memory that the matrices share, perhaps with others.
+    /// The underlying buffer.
     elements: &'a [S],
     /// The position of the first element.
     offset: usize,
     /// The number of matrices, of rows and of columns.
     lens: [usize; 3],
-    /// The distances between neighbours of each.
+    /// The strides of the matrices, rows and columns.
     steps: [isize; 3],
 }
 
-/// The chunk itself if [`Stack::of`] takes it, else a copy that it takes.
-pub(crate) fn stackable(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
+/// The chunk in a layout that [`Stack::of`] accepts. Copies only if necessary.
+pub(crate) fn to_matrix_layout(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
     if steps(&chunk, stack, rows).is_some() { chunk } else { chunk.to_contiguous() }
 }
 
 impl<'a, S> Stack<'a, S> {
-    /// The first `stack` axes count the matrices, the next `rows` axes their rows, and the others their columns.
+    /// Views a chunk as a batch: `stack` batch axes, then `rows` row axes, then the column axes.
     ///
     /// # Errors
-    /// If the elements have another type, or do not lie as [`stackable`] leaves them.
+    /// If the chunk has another dtype, or is not in the layout that [`to_matrix_layout`] returns.
     pub(crate) fn of<T: Element<Stored = S>>(
         chunk: &'a Chunk,
         stack: usize,
         rows: usize,
     ) -> Result<Stack<'a, S>, KernelError> {
-        let unfit =
+        let mismatch =
             || KernelError::Argument(format!("a block of shape {:?} is not a stack of matrices", chunk.shape()));
-        let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(unfit)?;
+        let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(mismatch)?;
         Ok(Stack {
             elements: chunk.buffer::<T>()?,
             offset: chunk.offset(),
@@ -165,8 +164,8 @@ impl<'a, S> Stack<'a, S> {
     pub(crate) fn matrix(&self, number: usize) -> Matrix<'a, S> {
         let [_, rows, columns] = self.lens;
         let start = self.offset.wrapping_add_signed(number as isize * self.steps[0]);
-        let is_transposed = !is_plain((rows, self.steps[1]), (columns, self.steps[2]));
-        // A single row has no neighbour, whatever its step is.
+        let is_transposed = !is_row_major((rows, self.steps[1]), (columns, self.steps[2]));
+        // The stride of a single row is arbitrary.
         let (lines, step, len) =
             if is_transposed { (columns, self.steps[2], rows) } else { (rows, self.steps[1], columns) };
         let step = if lines > 1 { step.unsigned_abs() } else { len };
@@ -174,25 +173,25 @@ impl<'a, S> Stack<'a, S> {
     }
 }
 
-/// A length and the distance between neighbours, in elements.
-type Steps = (usize, isize);
+/// A length and a stride, in elements.
+type LenStride = (usize, isize);
 
-/// True if the lines have their elements one behind the other, and do not overlap.
-fn is_plain(lines: Steps, elements: Steps) -> bool {
+/// True if each row (or column) is contiguous, and they do not overlap.
+fn is_row_major(lines: LenStride, elements: LenStride) -> bool {
     (elements.0 <= 1 || elements.1 == 1) && (lines.0 <= 1 || lines.1 >= elements.0 as isize)
 }
 
-/// The number and distance of matrices, rows and columns; `None` if the elements must be copied.
-fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[Steps; 3]> {
-    let axes: Vec<Steps> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
+/// The lengths and strides of the matrices, rows and columns; `None` if the chunk must be copied.
+fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[LenStride; 3]> {
+    let axes: Vec<LenStride> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
     let (stack, matrix) = axes.split_at_checked(stack)?;
     let (rows, columns) = matrix.split_at_checked(rows)?;
-    let (stack, rows, columns) = (as_one(stack)?, as_one(rows)?, as_one(columns)?);
-    (is_plain(rows, columns) || is_plain(columns, rows)).then_some([stack, rows, columns])
+    let (stack, rows, columns) = (coalesce_axes(stack)?, coalesce_axes(rows)?, coalesce_axes(columns)?);
+    (is_row_major(rows, columns) || is_row_major(columns, rows)).then_some([stack, rows, columns])
 }
 
-/// Several axes as one; `None` if the distances between elements differ.
-fn as_one(axes: &[Steps]) -> Option<Steps> {
+/// Coalesces axes into one; `None` if they have no common stride.
+fn coalesce_axes(axes: &[LenStride]) -> Option<LenStride> {
     if axes.iter().any(|axis| axis.0 == 0) {
         return Some((0, 1));
     }
@@ -202,14 +201,14 @@ fn as_one(axes: &[Steps]) -> Option<Steps> {
     })
 }
 
-/// Elements that matrices can have. Integers wrap around, and booleans are combined by *or* and *and*.
+/// An element type for matrix products. Integers wrap around, and booleans use *or* and *and*.
 pub(super) trait Multiply: Element {
     fn plus(one: Self::Stored, other: Self::Stored) -> Self::Stored;
     fn times(one: Self::Stored, other: Self::Stored) -> Self::Stored;
 
-    /// Adds the product of two matrices to `sums`, which has its elements row by row.
+    /// Adds the product of two matrices to the row-major `sums`.
     fn add_product(left: Matrix<'_, Self::Stored>, right: Matrix<'_, Self::Stored>, sums: &mut [Self::Stored]) {
-        add_plainly::<Self>(left, right, sums);
+        add_product_naive::<Self>(left, right, sums);
     }
 }
 
@@ -243,8 +242,8 @@ macro_rules! inexact {
             }
 
             fn add_product(left: Matrix<'_, $type>, right: Matrix<'_, $type>, sums: &mut [$type]) {
-                if left.rows.saturating_mul(left.columns).saturating_mul(right.columns) <= SMALL {
-                    add_plainly::<$type>(left, right, sums);
+                if left.rows.saturating_mul(left.columns).saturating_mul(right.columns) <= NAIVE_MULTIPLICATIONS_MAX {
+                    add_product_naive::<$type>(left, right, sums);
                 } else {
                     large::add_product(left, right, sums);
                 }
@@ -268,14 +267,14 @@ impl Multiply for bool {
     }
 }
 
-fn add_plainly<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_, T::Stored>, sums: &mut [T::Stored]) {
+fn add_product_naive<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_, T::Stored>, sums: &mut [T::Stored]) {
     let (elements, step) = right.by_rows();
-    for column in (0..right.columns).step_by(CACHED.1) {
-        let columns = column..right.columns.min(column + CACHED.1);
-        for first in (0..right.rows).step_by(CACHED.0) {
+    for column in (0..right.columns).step_by(CACHE_TILE.1) {
+        let columns = column..right.columns.min(column + CACHE_TILE.1);
+        for first in (0..right.rows).step_by(CACHE_TILE.0) {
             for (row, sums) in sums.chunks_exact_mut(right.columns).enumerate() {
                 let sums = &mut sums[columns.clone()];
-                for inner in first..right.rows.min(first + CACHED.0) {
+                for inner in first..right.rows.min(first + CACHE_TILE.0) {
                     let factor = left.at(row, inner);
                     let terms = &elements[inner * step..][columns.clone()];
                     for (sum, term) in sums.iter_mut().zip(terms) {
@@ -312,17 +311,17 @@ mod large {
 
     pub(super) fn add_product<T: Element + LinalgScalar>(left: Matrix<'_, T>, right: Matrix<'_, T>, sums: &mut [T]) {
         let one = T::of_i64(1);
-        let mut sums = ArrayViewMut2::from_shape((left.rows, right.columns), sums).unwrap_or_else(unfit);
+        let mut sums = ArrayViewMut2::from_shape((left.rows, right.columns), sums).unwrap_or_else(mismatch);
         general_mat_mul(one, &view(left), &view(right), one, &mut sums);
     }
 
     fn view<T>(matrix: Matrix<'_, T>) -> ArrayView2<'_, T> {
         let steps = if matrix.is_transposed { (1, matrix.step) } else { (matrix.step, 1) };
         let shape = (matrix.rows, matrix.columns).strides(steps);
-        ArrayView2::from_shape(shape, matrix.elements).unwrap_or_else(unfit)
+        ArrayView2::from_shape(shape, matrix.elements).unwrap_or_else(mismatch)
     }
 
-    fn unfit<T>(error: ShapeError) -> T {
+    fn mismatch<T>(error: ShapeError) -> T {
         unreachable!("a matrix has as many elements as its shape says: {error}")
     }
 }

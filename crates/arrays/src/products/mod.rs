@@ -1,10 +1,10 @@
-//! Products of matrices, and sums of products over any axes.
+//! Matrix and tensor products: `matmul`, `dot`, `tensordot`, `einsum` and related methods.
 //!
-//! | what is summed | how it is computed |
+//! | product | algorithm |
 //! |---|---|
-//! | matrices over an axis that both have | products of blocks, which are brought to sides of similar length |
-//! | a matrix and a vector, two vectors | elementwise products and a reduction: one pass, no other blocks |
-//! | nothing | elementwise products |
+//! | matrix by matrix | blocked multiplication, with roughly square blocks |
+//! | matrix by vector, vector by vector | elementwise product and a reduction: one pass, no rechunk |
+//! | no contracted axis | elementwise product |
 
 mod contraction;
 mod einsum;
@@ -17,22 +17,22 @@ use starling_kernels::reduce::Fold;
 use starling_kernels::{Element, Kind, Op, Reduction};
 
 use self::einsum::Subscripts;
-use self::named::{Name, Named, product, summed, unnamed};
+use self::named::{AxisLabel, LabelledArray, ellipsis_labels, product, sum_axes};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::broadcast;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 use crate::types::Number;
 
 #[cfg(feature = "linalg")]
-pub(crate) use self::contraction::suited;
+pub(crate) use self::contraction::fit_chunks;
 
 /// Products of matrices. The results have the type of the elements: integers wrap around, and booleans are combined
 /// by *and* and *or*. With the feature `linalg`, large matrices of floating-point numbers are multiplied two to four
 /// times as fast.
 impl AnyArray {
-    /// The product of two matrices. An array with a single axis is a row on the left, and a column on the right. With
-    /// more than two axes, the last two are those of matrices, and the others are broadcast.
+    /// The matrix product. A one-dimensional array is a row on the left, and a column on the right. With more than two
+    /// axes, the last two are the matrices, and the others are broadcast.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -44,7 +44,7 @@ impl AnyArray {
     #[track_caller]
     pub fn matmul(&self, other: &AnyArray) -> AnyArray {
         match matmul_names(&self.shape(), &other.shape()) {
-            Ok((left, right, result)) => self.multiplied(other, left, right, &result),
+            Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
             Err(problem) => self.then(&[other], |_, _| Err(problem)),
         }
     }
@@ -65,9 +65,8 @@ impl AnyArray {
         self.tensordot(other, [-1], [if other.ndim() == 1 { 0 } else { -2 }])
     }
 
-    /// The sum of products over pairs of axes: `axes[0]` of this array and `others[0]` of `other`, and so on. The
-    /// result has the other axes of this array, and then those of `other`. Without pairs, it has the product of each
-    /// element with each other one.
+    /// Contracts pairs of axes: `axes[0]` of this array with `others[0]` of `other`, and so on. The result has the
+    /// remaining axes of this array, then those of `other`. Without pairs, it is the outer product.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -79,15 +78,14 @@ impl AnyArray {
     #[track_caller]
     pub fn tensordot(&self, other: &AnyArray, axes: impl AsRef<[isize]>, others: impl AsRef<[isize]>) -> AnyArray {
         match tensordot_names(&self.shape(), &other.shape(), axes.as_ref(), others.as_ref()) {
-            Ok((left, right, result)) => self.multiplied(other, left, right, &result),
+            Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
             Err(problem) => self.then(&[other], |_, _| Err(problem)),
         }
     }
 
-    /// The sums of products that `subscripts` describe: a letter for each axis of each array, and those of the result.
-    /// Axes with the same letter are run through together, and letters that the result does not have are summed over.
-    /// `...` stands for any further axes. Without `->`, the result has the letters that occur once, in the order of the
-    /// alphabet.
+    /// Einstein summation, as in NumPy. `subscripts` has a letter for each axis of each array and of the result. Axes
+    /// with the same letter are matched, and letters that the result lacks are summed over. `...` stands for any other
+    /// axes. Without `->`, the result has the letters that occur once, in alphabetical order.
     ///
     /// Arrays are multiplied from left to right, so put those first whose product is small.
     ///
@@ -106,13 +104,13 @@ impl AnyArray {
         match Subscripts::parse(subscripts, &shapes) {
             Ok(Subscripts { arrays: names, result }) => {
                 let factors = arrays.into_iter().zip(names);
-                product(factors.map(|(array, names)| Named { array: array.clone(), names }).collect(), &result)
+                product(factors.map(|(array, names)| LabelledArray { array: array.clone(), names }).collect(), &result)
             }
             Err(problem) => self.then(others, |_, _| Err(problem)),
         }
     }
 
-    /// The product of each element with each element of `other`, as a matrix. All axes of both arrays are joined.
+    /// The outer product of both arrays, which are flattened first.
     ///
     /// ```no_run
     /// # fn run(heights: starling_arrays::Array<f64>, widths: starling_arrays::Array<f64>) {
@@ -136,7 +134,7 @@ impl AnyArray {
     pub fn vecdot(&self, other: &AnyArray, axis: isize) -> AnyArray {
         let is_complex = self.dtype().kind() == Kind::Complex;
         let own = if is_complex { self.apply(Op::Conj, &[]) } else { self.clone() };
-        summed(&own.apply(Op::Mul, &[other]), vec![axis])
+        sum_axes(&own.apply(Op::Mul, &[other]), vec![axis])
     }
 
     /// The Kronecker product: this array, with each element replaced by its product with all of `other`.
@@ -179,9 +177,15 @@ impl AnyArray {
     }
 
     #[track_caller]
-    fn multiplied(&self, other: &AnyArray, left: Vec<Name>, right: Vec<Name>, result: &[Name]) -> AnyArray {
-        let left = Named { array: self.clone(), names: left };
-        product(vec![left, Named { array: other.clone(), names: right }], result)
+    fn multiply_labelled(
+        &self,
+        other: &AnyArray,
+        left: Vec<AxisLabel>,
+        right: Vec<AxisLabel>,
+        result: &[AxisLabel],
+    ) -> AnyArray {
+        let left = LabelledArray { array: self.clone(), names: left };
+        product(vec![left, LabelledArray { array: other.clone(), names: right }], result)
     }
 }
 
@@ -194,7 +198,7 @@ typed! {
     kron(other: &Array<T>);
 }
 
-known! { Number:
+typed_result! { Number:
     trace(offset: isize) gives T::Sum;
 }
 
@@ -207,10 +211,10 @@ impl<T: Element> Array<T> {
     }
 }
 
-/// The names of the axes of two arrays and of their product.
-type PairNames = (Vec<Name>, Vec<Name>, Vec<Name>);
+/// The einsum labels of two inputs and of their product.
+type PairNames = (Vec<AxisLabel>, Vec<AxisLabel>, Vec<AxisLabel>);
 
-/// The names of the axes of two arrays that are multiplied as matrices.
+/// The einsum labels for `matmul`.
 fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError> {
     let (Some(terms), Some(columns)) = (left.last(), right.last()) else {
         let problem = "matmul takes arrays with one axis or more: multiply by a scalar with `*`";
@@ -223,32 +227,32 @@ fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError
              right one {rows} rows"
         )));
     }
-    let (before, behind) = (&left[..left.len().saturating_sub(2)], &right[..right.len().saturating_sub(2)]);
-    let stack = broadcast(before, behind)?.len();
-    let [row, inner, column] = ['r', 'i', 'c'].map(|letter| [Name::from(letter)]);
+    let (left_batch, right_batch) = (&left[..left.len().saturating_sub(2)], &right[..right.len().saturating_sub(2)]);
+    let stack = broadcast(left_batch, right_batch)?.len();
+    let [row, inner, column] = ['r', 'i', 'c'].map(|letter| [AxisLabel::from(letter)]);
     let (row, column) = (&row[..usize::from(left.len() > 1)], &column[..usize::from(right.len() > 1)]);
     Ok((
-        [&unnamed(before.len())[..], row, &inner].concat(),
-        [&unnamed(behind.len())[..], &inner, column].concat(),
-        [&unnamed(stack)[..], row, column].concat(),
+        [&ellipsis_labels(left_batch.len())[..], row, &inner].concat(),
+        [&ellipsis_labels(right_batch.len())[..], &inner, column].concat(),
+        [&ellipsis_labels(stack)[..], row, column].concat(),
     ))
 }
 
-/// The names of the axes of two arrays that are summed over pairs of axes.
+/// The einsum labels for `tensordot`.
 fn tensordot_names(left: &[usize], right: &[usize], axes: &[isize], others: &[isize]) -> Result<PairNames, BuildError> {
     if axes.len() != others.len() {
         let (own, other) = (axes.len(), others.len());
         return Err(BuildError::Shape(format!("tensordot takes pairs of axes, but {own} and {other} were named")));
     }
-    let place = |shape: &[usize], axis: isize| {
+    let resolve_axis = |shape: &[usize], axis: isize| {
         let own = if axis < 0 { shape.len().checked_add_signed(axis) } else { Some(axis.unsigned_abs()) };
         own.filter(|own| *own < shape.len()).ok_or_else(|| BuildError::Axis { axis, shape: shape.into() })
     };
-    let own: Vec<Name> = (0..left.len() as Name).collect();
-    let mut names: Vec<Name> = (left.len() as Name..).take(right.len()).collect();
+    let own: Vec<AxisLabel> = (0..left.len() as AxisLabel).collect();
+    let mut names: Vec<AxisLabel> = (left.len() as AxisLabel..).take(right.len()).collect();
     let mut summed = Vec::with_capacity(axes.len());
     for (axis, other) in axes.iter().zip(others) {
-        let (axis, other) = (place(left, *axis)?, place(right, *other)?);
+        let (axis, other) = (resolve_axis(left, *axis)?, resolve_axis(right, *other)?);
         if left[axis] != right[other] {
             return Err(BuildError::Shape(format!(
                 "axis {axis} of shape {left:?} and axis {other} of shape {right:?} differ in length"

@@ -1,8 +1,8 @@
-//! Arrays of random numbers, and random choices.
+//! Random arrays, permutations and sampling.
 //!
-//! Each number depends only on the seed and on its index in the array. So blocks do not matter, and no other number is
-//! computed to get one. Two arrays of the same seed, shape and distribution are equal: give each a seed of its own. The
-//! seed `None` stands for one that is drawn when the array is made.
+//! Each number depends only on the seed and its index in the array. Results are therefore independent of the blocks,
+//! and any element can be computed alone. Two arrays with the same seed, shape and distribution are equal, so give each
+//! its own seed. With the seed `None`, a random seed is chosen when the array is created.
 //!
 //! ```no_run
 //! use starling_arrays::{All, ArrayError, Blocks, random};
@@ -27,14 +27,14 @@ use starling_kernels::{Chunk, Element, Kernel, KernelError, Operand, Program, Sr
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
-use crate::node::views::viewed;
+use crate::node::views::apply_view;
 use crate::sizes::Blocks;
 use crate::view::View;
 
-/// The longest axis whose random order the client draws. That takes it about a second.
-const ORDER_MAX: usize = 1 << 23;
+/// The longest axis for which the client computes a permutation. That takes about a second.
+const PERMUTATION_LEN_MAX: usize = 1 << 23;
 
-/// Numbers from `low` to below `high`, all equally likely.
+/// Uniform numbers in `low..high`.
 #[track_caller]
 pub fn uniform(
     cluster: &Cluster,
@@ -44,8 +44,8 @@ pub fn uniform(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = drawn(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
-    stretched(numbers, high - low, low)
+    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
+    scale_and_shift(numbers, high - low, low)
 }
 
 /// Numbers of the normal distribution with this mean and standard deviation.
@@ -58,8 +58,8 @@ pub fn normal(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = drawn(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
-    stretched(numbers, deviation, mean)
+    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
+    scale_and_shift(numbers, deviation, mean)
 }
 
 /// Numbers of the exponential distribution with this mean, which NumPy calls its scale.
@@ -71,7 +71,7 @@ pub fn exponential(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    stretched(drawn(cluster, shape.as_ref(), Distribution::Exponential, seed.into(), blocks), mean, 0.0)
+    scale_and_shift(sample_array(cluster, shape.as_ref(), Distribution::Exponential, seed.into(), blocks), mean, 0.0)
 }
 
 /// Numbers of the gamma distribution with this shape parameter and scale, whose product is their mean.
@@ -85,10 +85,10 @@ pub fn gamma(
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
     let distribution = Distribution::Gamma { shape: parameter };
-    stretched(drawn(cluster, shape.as_ref(), distribution, seed.into(), blocks), scale, 0.0)
+    scale_and_shift(sample_array(cluster, shape.as_ref(), distribution, seed.into(), blocks), scale, 0.0)
 }
 
-/// Integers from `low` to below `high`, all equally likely.
+/// Uniform integers in `low..high`.
 #[track_caller]
 pub fn integers(
     cluster: &Cluster,
@@ -98,10 +98,10 @@ pub fn integers(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Integers { low, high }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Integers { low, high }, seed.into(), blocks)
 }
 
-/// The numbers of events, of which there are `mean` on average: the Poisson distribution.
+/// Samples of the Poisson distribution with this mean.
 #[track_caller]
 pub fn poisson(
     cluster: &Cluster,
@@ -110,11 +110,10 @@ pub fn poisson(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
 }
 
-/// The numbers of successes in `trials`, each of which succeeds with the probability `chance`: the binomial
-/// distribution.
+/// Samples of the binomial distribution with this number of trials and success probability `chance`.
 #[track_caller]
 pub fn binomial(
     cluster: &Cluster,
@@ -124,11 +123,11 @@ pub fn binomial(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
 }
 
-/// The numbers of trials up to the first success, each of which succeeds with the probability `chance`: the geometric
-/// distribution.
+/// Samples of the geometric distribution: the number of trials up to the first success, with success probability
+/// `chance`.
 #[track_caller]
 pub fn geometric(
     cluster: &Cluster,
@@ -137,10 +136,10 @@ pub fn geometric(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    drawn(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
 }
 
-/// The numbers from 0 to below `len` in random order. The workers sort as many random numbers.
+/// A random permutation of `0..len`, which the workers compute by sorting random keys.
 #[track_caller]
 pub fn permutation(
     cluster: &Cluster,
@@ -148,12 +147,11 @@ pub fn permutation(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    let keys = drawn::<f64>(cluster, &[len], Distribution::Uniform, seed.into(), blocks);
+    let keys = sample_array::<f64>(cluster, &[len], Distribution::Uniform, seed.into(), blocks);
     Array::of(keys.untyped().argsort(0))
 }
 
-/// The array with the indices along `axis` in random order, that of [`permutation`] for the same seed. Rows, for
-/// example, stay whole.
+/// Shuffles the array along `axis`, by the [`permutation`] for the same seed. Rows, for example, stay intact.
 ///
 /// The client draws the order, so the axis has at most 8,388,608 indices.
 ///
@@ -167,13 +165,12 @@ pub fn permutation(
 #[track_caller]
 pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option<u64>>) -> Array<T> {
     let seed = seed.into();
-    picked(array, axis, |len| order(len, seed))
+    take_random(array, axis, |len| local_permutation(len, seed))
 }
 
-/// `count` random indices along the first axis of the array, in random order. An index may occur several times if
-/// `repeats`.
+/// Samples `count` elements along the first axis, in random order: with replacement if `repeats`.
 ///
-/// The client draws the indices. Without repetition the axis has at most 8,388,608 of them.
+/// The client draws the indices. Without replacement, the axis may have at most 8,388,608 of them.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, random};
@@ -185,24 +182,24 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
 #[track_caller]
 pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: impl Into<Option<u64>>) -> Array<T> {
     let seed = seed.into();
-    picked(array, 0, |len| {
+    take_random(array, 0, |len| {
         if repeats && count > 0 {
-            return numbers(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(places);
+            return sample_locally(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(to_indices);
         }
         if count > len {
-            return Err(argument(format!(
+            return Err(argument_error(format!(
                 "{count} distinct indices cannot be chosen out of {len}: sample with replacement"
             )));
         }
-        let mut chosen = order(len, seed)?;
+        let mut chosen = local_permutation(len, seed)?;
         chosen.truncate(count);
         Ok(chosen)
     })
 }
 
-/// An array of numbers of a distribution, which has elements of `T`.
+/// Samples of a distribution whose dtype is `T`.
 #[track_caller]
-fn drawn<T: Element>(
+fn sample_array<T: Element>(
     cluster: &Cluster,
     shape: &[usize],
     distribution: Distribution,
@@ -211,26 +208,26 @@ fn drawn<T: Element>(
 ) -> Array<T> {
     let seed = seed.unwrap_or_else(new_seed);
     let kind = distribution.check().map(|()| NodeKind::Random { seed, distribution }).map_err(BuildError::from);
-    Array::of(AnyArray::made(cluster, distribution.dtype(), shape, blocks, kind))
+    Array::of(AnyArray::new_leaf(cluster, distribution.dtype(), shape, blocks, kind))
 }
 
-/// `numbers * scale + offset`, without steps that change nothing. A scale below 0 or without an end is a mistake.
+/// `numbers * scale + offset`, omitting identity operations. A negative or non-finite scale is an error.
 #[track_caller]
-fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
+fn scale_and_shift(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if !(scale >= 0.0 && scale.is_finite() && offset.is_finite()) {
         let problem = format!(
             "random numbers cannot have the offset {offset} and the scale {scale}: give finite ones, and no negative \
              scale"
         );
-        return Array::of(numbers.untyped().then(&[], |_, _| Err(argument(problem))));
+        return Array::of(numbers.untyped().then(&[], |_, _| Err(argument_error(problem))));
     }
     let numbers = if scale == 1.0 { numbers } else { numbers * scale };
     if offset == 0.0 { numbers } else { numbers + offset }
 }
 
-/// The array at those indices of an axis that `pick` chooses. It gets the number of indices.
+/// Takes the indices along an axis that `pick` returns for the axis's length.
 #[track_caller]
-fn picked<T: Element>(
+fn take_random<T: Element>(
     array: &Array<T>,
     axis: isize,
     pick: impl FnOnce(usize) -> Result<Vec<i64>, BuildError>,
@@ -238,29 +235,29 @@ fn picked<T: Element>(
     let mut picked = Vec::new();
     let checked = array.untyped().then(&[], |node, _| {
         picked = pick(node.grid.axes[node.axis(axis)?].len())?;
-        Ok(viewed(node, View::whole(&node.shape())))
+        Ok(apply_view(node, View::whole(&node.shape())))
     });
     Array::of(checked.take(picked, axis))
 }
 
-/// The numbers from 0 to below `len` in random order.
-fn order(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
-    if len > ORDER_MAX {
-        return Err(argument(format!(
+/// A random permutation of `0..len`.
+fn local_permutation(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
+    if len > PERMUTATION_LEN_MAX {
+        return Err(argument_error(format!(
             "an axis of length {len} is too long for a random permutation, which the client computes: reshape it so \
              that several elements stay together"
         )));
     }
-    Ok(places(argsort(&numbers(len, Distribution::Uniform, seed)?, 0, false)?))
+    Ok(to_indices(argsort(&sample_locally(len, Distribution::Uniform, seed)?, 0, false)?))
 }
 
 /// The elements of a chunk of `int64` in order.
-fn places(chunk: Chunk) -> Vec<i64> {
+fn to_indices(chunk: Chunk) -> Vec<i64> {
     chunk.elements::<i64>().unwrap_or_default().to_vec()
 }
 
-/// The random numbers of an array with one axis, in this process.
-fn numbers(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<Chunk, BuildError> {
+/// Generates a one-dimensional random array locally.
+fn sample_locally(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<Chunk, BuildError> {
     distribution.check()?;
     let program = Program { inputs: vec![distribution.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
     let steps = [1].into_iter().collect();
@@ -268,11 +265,11 @@ fn numbers(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<
     Ok(Kernel::new(&program)?.map(&[len], &[Operand::Random(source)])?.remove(0))
 }
 
-fn argument(problem: String) -> BuildError {
+fn argument_error(problem: String) -> BuildError {
     KernelError::Argument(problem).into()
 }
 
-/// A seed that differs each time.
+/// A random seed.
 fn new_seed() -> u64 {
     RandomState::new().hash_one(())
 }

@@ -1,7 +1,7 @@
-//! Reductions: sums, extremes, means and the like, of all elements or along axes.
+//! Reductions such as `sum`, `max` and `mean`, over all elements or along axes.
 //!
-//! A reduction is the end of the program that makes its elements. So each task folds its own blocks, and only the
-//! partial results meet, in a tree.
+//! A reduction is fused into the kernel before it. Each task reduces its own blocks, and only the partial results are
+//! transferred and merged, in a tree.
 
 mod average;
 #[cfg(test)]
@@ -16,13 +16,13 @@ use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
 use crate::node::axes::Axes;
-use crate::node::views::{viewed, without};
+use crate::node::views::{apply_view, drop_axes_view};
 use crate::node::{Node, NodeKind};
 use crate::types::{Float, Number, Real};
 use crate::view::View;
 
 impl AnyArray {
-    /// Folds the elements along these axes, which the result does not have. See [`keepdims`](AnyArray::keepdims).
+    /// Reduces along these axes, which are dropped from the result. See [`keepdims`](AnyArray::keepdims).
     ///
     /// ```no_run
     /// use starling_arrays::{All, AnyArray, Fold, Reduction};
@@ -36,22 +36,22 @@ impl AnyArray {
         let axes = axes.into();
         self.then(&[], |node, _| {
             let axes = axes.flags(node)?;
-            let reduced = Arc::new(reduced(node, reduction, &axes)?);
-            let view = without(&reduced, &axes);
-            Ok(viewed(&reduced, view))
+            let reduced = Arc::new(reduce_node(node, reduction, &axes)?);
+            let view = drop_axes_view(&reduced, &axes);
+            Ok(apply_view(&reduced, view))
         })
     }
 
-    /// The result of a reduction with the reduced axes, which have the length 1. So it fits the array that was reduced.
-    /// Only the direct result of a reduction still knows its axes.
+    /// Restores the reduced axes with length 1, so that the result broadcasts against the input. It must directly
+    /// follow a reduction.
     #[track_caller]
     pub fn keepdims(&self) -> AnyArray {
         self.then(&[], |node, _| {
             if let NodeKind::View { input, view } = &node.kind
                 && let NodeKind::Reduce { axes, .. } = &input.kind
-                && *view == without(input, axes)
+                && *view == drop_axes_view(input, axes)
             {
-                return Ok(viewed(input, View::whole(&input.shape())));
+                return Ok(apply_view(input, View::whole(&input.shape())));
             }
             let problem = "keepdims must directly follow a reduction, as in x.mean(0).keepdims()";
             Err(BuildError::Shape(problem.to_owned()))
@@ -59,11 +59,11 @@ impl AnyArray {
     }
 }
 
-/// The elements folded along the axes that are true, which have the length 1 then.
-fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
+/// Builds a reduction along the axes that are true, which are kept with length 1.
+fn reduce_node(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
     let dtype = reduction.result(node.dtype)?;
-    let is_folded = |axis: &usize| axes.get(*axis) == Some(&true);
-    let folded = (0..axes.len()).filter(is_folded).count();
+    let is_reduced = |axis: &usize| axes.get(*axis) == Some(&true);
+    let folded = (0..axes.len()).filter(is_reduced).count();
     match reduction.fold {
         Fold::ArgMin | Fold::ArgMax if folded != 1 && folded != axes.len() => {
             let name = reduction.name();
@@ -71,14 +71,14 @@ fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node
         }
         Fold::ArgMin | Fold::ArgMax | Fold::Min | Fold::Max => {
             let shape = node.shape();
-            if (0..axes.len()).filter(is_folded).any(|axis| shape[axis] == 0) {
+            if (0..axes.len()).filter(is_reduced).any(|axis| shape[axis] == 0) {
                 return Err(KernelError::Empty(reduction.name()).into());
             }
         }
         _ => {}
     }
     let cuts = node.grid.axes.iter().zip(axes);
-    let cuts = cuts.map(|(cuts, is_folded)| if *is_folded { Cuts::whole(1) } else { cuts.clone() });
+    let cuts = cuts.map(|(cuts, is_reduced)| if *is_reduced { Cuts::whole(1) } else { cuts.clone() });
     let kind = NodeKind::Reduce { input: Arc::clone(node), reduction, axes: axes.to_vec() };
     Ok(Node { dtype, grid: Grid { axes: cuts.collect() }, kind })
 }
@@ -175,8 +175,8 @@ nan_reductions! {
 }
 
 impl<T: Element> Array<T> {
-    /// The result of a reduction with the reduced axes, which have the length 1. So it fits the array that was reduced.
-    /// Only the direct result of a reduction still knows its axes.
+    /// Restores the reduced axes with length 1, so that the result broadcasts against the input. It must directly
+    /// follow a reduction.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -191,14 +191,13 @@ impl<T: Element> Array<T> {
 }
 
 impl<T: Real> Array<T> {
-    /// The variance of the elements along `axes`: the mean of their squared distances from their mean.
+    /// The population variance along `axes`.
     #[track_caller]
     pub fn var(&self, axes: impl Into<Axes>) -> Array<T::Mean> {
         self.var_with(axes, 0.0)
     }
 
-    /// As [`var`](Array::var), with the sum of the squares divided by their number less `correction`. A correction of 1
-    /// estimates the variance of a population from a sample. NumPy calls it `ddof`.
+    /// As [`var`](Array::var), with the divisor `n - correction` (NumPy's `ddof`). Use 1 for the sample variance.
     #[track_caller]
     pub fn var_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T::Mean> {
         Array::of(self.untyped().reduce(Reduction::new(Fold::Var { correction }), axes))
@@ -230,13 +229,13 @@ impl<T: Float> Array<T> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::Std { correction }, skips_nan: true }, axes))
     }
 
-    /// As [`argmin`](Array::argmin), without elements that are NaN.
+    /// As [`argmin`](Array::argmin), ignoring NaN.
     #[track_caller]
     pub fn nanargmin(&self, axes: impl Into<Axes>) -> Array<i64> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMin, skips_nan: true }, axes))
     }
 
-    /// As [`argmax`](Array::argmax), without elements that are NaN.
+    /// As [`argmax`](Array::argmax), ignoring NaN.
     #[track_caller]
     pub fn nanargmax(&self, axes: impl Into<Axes>) -> Array<i64> {
         Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMax, skips_nan: true }, axes))
@@ -251,7 +250,7 @@ impl Array<bool> {
         self.count_nonzero(axes)
     }
 
-    /// The share of the elements along `axes` that are true.
+    /// The fraction of the elements along `axes` that are true.
     ///
     /// ```no_run
     /// use starling_arrays::{All, Array, ArrayError};

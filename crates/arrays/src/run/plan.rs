@@ -1,7 +1,7 @@
-//! From the nodes of an array to steps, each of which is many tasks of one kind. Nothing is submitted here.
+//! The physical planner: divides the node graph into steps, each a set of tasks of one kind. Nothing is submitted here.
 //!
-//! A plan is small however many blocks an array has: the tasks of a step are numbered, and [`Plan::needs`] says which
-//! tasks of earlier steps one of them needs.
+//! A plan's size does not depend on the number of blocks: the tasks of a step are numbered, and [`Plan::needs`]
+//! computes a task's dependencies on demand.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,78 +10,77 @@ use starling_kernels::{KernelError, Reduction};
 
 use super::splits;
 use crate::grid::Grid;
-use crate::node::views::without;
-use crate::node::{Algorithm, Held, Node, NodeKind, id_of, inputs_of};
-use crate::stage::{Draft, Roles, Stage, StageOutput, draft, order_nodes};
+use crate::node::views::drop_axes_view;
+use crate::node::{Algorithm, Materialized, Node, NodeKind, id_of, inputs_of};
+use crate::stage::{Draft, NodeRoles, Stage, StageOutput, draft, order_nodes};
 use crate::tasks::{Ending, Splitting};
 
-/// The number of partial results that meet in one task.
+/// The fan-in of the reduction tree.
 const FAN_IN: usize = 8;
 
-/// The same for small ones, such as those of numbers.
+/// The fan-in for small partial results, such as scalars.
 const FAN_IN_SMALL: usize = 64;
 
 /// The size in bytes up to which partial results are small.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// Stands for the uses of an output that nobody has counted.
+/// The use count of an output whose dependents were not counted.
 pub(crate) const UNKNOWN_USES: u32 = 1 << 30;
 
-/// The conditions on which a plan depends besides the array.
+/// The cluster properties and thresholds that planning depends on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlanConfig {
     /// The number of workers. Blocks are split only if there are several.
     pub(crate) workers: usize,
-    /// The bytes that a task must save on average, so that splitting its inputs is worth the further tasks.
+    /// The average transfer that splitting must save per task, to be worth the additional tasks.
     pub(crate) saved_bytes: usize,
-    /// The number of input bytes that one task folds.
-    pub(crate) folded_bytes: usize,
-    /// The bytes that operations may take in memory so that they need not be computed again.
+    /// The number of input bytes that one task reduces.
+    pub(crate) reduced_bytes: usize,
+    /// The memory budget for materializing shared nodes instead of recomputing them.
     pub(crate) cache_bytes: usize,
 }
 
 /// The steps that compute some arrays.
 pub(crate) struct Plan<'a> {
-    /// Each step needs only earlier ones.
-    pub(crate) steps: Vec<Step<'a>>,
-    /// The steps that give the blocks of each array.
+    /// The steps in topological order.
+    pub(crate) steps: Vec<PlanStep<'a>>,
+    /// The step that produces each requested array.
     pub(crate) results: Vec<usize>,
 }
 
-/// Tasks of one kind, or blocks that come from elsewhere.
-pub(crate) enum Step<'a> {
+/// Tasks of one kind, or blocks that already exist.
+pub(crate) enum PlanStep<'a> {
     /// The cluster has the blocks.
-    Held(Held),
-    /// The tasks of a stage. `inputs` are the steps that give the blocks of its inputs.
+    Materialized(Materialized),
+    /// The tasks of a stage. `inputs` are the steps that produce the blocks of its inputs.
     Stage { stage: Arc<Stage>, inputs: Vec<usize>, node: &'a Node },
     /// Merges the partial results of an earlier step.
-    Merge { partials: Merging, reductions: Vec<Reduction> },
-    /// Merges the last partial results, and gives a block of the result.
-    Finish { partials: Merging, ending: Ending, node: &'a Node },
-    /// Cuts the blocks of step `from` into pieces for the tasks of a stage. There is a task for each block that some of
-    /// them need.
+    Merge { partials: MergeLevel, reductions: Vec<Reduction> },
+    /// Merges the last partial results, and returns a block of the result.
+    Finish { partials: MergeLevel, ending: Ending, node: &'a Node },
+    /// Splits the blocks of step `from` into pieces for the tasks of a stage, with one task per needed block.
     Split { stage: Arc<Stage>, from: usize, blocks: Vec<Option<Splitting>> },
     /// Tasks that an algorithm submits itself.
     Submitted { node: &'a Arc<Node>, inputs: Vec<usize>, algorithm: &'a dyn Algorithm },
 }
 
-/// Partial results that are to be merged.
+/// One level of a reduction tree.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Merging {
-    /// The step that gives them.
+pub(crate) struct MergeLevel {
+    /// The step that produces the partial results.
     pub(crate) from: usize,
     /// The number of blocks of the result.
     pub(crate) results: usize,
-    /// The number of partial results for each of these, which follow each other.
+    /// The number of partial results per output block. They are numbered consecutively.
     pub(crate) count: usize,
-    /// The number that meet in one task.
+    /// The number of partial results that one task merges.
     pub(crate) fan_in: usize,
-    /// The approximate size of one in bytes.
+    /// The approximate size of a partial result in bytes.
     pub(crate) nbytes: usize,
 }
 
-impl Merging {
-    /// The number of tasks that merge them for a block of the result.
+impl MergeLevel {
+    /// The number of merge tasks per output block.
     pub(crate) fn merges(self) -> usize {
         self.count.div_ceil(self.fan_in)
     }
@@ -98,31 +97,32 @@ impl Plan<'_> {
     /// The number of tasks of a step, or of its blocks if it has no tasks of its own.
     pub(crate) fn tasks(&self, step: usize) -> usize {
         match &self.steps[step] {
-            Step::Held(held) => held.blocks.len(),
-            Step::Stage { stage, .. } => stage.tasks(),
-            Step::Merge { partials, .. } | Step::Finish { partials, .. } => partials.results * partials.merges(),
-            Step::Split { blocks, .. } => blocks.len(),
-            Step::Submitted { node, .. } => node.grid.count(),
+            PlanStep::Materialized(held) => held.blocks.len(),
+            PlanStep::Stage { stage, .. } => stage.tasks(),
+            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => {
+                partials.results * partials.merges()
+            }
+            PlanStep::Split { blocks, .. } => blocks.len(),
+            PlanStep::Submitted { node, .. } => node.grid.count(),
         }
     }
 
-    /// The tasks whose outputs a task needs, as numbers of steps and tasks, in the order of its inputs.
+    /// The dependencies of a task as `(step, task)`, in the order of its inputs.
     pub(crate) fn needs(&self, step: usize, task: usize) -> Vec<(usize, usize)> {
         match &self.steps[step] {
-            Step::Held(_) | Step::Submitted { .. } => Vec::new(),
-            Step::Stage { stage, inputs, .. } => {
+            PlanStep::Materialized(_) | PlanStep::Submitted { .. } => Vec::new(),
+            PlanStep::Stage { stage, inputs, .. } => {
                 stage.needs(task).into_iter().map(|(input, block)| (inputs[input as usize], block)).collect()
             }
-            Step::Merge { partials, .. } | Step::Finish { partials, .. } => partials.needs(task).collect(),
-            Step::Split { from, .. } => vec![(*from, task)],
+            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => partials.needs(task).collect(),
+            PlanStep::Split { from, .. } => vec![(*from, task)],
         }
     }
 
-    /// The number of tasks that need the output of each task of each step. The blocks of the result are needed once
-    /// more.
+    /// The number of dependents of each task of each step. The blocks of a result have one extra use.
     ///
-    /// The needs of a step's tasks are worked out one by one only if these are at most `tasks_max`, or if that costs
-    /// little. Other outputs get a number of at least [`UNKNOWN_USES`].
+    /// Dependencies are enumerated only for steps with at most `tasks_max` tasks, or if that is cheap. Other outputs
+    /// get a count of at least [`UNKNOWN_USES`].
     pub(crate) fn uses(&self, tasks_max: usize) -> Vec<Vec<u32>> {
         let mut uses: Vec<Vec<u32>> = (0..self.steps.len()).map(|step| vec![0; self.tasks(step)]).collect();
         let add = |uses: &mut [u32], more: u32| uses.iter_mut().for_each(|uses| *uses = uses.saturating_add(more));
@@ -131,15 +131,15 @@ impl Plan<'_> {
         }
         for (number, step) in self.steps.iter().enumerate().rev() {
             match step {
-                Step::Held(_) => {}
-                Step::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
-                // Held blocks stay whoever needs them.
-                Step::Stage { inputs, .. }
-                    if inputs.iter().all(|input| matches!(self.steps[*input], Step::Held(_))) => {}
-                Step::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
+                PlanStep::Materialized(_) => {}
+                PlanStep::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
+                // Materialized blocks need no use counts.
+                PlanStep::Stage { inputs, .. }
+                    if inputs.iter().all(|input| matches!(self.steps[*input], PlanStep::Materialized(_))) => {}
+                PlanStep::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
                     let needed: Vec<usize> = (0..uses[number].len()).filter(|task| uses[number][*task] > 0).collect();
-                    for (input, is_in_step) in inputs.iter().zip(stage.inputs_in_step()) {
-                        if !is_in_step {
+                    for (input, is_blockwise) in inputs.iter().zip(stage.blockwise_inputs()) {
+                        if !is_blockwise {
                             add(&mut uses[*input], UNKNOWN_USES);
                             continue;
                         }
@@ -163,32 +163,31 @@ impl Plan<'_> {
     }
 }
 
-/// Reductions of the same elements, along the same axes and for the same blocks: one pass computes them all.
-/// The numbers are the ids of the elements and of their labels, 0 if there are none.
+/// Identifies reductions that share a pass: the ids of the values and the labels (0 if none), the axes, and the grid.
 type FoldKey<'a> = ([usize; 2], &'a [bool], &'a Grid);
 
-/// The next thing to do for steps that depend on each other.
-enum Work<'a> {
-    /// Make the steps that give this node's blocks.
+/// An item on the planner's explicit stack.
+enum PlannerWork<'a> {
+    /// Plan the steps for this node.
     Begin(&'a Arc<Node>),
-    /// The steps behind this draft exist.
+    /// The inputs of this draft are planned.
     Stage(&'a Arc<Node>, Box<Draft<'a>>),
-    /// The steps behind this algorithm exist.
+    /// The inputs of this algorithm are planned.
     Submit(&'a Arc<Node>, &'a dyn Algorithm),
 }
 
 struct Planner<'a> {
     config: PlanConfig,
-    steps: Vec<Step<'a>>,
-    /// The steps that give the blocks of nodes.
+    steps: Vec<PlanStep<'a>>,
+    /// The step for each planned node.
     known: HashMap<usize, usize>,
     /// The reductions of each pass.
     folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>>,
-    /// The partial results of the passes that exist.
-    passes: HashMap<FoldKey<'a>, Merging>,
-    /// The reductions whose blocks are wanted only without the reduced axes, and the views without these. The last tasks
-    /// of the reduction give the blocks of the view.
-    bare: HashMap<usize, &'a Arc<Node>>,
+    /// The partial results of the passes planned so far.
+    passes: HashMap<FoldKey<'a>, MergeLevel>,
+    /// For reductions that are only used without their reduced axes, the view that drops these. The reduction's last
+    /// tasks produce the view's blocks directly.
+    dropping_views: HashMap<usize, &'a Arc<Node>>,
 }
 
 /// Plans the computation of some arrays together. `held` gives the blocks of nodes that were computed before.
@@ -197,48 +196,49 @@ struct Planner<'a> {
 /// If the plan of the array is not valid.
 pub(crate) fn plan<'a>(
     roots: &[&'a Arc<Node>],
-    held: &dyn Fn(&Arc<Node>) -> Option<Held>,
+    held: &dyn Fn(&Arc<Node>) -> Option<Materialized>,
     config: PlanConfig,
 ) -> Result<Plan<'a>, KernelError> {
-    let is_held = |node: &Arc<Node>| held(node).is_some();
-    let mut roles = Roles::of(roots, &is_held, config.cache_bytes);
+    let is_materialized = |node: &Arc<Node>| held(node).is_some();
+    let mut roles = NodeRoles::of(roots, &is_materialized, config.cache_bytes);
     let mut folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>> = HashMap::new();
-    let order = order_nodes(roots, &is_held);
-    let bare = bare(roots, &order, &is_held, &roles);
+    let order = order_nodes(roots, &is_materialized);
+    let dropping_views = find_axis_dropping_views(roots, &order, &is_materialized, &roles);
     for node in order {
-        if let Some((key, _)) = fold_of(node).filter(|_| !is_held(node)) {
+        if let Some((key, _)) = fold_of(node).filter(|_| !is_materialized(node)) {
             folds.entry(key).or_default().push(node);
         }
     }
     let (steps, known, passes) = (Vec::new(), HashMap::new(), HashMap::new());
-    let mut planner = Planner { config, steps, known, folds, passes, bare };
-    let mut work: Vec<Work<'a>> = roots.iter().rev().copied().map(Work::Begin).collect();
+    let mut planner = Planner { config, steps, known, folds, passes, dropping_views };
+    let mut work: Vec<PlannerWork<'a>> = roots.iter().rev().copied().map(PlannerWork::Begin).collect();
     while let Some(next) = work.pop() {
         match next {
-            Work::Begin(node) => {
+            PlannerWork::Begin(node) => {
                 let node = planner.reduction_of(node);
                 if planner.known.contains_key(&id_of(node)) || planner.finish(node) {
                     continue;
                 }
                 match (held(node), &node.kind) {
-                    (Some(held), _) => planner.add(node, Step::Held(held)),
-                    (None, NodeKind::Held(held)) => planner.add(node, Step::Held(held.clone())),
+                    (Some(held), _) => planner.add(node, PlanStep::Materialized(held)),
+                    (None, NodeKind::Materialized(held)) => planner.add(node, PlanStep::Materialized(held.clone())),
                     (None, NodeKind::Submitted { inputs, algorithm }) => {
-                        work.push(Work::Submit(node, &**algorithm));
-                        work.extend(inputs.iter().rev().map(Work::Begin));
+                        work.push(PlannerWork::Submit(node, &**algorithm));
+                        work.extend(inputs.iter().rev().map(PlannerWork::Begin));
                     }
                     _ => {
                         let draft = planner.draft(node, &mut roles)?;
-                        let inputs: Vec<Work<'a>> = draft.inputs.iter().rev().copied().map(Work::Begin).collect();
-                        work.push(Work::Stage(node, Box::new(draft)));
+                        let inputs: Vec<PlannerWork<'a>> =
+                            draft.inputs.iter().rev().copied().map(PlannerWork::Begin).collect();
+                        work.push(PlannerWork::Stage(node, Box::new(draft)));
                         work.extend(inputs);
                     }
                 }
             }
-            Work::Stage(node, draft) => planner.stage(node, *draft)?,
-            Work::Submit(node, algorithm) => {
+            PlannerWork::Stage(node, draft) => planner.stage(node, *draft)?,
+            PlannerWork::Submit(node, algorithm) => {
                 let inputs = steps_of(&planner.known, inputs_of(node).iter())?;
-                planner.add(node, Step::Submitted { node, inputs, algorithm });
+                planner.add(node, PlanStep::Submitted { node, inputs, algorithm });
             }
         }
     }
@@ -246,7 +246,7 @@ pub(crate) fn plan<'a>(
     Ok(Plan { steps: planner.steps, results })
 }
 
-/// The pass that a node is the result of, if it folds elements, and its reduction.
+/// If the node is a reduction, its pass and its aggregate.
 fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
     match &node.kind {
         NodeKind::Reduce { input, reduction, axes } => {
@@ -259,30 +259,30 @@ fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
     }
 }
 
-/// The views that only leave out the axes of a reduction whose blocks nobody else needs, by the ids of the reductions.
-fn bare<'a>(
+/// Finds the views that only drop the reduced axes of a reduction without other uses, keyed by the reduction's id.
+fn find_axis_dropping_views<'a>(
     roots: &[&'a Arc<Node>],
     order: &[&'a Arc<Node>],
-    is_held: &dyn Fn(&Arc<Node>) -> bool,
-    roles: &Roles,
+    is_materialized: &dyn Fn(&Arc<Node>) -> bool,
+    roles: &NodeRoles,
 ) -> HashMap<usize, &'a Arc<Node>> {
-    let computed = || order.iter().copied().filter(|node| !is_held(node));
+    let computed = || order.iter().copied().filter(|node| !is_materialized(node));
     let mut uses: HashMap<usize, usize> = HashMap::new();
     for node in computed().flat_map(|node| inputs_of(node)).chain(roots.iter().copied()) {
         *uses.entry(id_of(node)).or_default() += 1;
     }
-    let bare = computed().filter_map(|node| {
+    let dropping_views = computed().filter_map(|node| {
         let NodeKind::View { input, view } = &node.kind else { return None };
         let NodeKind::Reduce { axes, .. } = &input.kind else { return None };
-        let kept = input.grid.axes.iter().zip(axes).filter(|(_, is_folded)| !**is_folded).map(|(cuts, _)| cuts);
-        let is_bare = roles.is_kept(node)
-            && !is_held(input)
+        let kept = input.grid.axes.iter().zip(axes).filter(|(_, is_reduced)| !**is_reduced).map(|(cuts, _)| cuts);
+        let only_drops_axes = roles.is_kept(node)
+            && !is_materialized(input)
             && uses.get(&id_of(input)) == Some(&1)
-            && *view == without(input, axes)
+            && *view == drop_axes_view(input, axes)
             && node.grid.axes.iter().eq(kept);
-        is_bare.then_some((id_of(input), node))
+        only_drops_axes.then_some((id_of(input), node))
     });
-    bare.collect()
+    dropping_views.collect()
 }
 
 /// The steps of nodes.
@@ -295,25 +295,25 @@ fn steps_of<'n>(
 }
 
 impl<'a> Planner<'a> {
-    fn push(&mut self, step: Step<'a>) -> usize {
+    fn push(&mut self, step: PlanStep<'a>) -> usize {
         self.steps.push(step);
         self.steps.len() - 1
     }
 
-    /// Adds the step that gives a node's blocks.
-    fn add(&mut self, node: &Arc<Node>, step: Step<'a>) {
+    /// Adds the step that produces a node's blocks.
+    fn add(&mut self, node: &Arc<Node>, step: PlanStep<'a>) {
         let number = self.push(step);
         self.known.insert(id_of(node), number);
-        if let Some(view) = self.bare.get(&id_of(node)) {
+        if let Some(view) = self.dropping_views.get(&id_of(node)) {
             self.known.insert(id_of(view), number);
         }
     }
 
-    /// The reduction that gives the blocks of a node, or the node itself.
+    /// The reduction that produces the blocks of a node, or the node itself.
     fn reduction_of(&self, node: &'a Arc<Node>) -> &'a Arc<Node> {
         match &node.kind {
             NodeKind::View { input, .. }
-                if self.bare.get(&id_of(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
+                if self.dropping_views.get(&id_of(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
             {
                 input
             }
@@ -321,36 +321,36 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The stage of a node. Nodes that its tasks would compute again too often are held from now on.
-    fn draft(&self, node: &'a Arc<Node>, roles: &mut Roles) -> Result<Draft<'a>, KernelError> {
+    /// Builds a node's stage. Nodes that its tasks would recompute too often are marked for materialization.
+    fn draft(&self, node: &'a Arc<Node>, roles: &mut NodeRoles) -> Result<Draft<'a>, KernelError> {
         let all = fold_of(node).and_then(|(key, _)| self.folds.get(&key));
         let reductions: Vec<Reduction> =
             all.into_iter().flatten().filter_map(|node| fold_of(node).map(|(_, reduction)| reduction)).collect();
         loop {
-            let draft = draft(node, &reductions, self.config.folded_bytes, roles)?;
-            match draft.repeated(self.config.cache_bytes) {
+            let draft = draft(node, &reductions, self.config.reduced_bytes, roles)?;
+            match draft.find_recomputed(self.config.cache_bytes) {
                 Some(repeated) if roles.keep(repeated) => {}
                 _ => return Ok(draft),
             }
         }
     }
 
-    /// Adds the steps of a stage whose inputs have theirs.
+    /// Adds the steps of a stage whose inputs are planned.
     fn stage(&mut self, node: &'a Arc<Node>, draft: Draft<'a>) -> Result<(), KernelError> {
         let mut inputs = steps_of(&self.known, draft.inputs.iter().copied())?;
         let mut stage = draft.stage;
-        let view = self.bare.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&id_of(node)).copied();
         if let StageOutput::Reduce(spec) = &mut stage.output {
             spec.drops_axes = view.is_some();
         }
         let PlanConfig { workers, saved_bytes, .. } = self.config;
-        let blocks = if workers > 1 { splits::planned(&mut stage, saved_bytes) } else { Vec::new() };
+        let blocks = if workers > 1 { splits::plan_splits(&mut stage, saved_bytes) } else { Vec::new() };
         let stage = Arc::new(stage);
         for (input, blocks) in blocks {
             let from = inputs[input];
-            inputs[input] = self.push(Step::Split { stage: Arc::clone(&stage), from, blocks });
+            inputs[input] = self.push(PlanStep::Split { stage: Arc::clone(&stage), from, blocks });
         }
-        let step = Step::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
+        let step = PlanStep::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
         let (StageOutput::Reduce(spec), Some((key, _))) = (&stage.output, fold_of(node)) else {
             self.add(node, step);
             return Ok(());
@@ -364,10 +364,10 @@ impl<'a> Planner<'a> {
         let from = self.push(step);
         let (results, count) = (node.grid.count(), spec.runs(&stage.grid));
         let nbytes = result_bytes.saturating_mul(spec.reductions.len());
-        let mut partials = Merging { from, results, count, fan_in, nbytes };
+        let mut partials = MergeLevel { from, results, count, fan_in, nbytes };
         while partials.count > fan_in {
-            let from = self.push(Step::Merge { partials, reductions: spec.reductions.clone() });
-            partials = Merging { from, count: partials.merges(), ..partials };
+            let from = self.push(PlanStep::Merge { partials, reductions: spec.reductions.clone() });
+            partials = MergeLevel { from, count: partials.merges(), ..partials };
         }
         self.passes.insert(key, partials);
         self.finish(node);
@@ -383,10 +383,10 @@ impl<'a> Planner<'a> {
             return false;
         };
         let dtype = inputs_of(node).first().map_or(node.dtype, |input| input.dtype);
-        let view = self.bare.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&id_of(node)).copied();
         let dropped = if view.is_some() { key.1.to_vec() } else { Vec::new() };
         let ending = Ending { number, reduction, dtype, dropped };
-        self.add(node, Step::Finish { partials, ending, node: view.unwrap_or(node) });
+        self.add(node, PlanStep::Finish { partials, ending, node: view.unwrap_or(node) });
         true
     }
 }

@@ -1,14 +1,14 @@
-//! Finds the elements with given ranks among sorted runs that lie on many workers, without bringing the runs together.
+//! Distributed selection: finds the elements of given ranks in sorted runs on many workers, without gathering the runs.
 //!
 //! ```text
-//! each run    gives some of its elements as samples
-//! one task    sorts the samples; for each rank it marks the two between which that rank lies, whatever lies between
-//! each run    gives its elements between the marks, a window for each rank
-//! one task a rank    sorts its windows, and has the answer
+//! per run     takes evenly spaced samples
+//! once        sorts the samples, and picks two (the marks) that are sure to bracket each rank
+//! per run     extracts the elements between each pair of marks: one window per rank
+//! per rank    sorts its windows, and selects the element
 //! ```
 //!
-//! Equal elements are in the order of their runs, and of their indices in the run. So every rank belongs to one
-//! element, and an array of few distinct values is cut as evenly as any other.
+//! Ties are broken by run, then by index within the run. Every rank thus belongs to exactly one element, and an array
+//! with few distinct values is partitioned as evenly as any other.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::blocks::{TaskError, join, joined, places_of};
+use super::blocks::{TaskError, concatenate_chunks, join, to_indices};
 use crate::block::AnyBlock;
 
 /// The largest number of samples of all runs together.
@@ -31,20 +31,20 @@ const SAMPLES_MAX: usize = 1 << 22;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SortedRun {
     pub(super) values: AnyBlock,
-    /// A number for each element, if somebody needs it: its index in the array, or how often it occurs.
+    /// An optional payload per element: its index in the array, or its count.
     pub(super) numbers: Option<AnyBlock>,
 }
 
-/// Ranks that somebody asks for.
+/// The ranks to find.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Wanted {
-    /// The number of elements before each cut.
+    /// The ranks at which to partition.
     Cuts(Vec<usize>),
     /// The elements on both sides of each quantile.
     Quantiles { at: Vec<f64>, skips_nan: bool },
 }
 
-/// Some elements of a run, in order.
+/// Evenly spaced samples of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Samples {
     values: AnyBlock,
@@ -56,40 +56,40 @@ struct Samples {
     nans: usize,
 }
 
-/// The samples between which the wanted elements lie.
+/// Splitters: the samples that bracket the requested ranks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Marks {
-    /// The elements that are marks.
+    /// The values of the marks.
     values: AnyBlock,
     /// The run of each mark, and its index there.
     places: Vec<(usize, usize)>,
     brackets: Vec<Bracket>,
 }
 
-/// The position of some neighbouring ranks in the order.
+/// The marks that enclose a few consecutive ranks.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Bracket {
     /// The first rank.
     from: usize,
-    /// The quantile's distance from that rank; NaN if there is no such quantile.
+    /// The interpolation weight of a quantile; NaN if the quantile is undefined.
     fraction: f64,
-    /// The number of the last mark that is surely not behind the first rank; `None` if there is none.
+    /// The last mark that is certainly at or before the first rank, if any.
     low: Option<usize>,
-    /// The number of the first mark that is surely behind the last rank; `None` if there is none.
+    /// The first mark that is certainly after the last rank, if any.
     high: Option<usize>,
 }
 
-/// The elements of a run that lie in a bracket.
+/// The elements of a run within a bracket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Window {
-    /// The number of elements before them.
+    /// The offset of the window in its run.
     start: usize,
     values: AnyBlock,
 }
 
 impl Samples {
-    /// The index of the sample with this number in the run, or the end of the run if there are not so many.
-    fn place(&self, number: usize) -> usize {
+    /// The run index of this sample, or the run's length if there is no such sample.
+    fn index(&self, number: usize) -> usize {
         self.places.get(number).copied().unwrap_or(self.len)
     }
 }
@@ -103,27 +103,32 @@ impl SortedRun {
 }
 
 impl Marks {
-    /// The indices at which to cut a run near the wanted ranks, so that equal elements of all runs stay together.
-    pub(super) fn places_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
-        let before = places_of(&order::search_sorted(run, &self.values.0, false)?)?;
-        let place = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
-        Ok(self.brackets.iter().map(place).collect())
+    /// Split points in a run near the requested ranks, chosen by value so that equal elements stay in one partition.
+    pub(super) fn split_points_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
+        let before = to_indices(&order::search_sorted(run, &self.values.0, false)?)?;
+        let index = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
+        Ok(self.brackets.iter().map(index).collect())
     }
 }
 
-/// Submits the search for the marks around the wanted ranks. `targets` is the number of ranks.
-pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wanted, targets: usize) -> Future<Marks> {
-    // A window has about three times the elements between two samples, so all windows of a run are a tenth of it.
+/// Submits the tasks that find the marks. `targets` is the number of ranks.
+pub(super) fn submit_marks(
+    cluster: &Cluster,
+    runs: &[Future<SortedRun>],
+    wanted: &Wanted,
+    targets: usize,
+) -> Future<Marks> {
+    // A window spans about three sample intervals, so all windows together cover about a tenth of a run.
     let count = (32 * targets).max(1024).min(SAMPLES_MAX / runs.len().max(1)).max(16);
     let samples = cluster.map(runs.iter().map(|run| samples::task(run, count)));
     cluster.submit(marks::task(samples, wanted))
 }
 
-/// Submits the search for the indices at which each run is cut, so that all first parts together are the first ones of
-/// the whole order, and so on. The result has a row for each cut and a column for each run.
-pub(super) fn cut_places(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
+/// Submits the tasks that find where to split each run, so that the parts form consecutive ranges of the global order.
+/// The result has a row per split point and a column per run.
+pub(super) fn submit_split_points(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
     let count = cuts.len();
-    let marks = marked(cluster, runs, &Wanted::Cuts(cuts), count);
+    let marks = submit_marks(cluster, runs, &Wanted::Cuts(cuts), count);
     let windows = windows_of(cluster, runs, &marks);
     let rows = (0..count).map(|target| {
         let call = cut::task(&marks, windows.clone(), target);
@@ -139,7 +144,7 @@ pub(super) fn quantiles(
     at: &[f64],
     skips_nan: bool,
 ) -> Future<AnyBlock> {
-    let marks = marked(cluster, runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
+    let marks = submit_marks(cluster, runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
     let windows = windows_of(cluster, runs, &marks);
     let values = (0..at.len()).map(|target| {
         let call = quantile::task(&marks, windows.clone(), target);
@@ -152,7 +157,7 @@ fn windows_of(cluster: &Cluster, runs: &[Future<SortedRun>], marks: &Future<Mark
     cluster.map(runs.iter().enumerate().map(|(number, run)| windows::task(run, marks, number)))
 }
 
-/// Takes up to `count` elements at equal distances.
+/// Takes up to `count` evenly spaced elements.
 #[task(crate = starling_runtime, json = false)]
 fn samples(run: &SortedRun, count: usize) -> Result<Samples, KernelError> {
     let values = &run.values.0;
@@ -178,11 +183,11 @@ fn nans(sorted: &Chunk) -> Result<usize, KernelError> {
 #[task(crate = starling_runtime, json = false)]
 fn marks(samples: &[Arc<Samples>], wanted: &Wanted) -> Result<Marks, KernelError> {
     let all: Vec<&Chunk> = samples.iter().map(|samples| &samples.values.0).collect();
-    let all = joined(&all, 0)?;
-    let order = places_of(&order::argsort(&all, 0, false)?)?;
+    let all = concatenate_chunks(&all, 0)?;
+    let order = to_indices(&order::argsort(&all, 0, false)?)?;
     let owners = samples.iter().enumerate();
     let owners: Vec<(usize, usize)> =
-        owners.flat_map(|(run, samples)| samples.places.iter().map(move |place| (run, *place))).collect();
+        owners.flat_map(|(run, samples)| samples.places.iter().map(move |index| (run, *index))).collect();
     let sorted: Vec<(usize, usize)> = order.iter().filter_map(|at| owners.get(*at).copied()).collect();
     let bounds = rank_bounds(samples, &sorted);
 
@@ -204,32 +209,32 @@ fn marks(samples: &[Arc<Samples>], wanted: &Wanted) -> Result<Marks, KernelError
     Ok(Marks { values: AnyBlock(take(&all, 0, &numbers)?), places, brackets })
 }
 
-/// The least and the largest number of elements that may be before each sample. `sorted` has the run of each sample and
-/// its index there. Both numbers grow from sample to sample.
+/// The lower and upper bound of each sample's global rank. `sorted` has each sample's run and index in that run. Both
+/// bounds are non-decreasing.
 fn rank_bounds(samples: &[Arc<Samples>], sorted: &[(usize, usize)]) -> Vec<(usize, usize)> {
-    // Of each run, `least` elements are surely before the next sample, and at most `most` are.
+    // Between `least` and `most` elements of this run precede the next sample.
     struct Known {
         passed: usize,
         least: usize,
         most: usize,
     }
-    let known = samples.iter().map(|samples| Known { passed: 0, least: 0, most: samples.place(0) });
+    let known = samples.iter().map(|samples| Known { passed: 0, least: 0, most: samples.index(0) });
     let mut known: Vec<Known> = known.collect();
     let (mut least, mut most) = (0, known.iter().map(|known| known.most).sum::<usize>());
-    let bounds = sorted.iter().map(|(run, place)| {
+    let bounds = sorted.iter().map(|(run, index)| {
         let known = &mut known[*run];
-        let bounds = (least - known.least + place, most);
+        let bounds = (least - known.least + index, most);
         known.passed += 1;
-        let behind = samples[*run].place(known.passed);
-        least += place + 1 - known.least;
-        most += behind - known.most;
-        (known.least, known.most) = (place + 1, behind);
+        let after = samples[*run].index(known.passed);
+        least += index + 1 - known.least;
+        most += after - known.most;
+        (known.least, known.most) = (index + 1, after);
         bounds
     });
     bounds.collect()
 }
 
-/// The wanted ranks: the first one, the end behind the last one, and the fraction of a quantile.
+/// For each target: the start and exclusive end of its ranks, and the interpolation weight of a quantile.
 fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> {
     let (at, skips_nan) = match wanted {
         Wanted::Cuts(cuts) => return cuts.iter().map(|cut| (*cut, *cut, 0.0)).collect(),
@@ -241,30 +246,30 @@ fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> 
         return vec![(0, 0, f64::NAN); at.len()];
     }
     let rank = |at: &f64| {
-        let place = at * (len - 1) as f64;
-        let from = (place.floor() as usize).min(len - 1);
-        (from, (from + 2).min(len), place - from as f64)
+        let index = at * (len - 1) as f64;
+        let from = (index.floor() as usize).min(len - 1);
+        (from, (from + 2).min(len), index - from as f64)
     };
     at.iter().map(rank).collect()
 }
 
-/// Cuts the window of each bracket out of a run, which has this number among all runs.
+/// Extracts each bracket's window from the run with this number.
 #[task(crate = starling_runtime, json = false)]
 fn windows(run: &SortedRun, marks: &Marks, number: usize) -> Result<Parts, KernelError> {
     let values = &run.values.0;
-    let before = places_of(&order::search_sorted(values, &marks.values.0, false)?)?;
-    let through = places_of(&order::search_sorted(values, &marks.values.0, true)?)?;
-    let places = marks.places.iter().zip(before.iter().zip(&through));
-    let places = places.map(|((run, place), (before, through))| match number.cmp(run) {
+    let before = to_indices(&order::search_sorted(values, &marks.values.0, false)?)?;
+    let through = to_indices(&order::search_sorted(values, &marks.values.0, true)?)?;
+    let offsets = marks.places.iter().zip(before.iter().zip(&through));
+    let offsets = offsets.map(|((run, index), (before, through))| match number.cmp(run) {
         Ordering::Less => *through,
-        Ordering::Equal => *place,
+        Ordering::Equal => *index,
         Ordering::Greater => *before,
     });
-    let places: Vec<usize> = places.collect();
-    let place = |mark: Option<usize>| mark.and_then(|mark| places.get(mark).copied());
+    let offsets: Vec<usize> = offsets.collect();
+    let index = |mark: Option<usize>| mark.and_then(|mark| offsets.get(mark).copied());
     let windows = marks.brackets.iter().map(|bracket| {
-        let start = place(bracket.low).unwrap_or(0);
-        let end = place(bracket.high).unwrap_or(values.len());
+        let start = index(bracket.low).unwrap_or(0);
+        let end = index(bracket.high).unwrap_or(values.len());
         let values = values.select(0, start, 1, end.saturating_sub(start))?;
         Ok(Window { start, values: AnyBlock(values) })
     });
@@ -272,7 +277,7 @@ fn windows(run: &SortedRun, marks: &Marks, number: usize) -> Result<Parts, Kerne
 }
 
 /// The windows of one bracket, in the order of their runs.
-struct Gathered {
+struct BracketWindows {
     bracket: Bracket,
     windows: Vec<Arc<Window>>,
     /// All elements of the windows, and their order.
@@ -280,16 +285,16 @@ struct Gathered {
     order: Vec<usize>,
 }
 
-impl Gathered {
-    fn of(marks: &Marks, parts: &[Arc<Parts>], target: usize) -> Result<Gathered, TaskError> {
+impl BracketWindows {
+    fn of(marks: &Marks, parts: &[Arc<Parts>], target: usize) -> Result<BracketWindows, TaskError> {
         let missing = || format!("part {target} of a sorted block is missing");
         let bracket = *marks.brackets.get(target).ok_or_else(missing)?;
         let windows = parts.iter().map(|parts| Ok(parts.get::<Window>(target)?.ok_or_else(missing)?));
         let windows = windows.collect::<Result<Vec<Arc<Window>>, TaskError>>()?;
         let values: Vec<&Chunk> = windows.iter().map(|window| &window.values.0).collect();
-        let values = joined(&values, 0)?;
-        let order = places_of(&order::argsort(&values, 0, false)?)?;
-        Ok(Gathered { bracket, windows, values, order })
+        let values = concatenate_chunks(&values, 0)?;
+        let order = to_indices(&order::argsort(&values, 0, false)?)?;
+        Ok(BracketWindows { bracket, windows, values, order })
     }
 
     /// The number of elements in the windows that are before the bracket's first rank.
@@ -298,34 +303,34 @@ impl Gathered {
     }
 }
 
-/// The index in each run at which the order is cut, as a row.
+/// The split point in each run for one rank, as a row.
 #[task(crate = starling_runtime, json = false)]
 fn cut(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
-    let all = Gathered::of(marks, windows, target)?;
+    let all = BracketWindows::of(marks, windows, target)?;
     let mut end = 0;
     let ends = all.windows.iter().map(|window| {
         end += window.values.0.len();
         end
     });
     let ends: Vec<usize> = ends.collect();
-    let mut places: Vec<i64> = all.windows.iter().map(|window| window.start as i64).collect();
+    let mut offsets: Vec<i64> = all.windows.iter().map(|window| window.start as i64).collect();
     for at in all.order.iter().take(all.before()) {
-        if let Some(place) = places.get_mut(ends.partition_point(|end| end <= at)) {
-            *place += 1;
+        if let Some(index) = offsets.get_mut(ends.partition_point(|end| end <= at)) {
+            *index += 1;
         }
     }
-    Ok(AnyBlock(Chunk::new::<i64>(&[1, places.len()], places)?))
+    Ok(AnyBlock(Chunk::new::<i64>(&[1, offsets.len()], offsets)?))
 }
 
 /// One quantile, as an array with one element.
 #[task(crate = starling_runtime, json = false)]
 fn quantile(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
-    let all = Gathered::of(marks, windows, target)?;
+    let all = BracketWindows::of(marks, windows, target)?;
     if all.bracket.fraction.is_nan() {
         let dtype = if all.values.dtype() == DType::Float32 { DType::Float32 } else { DType::Float64 };
         return Ok(AnyBlock(Chunk::full(&[1], Scalar::new(f64::NAN).cast(dtype))));
     }
-    // The quantile of the two elements next to it is that of all.
+    // Interpolate between the two elements next to the quantile.
     let next: Vec<usize> = all.order.iter().skip(all.before()).take(2).copied().collect();
     let next = take(&all.values, 0, &next)?;
     Ok(AnyBlock(order::quantiles(&next, 0, &[all.bracket.fraction], false)?))
@@ -355,7 +360,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn runs_are_cut_where_the_whole_order_is(
+        fn split_points_match_the_global_order(
             runs in prop::collection::vec(prop::collection::vec(0..6_i32, 0..40), 1..6),
             cuts in prop::collection::vec(0.0..=1.0, 1..4),
             count in 1..8_usize,
@@ -371,9 +376,9 @@ mod tests {
             cuts.sort();
             let (marks, windows) = found(&runs, &Wanted::Cuts(cuts.clone()), count);
             for (target, rank) in cuts.into_iter().enumerate() {
-                let places = places_of(&cut(&marks, &windows, target).unwrap().0).unwrap();
+                let offsets = to_indices(&cut(&marks, &windows, target).unwrap().0).unwrap();
                 let expected = (0..runs.len()).map(|run| all[..rank].iter().filter(|(_, own)| *own == run).count());
-                prop_assert_eq!(places, expected.collect::<Vec<_>>());
+                prop_assert_eq!(offsets, expected.collect::<Vec<_>>());
             }
         }
 

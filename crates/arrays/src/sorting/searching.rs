@@ -1,4 +1,4 @@
-//! Looks up the elements of one array in another, sorted one.
+//! `searchsorted` and `isin`: binary search of one array's elements in a sorted array.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use starling_kernels::{Chunk, Complex64, DType, Element, KernelError, order, wit
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use super::blocks::{only, places_of};
+use super::blocks::{only_input, to_indices};
 use super::lines::fits_in_block;
-use super::{flattened, sorted};
+use super::{flatten_node, sort_node};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::AnyArray;
-use crate::node::rechunk::whole_along;
-use crate::node::{Algorithm, Held, Node, NodeKind};
+use crate::node::rechunk::rechunk_whole_axes;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
 
-/// Looking up elements in a sorted array, and in a set of elements.
+/// Binary search and set membership.
 impl AnyArray {
-    /// The index in this sorted 1-d array at which each element of `values` would be inserted to keep the order, as
-    /// `int64` in the shape of `values`. Before equal elements, that is the number of smaller ones.
+    /// The leftmost insertion index of each element of `values` in this sorted one-dimensional array, which is the
+    /// number of smaller elements. The result is `int64`, in the shape of `values`.
     ///
     /// ```no_run
     /// # fn run(borders: starling_arrays::AnyArray, x: starling_arrays::AnyArray) {
@@ -31,14 +31,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn search_sorted(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| searched(node, &only(others), Search::Before))
+        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Before))
     }
 
-    /// As [`search_sorted`](AnyArray::search_sorted), but behind equal elements: the number of elements that are not
-    /// larger.
+    /// As [`search_sorted`](AnyArray::search_sorted), but inserts after equal elements (`side="right"`).
     #[track_caller]
     pub fn search_sorted_right(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| searched(node, &only(others), Search::Behind))
+        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Behind))
     }
 
     /// True for each element that is equal to one of `elements`, whatever their shape. NaN is equal to nothing.
@@ -51,25 +50,25 @@ impl AnyArray {
     #[track_caller]
     pub fn isin(&self, elements: &AnyArray) -> AnyArray {
         self.then(&[elements], |node, others| {
-            let elements = sorted(&flattened(&only(others))?, 0, false, false)?;
-            searched(&Arc::new(elements), node, Search::Contained)
+            let elements = sort_node(&flatten_node(&only_input(others))?, 0, false, false)?;
+            search_node(&Arc::new(elements), node, Search::Contained)
         })
     }
 }
 
-/// A question about the index of a value among sorted elements.
+/// The kind of a binary search.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Search {
-    /// The number of elements that are less.
+    /// `side="left"`: the number of smaller elements.
     Before,
-    /// The number of elements that are less or equal.
+    /// `side="right"`: the number of smaller or equal elements.
     Behind,
     /// True if an element is equal.
     Contained,
 }
 
-/// The answer to this question about each value.
-pub(crate) fn searched(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -> Result<Node, BuildError> {
+/// Searches `sorted` for each of the values.
+pub(crate) fn search_node(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -> Result<Node, BuildError> {
     let shape = sorted.shape();
     if shape.len() != 1 {
         return Err(BuildError::Shape(format!(
@@ -79,7 +78,7 @@ pub(crate) fn searched(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -
     if values.dtype != sorted.dtype {
         return Err(BuildError::DType { expected: sorted.dtype, found: values.dtype });
     }
-    let sorted = if fits_in_block(sorted, 0) { whole_along(sorted, &[0]) } else { Arc::clone(sorted) };
+    let sorted = if fits_in_block(sorted, 0) { rechunk_whole_axes(sorted, &[0]) } else { Arc::clone(sorted) };
     let dtype = if search == Search::Contained { DType::Bool } else { DType::Int64 };
     let kind = NodeKind::Submitted { inputs: vec![sorted, Arc::clone(values)], algorithm: Arc::new(search) };
     Ok(Node { dtype, grid: values.grid.clone(), kind })
@@ -98,11 +97,11 @@ impl Algorithm for Search {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [sorted, values] = &inputs[..] else { unreachable!("a search has two inputs") };
         let outputs = values.blocks.iter().filter_map(|values| {
-            // One sorted block is searched after the other, so that a task needs no more than one of them.
+            // Search the sorted blocks in a chain, so that each task needs only one of them.
             sorted.blocks.iter().fold(None, |found: Option<Future<AnyBlock>>, sorted| {
                 Some(cluster.submit(look::task(sorted, values, self, found.into_iter().collect::<Vec<_>>())))
             })
@@ -111,7 +110,7 @@ impl Algorithm for Search {
     }
 }
 
-/// Searches one sorted block, and adds what was found in those before it.
+/// Searches one sorted block, and combines the result with that of the preceding blocks.
 #[task(crate = starling_runtime, json = false)]
 fn look(
     sorted: &AnyBlock,
@@ -123,41 +122,41 @@ fn look(
     let here = match search {
         Search::Before => order::search_sorted(&sorted.0, values, false)?,
         Search::Behind => order::search_sorted(&sorted.0, values, true)?,
-        Search::Contained => contained(&sorted.0, values)?,
+        Search::Contained => test_membership(&sorted.0, values)?,
     };
     let Some(found) = found.first() else { return Ok(AnyBlock(here)) };
     let sum = if *search == Search::Contained {
-        let found = both::<bool>(&here, &found.0, |here, found| here | found)?;
+        let found = zip_with::<bool>(&here, &found.0, |here, found| here | found)?;
         Chunk::new::<bool>(values.shape(), found)?
     } else {
-        let found = both::<i64>(&here, &found.0, |here, found| here + found)?;
+        let found = zip_with::<i64>(&here, &found.0, |here, found| here + found)?;
         Chunk::new::<i64>(values.shape(), found)?
     };
     Ok(AnyBlock(sum))
 }
 
-/// The results of `join` for the elements at the same indices.
-fn both<T: Element>(
+/// Combines two chunks elementwise.
+fn zip_with<T: Element>(
     one: &Chunk,
     other: &Chunk,
     join: impl Fn(T::Stored, T::Stored) -> T::Stored,
 ) -> Result<Vec<T::Stored>, KernelError> {
     let (one, other) = (one.to_contiguous(), other.to_contiguous());
-    let unfit = || KernelError::DType { expected: T::DTYPE, found: other.dtype() };
-    let pairs = one.elements::<T>().ok_or_else(unfit)?.iter().zip(other.elements::<T>().ok_or_else(unfit)?);
+    let mismatch = || KernelError::DType { expected: T::DTYPE, found: other.dtype() };
+    let pairs = one.elements::<T>().ok_or_else(mismatch)?.iter().zip(other.elements::<T>().ok_or_else(mismatch)?);
     Ok(pairs.map(|(one, other)| join(*one, *other)).collect())
 }
 
 /// True for each value that is among the sorted elements, and is not NaN.
-fn contained(sorted: &Chunk, values: &Chunk) -> Result<Chunk, KernelError> {
-    let before = places_of(&order::search_sorted(sorted, values, false)?)?;
-    let behind = places_of(&order::search_sorted(sorted, values, true)?)?;
+fn test_membership(sorted: &Chunk, values: &Chunk) -> Result<Chunk, KernelError> {
+    let before = to_indices(&order::search_sorted(sorted, values, false)?)?;
+    let after = to_indices(&order::search_sorted(sorted, values, true)?)?;
     let values = values.to_contiguous();
     let found = with_element!(values.dtype(), T => {
         let elements = values.elements::<T>().ok_or(KernelError::Misaligned)?.iter();
         let is_number = elements.map(|stored| !<T as Element>::of_stored(*stored).cast::<Complex64>().is_nan());
-        let found = is_number.zip(before.iter().zip(&behind));
-        found.map(|(is_number, (before, behind))| u8::from(is_number && before < behind)).collect::<Vec<u8>>()
+        let found = is_number.zip(before.iter().zip(&after));
+        found.map(|(is_number, (before, after))| u8::from(is_number && before < after)).collect::<Vec<u8>>()
     });
     Chunk::new::<bool>(values.shape(), found)
 }

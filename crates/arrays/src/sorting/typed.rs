@@ -1,11 +1,11 @@
-//! The methods of this folder for arrays whose element type is known.
+//! Typed wrappers on `Array<T>` for the sorting and searching methods.
 
 use futures::future::BoxFuture;
 use starling_kernels::Element;
 
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::typed_methods::{known, typed};
+use crate::typed_methods::{typed, typed_result};
 
 typed! {
     sort(axis: isize);
@@ -13,7 +13,7 @@ typed! {
     topk(k: usize, axis: isize);
 }
 
-known! { Element:
+typed_result! { Element:
     argsort(axis: isize) gives i64;
     argsort_descending(axis: isize) gives i64;
     search_sorted(values: &Array<T>) gives i64;
@@ -21,10 +21,10 @@ known! { Element:
     isin(elements: &Array<T>) gives bool;
 }
 
-/// Chosen and distinct elements.
+/// Boolean indexing and unique values.
 impl<T: Element> Array<T> {
-    /// The elements at the indices where `mask` is true, in the order of their indices: NumPy's `x[mask]`. The mask has
-    /// the shape of the array. Resolves when the elements are counted; they stay on the workers.
+    /// NumPy's `x[mask]`: the elements where `mask` is true, flattened in C order. The mask has the shape of the array.
+    /// Resolves when the elements are counted; they stay on the workers.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
@@ -91,7 +91,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// As [`AnyArray::unique_inverse`](crate::AnyArray::unique_inverse).
     pub async fn unique_inverse(&self) -> Result<(Array<T>, Array<i64>), ArrayError> {
-        let (values, places) = self.untyped().unique_inverse().await?;
-        Ok((Array::of(values), Array::of(places)))
+        let (values, indices) = self.untyped().unique_inverse().await?;
+        Ok((Array::of(values), Array::of(indices)))
     }
 }

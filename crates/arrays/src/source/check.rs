@@ -1,16 +1,15 @@
-//! Checks of what came from another node. Whatever sources refer to exists, so that the passes over them may rely on
-//! it.
+//! Validates sources that came from another node, so that later passes can rely on all references and bounds.
 
 use starling_kernels::KernelError;
 
-use super::places::Origin;
+use super::selection::Origin;
 use super::{Fused, Read, Source, SourceKind, StageInput};
 use crate::grid::{Cuts, Grid};
 
-/// Checks that each source fits those before it.
+/// Checks that each source is consistent with the sources that it reads.
 ///
 /// # Errors
-/// If one does not.
+/// If a source is inconsistent.
 pub(crate) fn check(sources: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
     sources.iter().enumerate().try_for_each(|(number, source)| source.check(&sources[..number], inputs))
 }
@@ -28,26 +27,26 @@ fn are_cuts_of(cuts: &Cuts, len: usize) -> bool {
     is_valid && cuts.len() == len
 }
 
-/// True if the index `start` and `count - 1` further ones, `step` apart, are among `len`.
-fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
-    let way = step.checked_mul(count.saturating_sub(1) as isize);
-    let last = way.and_then(|way| start.checked_add_signed(way));
+/// True if all `count` indices `start`, `start + step` and so on are below `len`.
+fn are_in_bounds(start: usize, step: isize, count: usize, len: usize) -> bool {
+    let extent = step.checked_mul(count.saturating_sub(1) as isize);
+    let last = extent.and_then(|extent| start.checked_add_signed(extent));
     count == 0 || start < len && last.is_some_and(|last| last < len)
 }
 
 impl Origin {
-    /// True if this gives `len` elements, and each is filled or among `behind` indices.
-    fn fits(&self, len: usize, behind: usize) -> bool {
+    /// True if the map has `len` entries, each of which is a fill or an index below `base`.
+    fn fits(&self, len: usize, base: usize) -> bool {
         match self {
-            Origin::Same => len == behind,
-            Origin::List(places) => places.len() == len && places.iter().all(|place| *place < behind),
+            Origin::Same => len == base,
+            Origin::List(indices) => indices.len() == len && indices.iter().all(|index| *index < base),
             Origin::Runs(runs) => {
                 let mut start = 0;
                 let are_valid = runs.iter().all(|run| {
                     let count = run.end.checked_sub(start);
                     start = run.end;
                     count.is_some_and(|count| {
-                        run.from.is_none_or(|(first, step)| are_places(first, step, count, behind))
+                        run.from.is_none_or(|(first, step)| are_in_bounds(first, step, count, base))
                     })
                 });
                 are_valid && start == len
@@ -57,7 +56,7 @@ impl Origin {
 }
 
 impl Read {
-    /// The source in which the indices are.
+    /// The source that this reads.
     ///
     /// # Errors
     /// If it does not exist.
@@ -65,28 +64,28 @@ impl Read {
         known.get(self.source as usize).ok_or(KernelError::Program("a source does not exist before it is read"))
     }
 
-    /// The shape of the view, all of whose indices the source has.
+    /// The shape of the view, after checking its bounds.
     ///
     /// # Errors
-    /// If there is no such source, or it lacks some of the indices.
+    /// If the source does not exist, or the view is out of bounds.
     pub(crate) fn shape_in<'a>(&'a self, known: &'a [Source]) -> Result<&'a [usize], KernelError> {
-        let behind = &self.source_in(known)?.shape;
-        let Some(view) = &self.view else { return Ok(behind) };
+        let base = &self.source_in(known)?.shape;
+        let Some(view) = &self.view else { return Ok(base) };
         let is_empty = view.shape.contains(&0);
-        let fits = view.axes.iter().zip(behind).all(|(axis, len)| {
+        let fits = view.axes.iter().zip(base).all(|(axis, len)| {
             let count = axis.axis.map_or(Some(1), |own| view.shape.get(usize::from(own)).copied());
-            count.is_some_and(|count| is_empty || are_places(axis.start, axis.step, count, *len))
+            count.is_some_and(|count| is_empty || are_in_bounds(axis.start, axis.step, count, *len))
         });
-        if view.axes.len() == behind.len() && fits {
+        if view.axes.len() == base.len() && fits {
             Ok(&view.shape)
         } else {
-            Err(KernelError::Program("a view reaches beyond its source"))
+            Err(KernelError::Program("a view is out of bounds"))
         }
     }
 }
 
 impl Fused {
-    /// Checks that the program has a source of the right type for each input, which gives this shape.
+    /// Checks that each input of the program has a source of its dtype and of this shape.
     ///
     /// # Errors
     /// If it does not.
@@ -115,11 +114,11 @@ impl Source {
             SourceKind::Random { distribution, .. } => distribution.dtype() == self.dtype,
             SourceKind::Fused(fused) => return fused.check(known, shape),
             SourceKind::Arranged { input, axes, .. } => {
-                let behind = input.shape_in(known)?;
-                let mut lens = shape.iter().zip(behind);
+                let base = input.shape_in(known)?;
+                let mut lens = shape.iter().zip(base);
                 axes.len() == shape.len()
-                    && behind.len() == shape.len()
-                    && axes.iter().all(|origin| lens.next().is_some_and(|(len, behind)| origin.fits(*len, *behind)))
+                    && base.len() == shape.len()
+                    && axes.iter().all(|origin| lens.next().is_some_and(|(len, base)| origin.fits(*len, *base)))
             }
             SourceKind::Concat { inputs, axis, cuts } => {
                 let axis = usize::from(*axis);
@@ -129,7 +128,7 @@ impl Source {
                         let mut expected = shape.clone();
                         expected[axis] = cuts.span(number).len;
                         if input.shape_in(known)? != expected.as_slice() {
-                            return Err(KernelError::Program("an array does not fit those beside it"));
+                            return Err(KernelError::Program("the inputs of a concatenation have incompatible shapes"));
                         }
                     }
                 }
@@ -140,6 +139,6 @@ impl Source {
                 input.shape_in(known)? == from.as_slice() && count(from).is_some() && count(from) == count(shape)
             }
         };
-        if is_right { Ok(()) } else { Err(KernelError::Program("a source does not fit those that it reads")) }
+        if is_right { Ok(()) } else { Err(KernelError::Program("a source is inconsistent with its inputs")) }
     }
 }

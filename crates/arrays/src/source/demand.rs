@@ -1,34 +1,34 @@
-//! The first pass over sources: the indices that are wanted of each.
+//! The backward pass over a stage's sources: slice pushdown, which finds the indices that each source must provide.
 
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
-use super::places::{Area, Part, Parts, among, combined, volume};
+use super::selection::{Area, BlockPart, Parts, for_each_combination, positions_in, volume};
 use super::{Read, Source, SourceKind, StageInput};
 
-/// The areas of each source that are wanted for an area of the last ones.
+/// The areas to compute of each source, for given areas of the stage's output.
 pub(crate) struct Demand {
     /// For each source, the areas to compute.
     areas: Vec<SmallVec<[Area; 1]>>,
-    /// For each source, the last one that reads it. `None` if only the task's end does, or nothing.
+    /// For each source, its last reader. `None` if the stage's output reads it, or nothing does.
     last_reader: Vec<Option<usize>>,
 }
 
 impl Demand {
-    /// Finds the wanted areas of all sources behind those that `ends` read. The sources fit each other, as
-    /// [`check`](super::check) makes sure.
-    pub(crate) fn of<'a>(sources: &[Source], ends: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
+    /// Propagates the areas that `outputs` read back through the sources, which must have passed
+    /// [`check`](super::check).
+    pub(crate) fn of<'a>(sources: &[Source], outputs: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
         let mut wanted: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
         let mut demand = Demand { areas: wanted.clone(), last_reader: vec![None; sources.len()] };
-        for (read, area) in ends {
-            want(sources, &mut wanted, read, &area);
+        for (read, area) in outputs {
+            add_demand(sources, &mut wanted, read, &area);
         }
         let is_read_at_end: Vec<bool> = wanted.iter().map(|wanted| !wanted.is_empty()).collect();
         for (number, source) in sources.iter().enumerate().rev() {
-            let areas = source.covering(std::mem::take(&mut wanted[number]));
+            let areas = source.merge_areas(std::mem::take(&mut wanted[number]));
             for area in &areas {
-                source.wants(area, &mut |read, area| {
-                    let is_wanted = want(sources, &mut wanted, read, &area);
+                source.visit_dependencies(area, &mut |read, area| {
+                    let is_wanted = add_demand(sources, &mut wanted, read, &area);
                     let read = read.source as usize;
                     if is_wanted && !is_read_at_end[read] {
                         demand.last_reader[read].get_or_insert(number);
@@ -50,20 +50,21 @@ impl Demand {
         self.areas(source).iter().map(volume).sum()
     }
 
-    /// True if the areas that `part` wants of held arrays lie in those of this demand.
+    /// True if this demand includes everything that `part` needs of the materialized inputs.
     pub(crate) fn covers(&self, part: &Demand, sources: &[Source]) -> bool {
         let mut held = (0..sources.len()).filter(|number| matches!(sources[*number].kind, SourceKind::Blocks { .. }));
-        let is_known = |number: usize, area: &Area| self.areas(number).iter().any(|own| among(area, own).is_some());
+        let is_known =
+            |number: usize, area: &Area| self.areas(number).iter().any(|own| positions_in(area, own).is_some());
         held.all(|number| part.areas(number).iter().all(|area| is_known(number, area)))
     }
 
-    /// True if no source needs `read` any more, once source `reader` is computed.
+    /// True if `reader` is the last source that needs `read`.
     pub(super) fn ends_at(&self, read: &Read, reader: usize) -> bool {
         self.last_reader.get(read.source as usize) == Some(&Some(reader))
     }
 
-    /// Calls `visit` with each wanted piece of a held block: the number of its input, that of the block, and the part
-    /// along each axis. [`Supply`](super::Supply) takes the pieces in the same order.
+    /// Calls `visit` with each required piece of an input block: the input's number, the block's number, and the part
+    /// along each axis. [`Supply`](super::Supply) consumes the pieces in the same order.
     ///
     /// # Errors
     /// The first error of `visit`.
@@ -71,15 +72,15 @@ impl Demand {
         &self,
         sources: &[Source],
         inputs: &[StageInput],
-        mut visit: impl FnMut(u32, usize, &[&Part]) -> Result<(), E>,
+        mut visit: impl FnMut(u32, usize, &[&BlockPart]) -> Result<(), E>,
     ) -> Result<(), E> {
         for (source, areas) in sources.iter().zip(&self.areas) {
             let SourceKind::Blocks { input } = source.kind else { continue };
             let Some(StageInput { grid, .. }) = inputs.get(input as usize) else { continue };
             for area in areas {
                 let axes: SmallVec<[Parts; 4]> =
-                    area.iter().zip(&grid.axes).map(|(places, cuts)| places.parts(cuts)).collect();
-                combined(&axes, |parts| {
+                    area.iter().zip(&grid.axes).map(|(indices, cuts)| indices.parts(cuts)).collect();
+                for_each_combination(&axes, |parts| {
                     let position: Dims = parts.iter().map(|part| part.block).collect();
                     visit(input, grid.number(&position), parts)
                 })?;
@@ -89,14 +90,14 @@ impl Demand {
     }
 }
 
-/// Adds what a reader wants of a source. Returns false if that is nothing, or is not computed in advance.
-fn want(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
+/// Records that a reader needs an area of a source. Returns false if the area is empty, or is generated on the fly.
+fn add_demand(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
     let number = read.source as usize;
     let (Some(source), Some(wanted)) = (sources.get(number), wanted.get_mut(number)) else { return false };
-    let behind = read.behind(area);
-    let is_wanted = !source.is_generated() && volume(area) > 0 && volume(&behind) > 0;
-    if is_wanted && wanted.last() != Some(&behind) {
-        wanted.push(behind);
+    let base = read.to_base(area);
+    let is_wanted = !source.is_generated() && volume(area) > 0 && volume(&base) > 0;
+    if is_wanted && wanted.last() != Some(&base) {
+        wanted.push(base);
     }
     is_wanted
 }

@@ -1,18 +1,17 @@
-//! The arrays that a task computes for itself, each in only those indices that are wanted of it.
+//! Sources: the intermediate arrays within a task, each computed only for the indices that are needed.
 //!
-//! A task gets a list of [`Source`]s, in which each refers to earlier ones: held blocks, files, fused operations, and
-//! arrangements of these. Two passes give an area of the last ones. [`Demand`] goes from the last source to the first
-//! and finds the indices that are wanted of each. [`Supply`] goes from the first to the last and computes them. The
-//! client does the first pass as well: so it knows which blocks a task needs.
+//! A stage has a topologically ordered list of [`Source`]s: materialized blocks, files, fused operations, gathers,
+//! concatenations and reshapes. Two passes compute an area of the output. [`Demand`] runs backward, and finds the
+//! indices needed of each source. [`Supply`] runs forward, and computes them. The client also runs the backward pass,
+//! to find a task's dependencies.
 //!
-//! If several parts of a task want overlapping areas of a source, as the shifted slices of a stencil do, it is
-//! computed once for all of them. A source that is wanted in a larger area than its task's own share (a stencil of a
-//! stencil) is computed in part by neighbours, too, instead of being sent.
+//! Overlapping reads of one source, such as the shifted slices of a stencil, are computed once. If a task needs a halo
+//! of a source (a stencil of a stencil), it recomputes the halo instead of fetching it from its neighbours.
 
 mod check;
 mod demand;
 mod flat;
-pub(crate) mod places;
+pub(crate) mod selection;
 mod supply;
 
 #[cfg(test)]
@@ -29,12 +28,12 @@ pub(crate) use self::check::{check, is_valid};
 pub(crate) use self::demand::Demand;
 pub(crate) use self::supply::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
-use self::places::{Area, Origin, Places, with_repeated};
+use self::selection::{Area, AxisSelection, Origin, with_duplicates};
 use crate::formats::FileSource;
 use crate::grid::{Cuts, Grid};
 use crate::view::View;
 
-/// An array that a task computes where it is wanted.
+/// An intermediate array within a task.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) dtype: DType,
@@ -42,24 +41,24 @@ pub(crate) struct Source {
     pub(crate) kind: SourceKind,
 }
 
-/// The origin of a source's elements.
+/// The operation that produces a source's elements.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum SourceKind {
-    /// The blocks of a held array, which the task has as inputs.
+    /// The blocks of a materialized array, which are inputs of the task.
     Blocks { input: u32 },
-    /// A file. Areas that are not a box are read by the blocks of `grid`.
+    /// A file. Areas that are not contiguous ranges are read per block of `grid`.
     File { file: Arc<FileSource>, grid: Grid },
     /// Each element is its own index along this axis.
     Place { axis: u8 },
     /// Random numbers.
     Random { seed: u64, distribution: Distribution },
-    /// The result of operations on elements at the same index.
+    /// Fused elementwise operations.
     Fused(Fused),
-    /// Elements of another source at other indices, and `fill` where there are none.
+    /// A gather from another source, with `fill` for unmapped indices.
     Arranged { input: Read, axes: Vec<Origin>, fill: Scalar },
-    /// Sources one behind the other along an axis, at these cuts.
+    /// A concatenation along an axis. `cuts` are the boundaries between the inputs.
     Concat { inputs: Vec<Read>, axis: u8, cuts: Cuts },
-    /// The elements of an array of shape `from` in the same order, in another shape.
+    /// A reshape of an array of shape `from`.
     Reshaped { input: Read, from: Dims },
 }
 
@@ -67,7 +66,7 @@ pub(crate) enum SourceKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub(crate) source: u32,
-    /// `None` for the source as it is.
+    /// `None` for the identity view.
     pub(crate) view: Option<View>,
 }
 
@@ -76,29 +75,29 @@ pub(crate) struct Read {
 pub(crate) struct Fused {
     pub(crate) program: Program,
     pub(crate) operands: Vec<Read>,
-    /// The program, ready to run. Filled when it is first needed.
+    /// The lowered program, initialized on first use.
     #[serde(skip)]
     kernel: OnceLock<Arc<Kernel>>,
 }
 
-/// A held array of which a task gets blocks.
+/// A materialized array whose blocks are inputs of a stage's tasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StageInput {
     pub(crate) dtype: DType,
     pub(crate) grid: Grid,
-    /// True if the blocks were split, so that the task gets only those pieces of each that it wants.
+    /// True if the blocks are split, so that each task fetches only the pieces that it needs.
     pub(crate) is_split: bool,
 }
 
-/// The longest list of wanted areas in which a similar one is looked for.
-const LOOKED_AT_MAX: usize = 16;
+/// The number of recent areas that are considered for merging with a new one.
+const MERGE_CANDIDATES_MAX: usize = 16;
 
 impl Fused {
     pub(crate) fn new(program: Program, operands: Vec<Read>) -> Fused {
         Fused { program, operands, kernel: OnceLock::new() }
     }
 
-    /// The program, ready to run.
+    /// The lowered program.
     ///
     /// # Errors
     /// If it is not valid.
@@ -112,14 +111,14 @@ impl Fused {
 }
 
 impl Read {
-    /// The source as it is.
+    /// Reads a source without a view.
     pub(crate) fn whole(source: u32) -> Read {
         Read { source, view: None }
     }
 
-    /// The indices that are wanted of the source, if an area is wanted of the view.
-    fn behind(&self, area: &Area) -> Area {
-        self.view.as_ref().map_or_else(|| area.clone(), |view| places::behind(view, area))
+    /// Maps an area of the view to an area of the source.
+    fn to_base(&self, area: &Area) -> Area {
+        self.view.as_ref().map_or_else(|| area.clone(), |view| selection::to_base(view, area))
     }
 }
 
@@ -134,24 +133,23 @@ impl Source {
         }
     }
 
-    /// True if the elements follow from their indices alone. Such a source is not computed in advance: a program makes
-    /// the elements while it runs.
+    /// True if the elements are a function of their indices. A kernel generates them on the fly.
     fn is_generated(&self) -> bool {
         matches!(self.kind, SourceKind::Place { .. } | SourceKind::Random { .. })
     }
 
-    /// Calls `visit` with each source that an area of this one needs, and with the area that is wanted of it.
-    fn wants(&self, area: &Area, visit: &mut dyn FnMut(&Read, Area)) {
+    /// Calls `visit` with each source that an area of this one depends on, and the area needed of it.
+    fn visit_dependencies(&self, area: &Area, visit: &mut dyn FnMut(&Read, Area)) {
         match &self.kind {
             SourceKind::Fused(fused) => fused.operands.iter().for_each(|operand| visit(operand, area.clone())),
             SourceKind::Arranged { input, axes, .. } => {
-                visit(input, area.iter().zip(axes).map(|(places, origin)| places.through(origin).0).collect());
+                visit(input, area.iter().zip(axes).map(|(indices, origin)| indices.map_through(origin).0).collect());
             }
             SourceKind::Concat { inputs, axis, cuts } => {
                 let axis = usize::from(*axis);
                 for part in area[axis].parts(cuts) {
                     if let Some(input) = inputs.get(part.block) {
-                        visit(input, with_places(area, axis, part.from));
+                        visit(input, with_selection(area, axis, part.from));
                     }
                 }
             }
@@ -163,53 +161,59 @@ impl Source {
         }
     }
 
-    /// The area that is computed if `area` is wanted.
-    fn rounded(&self, area: Area) -> Area {
-        let is_dense = |places: &Places| match places.single() {
+    /// Widens a requested area to the area that is actually computed.
+    fn widen_area(&self, area: Area) -> Area {
+        let is_dense = |indices: &AxisSelection| match indices.single() {
             Some(run) => run.step == 0,
-            None => places.len() >= places.span().len / 2,
+            None => indices.len() >= indices.span().len / 2,
         };
-        let dense = |places: Places| if is_dense(&places) { Places::of_span(places.span()) } else { places };
-        // Rolled elements come from both ends of an axis. What lies between these is not computed.
-        let is_needed = |places: &Places| places.is_chain() && places.len() <= with_repeated(places.span().len);
+        let dense =
+            |indices: AxisSelection| if is_dense(&indices) { AxisSelection::of_span(indices.span()) } else { indices };
+        // A roll reads both ends of an axis. Do not compute the indices in between.
+        let is_needed =
+            |indices: &AxisSelection| indices.is_chain() && indices.len() <= with_duplicates(indices.span().len);
         match &self.kind {
             SourceKind::Blocks { .. } => area,
             SourceKind::File { grid, .. } => {
-                let filled = |(places, cuts): (Places, &Cuts)| match places.single() {
-                    // Larger steps leave out whole blocks.
-                    Some(run) if run.step.unsigned_abs() <= cuts.longest() => Places::of_span(run.span()),
-                    _ => dense(places),
+                let filled = |(indices, cuts): (AxisSelection, &Cuts)| match indices.single() {
+                    // Larger steps skip entire blocks.
+                    Some(run) if run.step.unsigned_abs() <= cuts.longest() => AxisSelection::of_span(run.span()),
+                    _ => dense(indices),
                 };
                 area.into_iter().zip(&grid.axes).map(filled).collect()
             }
-            SourceKind::Reshaped { .. } => flat::rows(&self.shape, &area),
-            _ => area.into_iter().map(|places| if is_needed(&places) { places } else { dense(places) }).collect(),
+            SourceKind::Reshaped { .. } => flat::contiguous_cover(&self.shape, &area),
+            _ => area.into_iter().map(|indices| if is_needed(&indices) { indices } else { dense(indices) }).collect(),
         }
     }
 
-    /// The areas to compute, so that each of the wanted ones lies in one of them.
-    fn covering(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
-        // Two runs of the flat order need not be one together.
+    /// Merges the requested areas into areas to compute, each of which contains some of them.
+    fn merge_areas(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
+        // The union of two flat ranges need not be contiguous.
         let may_join = !matches!(self.kind, SourceKind::Reshaped { .. });
         let mut covering: SmallVec<[Area; 1]> = SmallVec::new();
         for area in wanted {
-            let area = self.rounded(area);
-            // Elements that lie apart in a known area are copied, unless repeating a few of them puts them together.
+            let area = self.widen_area(area);
+            // Reading scattered indices of a known area needs a copy, unless duplicating a few makes them contiguous.
             let mut is_known = false;
-            let mut positions =
-                covering.iter().rev().take(LOOKED_AT_MAX).filter_map(|known| places::among(&area, known));
+            let mut positions = covering
+                .iter()
+                .rev()
+                .take(MERGE_CANDIDATES_MAX)
+                .filter_map(|known| selection::positions_in(&area, known));
             let is_together = positions.any(|found| {
                 is_known = true;
-                found.iter().all(|places| places.single().is_some())
+                found.iter().all(|indices| indices.single().is_some())
             });
             if is_together {
                 continue;
             }
-            let is_worth =
-                |known: &Area, both: &Area| !is_known || places::volume(both) <= with_repeated(places::volume(known));
-            let mut similar = covering.iter_mut().rev().take(LOOKED_AT_MAX).filter(|_| may_join);
+            let is_worth = |known: &Area, both: &Area| {
+                !is_known || selection::volume(both) <= with_duplicates(selection::volume(known))
+            };
+            let mut similar = covering.iter_mut().rev().take(MERGE_CANDIDATES_MAX).filter(|_| may_join);
             let joined = similar.find_map(|known| {
-                let both = places::joined(&area, known).filter(|both| is_worth(known, both))?;
+                let both = selection::union(&area, known).filter(|both| is_worth(known, both))?;
                 Some((known, both))
             });
             match joined {
@@ -222,9 +226,9 @@ impl Source {
     }
 }
 
-/// The same area with other indices along one axis.
-fn with_places(area: &Area, axis: usize, places: Places) -> Area {
+/// The area with the indices along one axis replaced.
+fn with_selection(area: &Area, axis: usize, indices: AxisSelection) -> Area {
     let mut area = area.clone();
-    area[axis] = places;
+    area[axis] = indices;
     area
 }

@@ -1,4 +1,4 @@
-//! Closures over blocks: what a block's closure gets, and the check of what it returns.
+//! Runs a `map_blocks` closure: prepares its arguments, and trims and validates its result.
 
 use std::error::Error;
 
@@ -12,38 +12,37 @@ use starling_runtime::value::{CodecError, Encoded, Value};
 
 use crate::block::AnyBlock;
 use crate::grid::{Grid, Span, Spans};
-use crate::source::places::{Area, area_of};
+use crate::source::selection::{Area, area_of};
 use crate::source::{Read, Source, SourceError, Supply, is_valid};
 
-/// A closure that gets the blocks at the same position of each input.
+/// A closure over the corresponding blocks of its inputs.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Closure {
     /// The arrays, and their blocks.
     pub(crate) inputs: Vec<(Read, Grid)>,
     pub(crate) function: FnRef,
-    /// The closure's name, for people.
+    /// The closure's name, for messages.
     pub(crate) name: String,
-    /// The number of indices along each axis that a block is extended by at both ends, as far as the array goes.
+    /// The halo width on both sides of each axis, clipped at the edges of the array.
     pub(crate) overlap: Dims,
-    /// True if the results are cut back by as much.
+    /// True if the halo is trimmed from the results.
     pub(crate) trims: bool,
     /// The element type of the results.
     pub(crate) dtype: DType,
 }
 
-/// The failure of a task that `error` caused in `place`.
-pub(crate) fn locate_error(error: impl Error, place: &str) -> FailureCause {
+/// Converts an error to a task failure, prefixed with `context`.
+pub(crate) fn locate_error(error: impl Error, context: &str) -> FailureCause {
     let mut sources = Vec::new();
     let mut source = error.source();
     while let Some(error) = source {
         sources.push(error.to_string());
         source = error.source();
     }
-    FailureCause::Error { message: format!("{place}: {error}"), sources }
+    FailureCause::Error { message: format!("{context}: {error}"), sources }
 }
 
-/// The block of an input at the position of a result's block. An input with fewer axes lacks the first ones, and a
-/// single block along an axis is that of all positions.
+/// The input block that corresponds to an output block. Missing leading axes and single blocks are broadcast.
 fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
     if input.count() == grid.count() {
         return block;
@@ -55,8 +54,8 @@ fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
 }
 
 impl Closure {
-    /// The indices of an input's block, with those around it that the closure gets, too.
-    fn extended(&self, input: &Grid, block: usize) -> Spans {
+    /// The spans of an input block, including its halo.
+    fn with_halo(&self, input: &Grid, block: usize) -> Spans {
         let spans = input.spans(block);
         let missing = self.overlap.len().saturating_sub(spans.len());
         let overlap = self.overlap.iter().skip(missing).copied().chain(std::iter::repeat(0));
@@ -70,10 +69,10 @@ impl Closure {
     /// The elements that the closure gets for a block of the result.
     pub(super) fn reads(&self, grid: &Grid, block: usize) -> impl Iterator<Item = (&Read, Area)> {
         let blocks = self.inputs.iter().map(move |(read, input)| (read, input, block_of(input, grid, block)));
-        blocks.map(move |(read, input, block)| (read, area_of(&self.extended(input, block))))
+        blocks.map(move |(read, input, block)| (read, area_of(&self.with_halo(input, block))))
     }
 
-    /// True if the inputs are sources with these blocks.
+    /// True if the input grids match their sources.
     ///
     /// # Errors
     /// If a source does not exist.
@@ -90,27 +89,28 @@ impl Closure {
     /// # Errors
     /// If the closure fails, or returns no block of the right type and shape. The error names the block.
     pub(super) fn call(&self, grid: &Grid, block: usize, supply: &Supply<'_>) -> Result<Chunk, FailureCause> {
-        let place = format!("block {:?} of {}", grid.position(block).as_slice(), self.name);
+        let context = format!("block {:?} of {}", grid.position(block).as_slice(), self.name);
         let chunks: Result<Vec<Chunk>, SourceError> =
             self.reads(grid, block).map(|(read, area)| supply.fetch(read, &area)).collect();
         let arguments = chunks.and_then(|chunks| Ok(self.arguments(chunks)?));
-        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &place))?;
+        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &context))?;
         let task = Tasks::linked().get(self.function.kind).ok_or_else(|| FailureCause::Error {
             message: format!(
-                "{place}: the closure is not in the worker's binary: start the worker from the program that submits it"
+                "{context}: the closure is not in the worker's binary: start the worker from the program that \
+                 submits it"
             ),
             sources: Vec::new(),
         })?;
         let output = TaskArgs::new(&payload, blocks).and_then(|mut args| (task.entries.call)(&mut args));
-        let output = output.map_err(|cause| in_block(cause, &place))?;
+        let output = output.map_err(|cause| in_block(cause, &context))?;
         let AnyBlock(chunk) = output.encode().and_then(|output| output.decode()).map_err(|error| {
-            let place = format!("{place} did not return a block: return a `Block`, such as `array.into()`");
-            locate_error(error, &place)
+            let context = format!("{context} did not return a block: return a `Block`, such as `array.into()`");
+            locate_error(error, &context)
         })?;
         let expected: Dims = grid.spans(block).iter().map(|span| span.len).collect();
-        let chunk = self.trimmed(chunk, &expected, block).map_err(|error| locate_error(error, &place))?;
-        SourceError::unless_fits(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
-            .map_err(|error| locate_error(error, &place))?;
+        let chunk = self.trim_halo(chunk, &expected, block).map_err(|error| locate_error(error, &context))?;
+        SourceError::check_chunk(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
+            .map_err(|error| locate_error(error, &context))?;
         Ok(chunk)
     }
 
@@ -124,14 +124,13 @@ impl Closure {
         Ok((Encoded::of(&args)?.head, blocks.collect::<Result<_, _>>()?))
     }
 
-    /// Cuts a result back to the indices of its own block. A result that was not extended like its block stays as it
-    /// is.
-    fn trimmed(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
+    /// Trims the halo from a result. A result without a halo is returned unchanged.
+    fn trim_halo(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
         let Some((_, input)) = self.inputs.first().filter(|_| self.trims && chunk.shape().len() == expected.len())
         else {
             return Ok(chunk);
         };
-        let (own, extended) = (input.spans(block), self.extended(input, block));
+        let (own, extended) = (input.spans(block), self.with_halo(input, block));
         for (axis, len) in expected.iter().enumerate() {
             let overlap = self.overlap.get(axis).copied().unwrap_or_default();
             let (Some(own), Some(extended)) = (own.get(axis), extended.get(axis)) else { continue };
@@ -139,7 +138,7 @@ impl Closure {
             if further > 0 && further == 2 * overlap {
                 chunk = chunk.select(axis, overlap, 1, *len)?;
             } else if further > 0 && further == extended.len - own.len {
-                // At an end of the array, the block was extended at its other end only.
+                // At an edge of the array, the halo is one-sided.
                 chunk = chunk.select(axis, own.start - extended.start, 1, *len)?;
             }
         }
@@ -147,13 +146,13 @@ impl Closure {
     }
 }
 
-/// Adds the block to a failure of the closure that has a message.
-fn in_block(cause: FailureCause, place: &str) -> FailureCause {
+/// Prefixes the message of a closure's failure with the block's position.
+fn in_block(cause: FailureCause, context: &str) -> FailureCause {
     match cause {
         FailureCause::Error { message, sources } => {
-            FailureCause::Error { message: format!("{place}: {message}"), sources }
+            FailureCause::Error { message: format!("{context}: {message}"), sources }
         }
-        FailureCause::Codec { message } => FailureCause::Codec { message: format!("{place}: {message}") },
+        FailureCause::Codec { message } => FailureCause::Codec { message: format!("{context}: {message}") },
         other => other,
     }
 }
@@ -173,14 +172,14 @@ mod tests {
     #[test]
     fn blocks_are_extended_up_to_the_ends_of_the_array() {
         let grid = Grid::regular(&[10, 4], &[4, 4]);
-        let spans = |block| closure(&[3, 1]).extended(&grid, block).to_vec();
+        let spans = |block| closure(&[3, 1]).with_halo(&grid, block).to_vec();
         assert_eq!(spans(0), [Span { start: 0, len: 7 }, Span { start: 0, len: 4 }]);
         assert_eq!(spans(1), [Span { start: 1, len: 9 }, Span { start: 0, len: 4 }]);
         assert_eq!(spans(2), [Span { start: 5, len: 5 }, Span { start: 0, len: 4 }]);
     }
 
     #[test]
-    fn inputs_with_fewer_blocks_give_the_same_one_for_several_positions() {
+    fn inputs_with_fewer_blocks_are_broadcast() {
         let grid = Grid::regular(&[6, 6], &[2, 3]);
         let row = Grid::regular(&[6], &[3]);
         let column = Grid::regular(&[6, 1], &[2, 1]);
@@ -189,15 +188,15 @@ mod tests {
     }
 
     #[test]
-    fn results_are_cut_back_where_their_blocks_were_extended() {
+    fn halos_are_trimmed_from_results() {
         let grid = Grid::regular(&[10], &[4]);
         let closure = Closure { inputs: vec![(Read::whole(0), grid.clone())], ..closure(&[1]) };
         for block in 0..3 {
-            let span = closure.extended(&grid, block)[0];
-            let elements = (span.start..span.start + span.len).map(|place| place as f64).collect();
+            let span = closure.with_halo(&grid, block)[0];
+            let elements = (span.start..span.start + span.len).map(|context| context as f64).collect();
             let chunk = Chunk::new::<f64>(&[span.len], elements).unwrap();
             let own = grid.spans(block)[0];
-            let cut = closure.trimmed(chunk, &[own.len], block).unwrap();
+            let cut = closure.trim_halo(chunk, &[own.len], block).unwrap();
             assert_eq!(cut.get(&[0]).unwrap().get::<f64>(), own.start as f64);
             assert_eq!(cut.shape(), [own.len]);
         }

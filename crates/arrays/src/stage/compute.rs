@@ -14,17 +14,17 @@ use starling_runtime::value::Value;
 use super::closure::locate_error;
 use super::{ReductionSpec, Stage, StageOutput, number_of, position_of};
 use crate::block::AnyBlock;
-use crate::source::places::{Area, area_of, lens};
+use crate::source::selection::{Area, area_of, lens};
 use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
 /// Partial results of several reductions, which other tasks merge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Partials(Vec<Vec<AnyBlock>>);
 
-/// The number of partial results that a task gathers before it merges them.
+/// The number of partial results that a task buffers before it merges them.
 const GATHERED_MAX: usize = 64;
 
-/// The size in bytes at which it merges fewer. Groups may be more than the indices of a block.
+/// The buffered size at which it merges earlier. There may be more groups than elements in a block.
 const GATHERED_BYTES: usize = 32 << 20;
 
 impl Partials {
@@ -45,7 +45,7 @@ impl Partials {
 /// Merges partial results, of which there is at least one, in the order of their blocks.
 ///
 /// # Errors
-/// If they do not fit each other.
+/// If they are incompatible.
 pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -> Result<Partial, KernelError> {
     if partials.len() > 1 {
         return reduction.merge(&partials.iter().collect::<Vec<_>>());
@@ -53,7 +53,7 @@ pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -
     partials.pop().ok_or(KernelError::Program("there are no partial results to merge"))
 }
 
-/// The elements without those axes for which `is_dropped` is true. These have the length 1.
+/// Drops the axes for which `is_dropped` is true. They must have length 1.
 ///
 /// # Errors
 /// If they do not exist.
@@ -62,19 +62,18 @@ pub(crate) fn without_axes(chunk: Chunk, is_dropped: &[bool]) -> Result<Chunk, K
     dropped.try_fold(chunk, |chunk, axis| chunk.at(axis, 0))
 }
 
-/// The elements in memory of their own, if most of the memory that they lie in belongs to others. So a small slice does
-/// not keep a large block.
-fn released(chunk: Chunk) -> Chunk {
+/// Copies a chunk that uses less than half of its buffer, so that a small slice does not keep a large block alive.
+fn compact_chunk(chunk: Chunk) -> Chunk {
     let held = with_element!(chunk.dtype(), T => chunk.buffer::<T>().map_or(0, size_of_val));
     if held > 2 * chunk.nbytes() { contiguous(&chunk) } else { chunk }
 }
 
 impl Stage {
-    /// Runs the task with this number. `whole` and `split` are the inputs that [`needs`](Stage::needs) names. The
-    /// output is a block, or [`Partials`].
+    /// Runs one task. `whole` and `split` are the inputs that [`needs`](Stage::needs) lists. The output is a block, or
+    /// [`Partials`].
     ///
     /// # Errors
-    /// If the inputs are others, or an operation, file or closure fails. The error names the block.
+    /// If the inputs are wrong, or an operation, file or closure fails. The error names the block.
     pub(crate) fn run(
         &self,
         task: usize,
@@ -86,21 +85,21 @@ impl Stage {
         let mut gathered = Vec::new();
         for block in self.blocks(task) {
             stop_if_cancelled();
-            let place = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
+            let context = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
             let demand = self.demand(block);
             if let StageOutput::Store { root } = &self.output
                 && let Some(bands) = self.bands(root, block, &demand)
             {
-                let chunk = self.banded(root, block, &demand, &bands, &mut blocks);
-                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &place()))?)));
+                let chunk = self.compute_banded(root, block, &demand, &bands, &mut blocks);
+                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &context()))?)));
             }
             let supply = Supply::of(&self.sources, &self.inputs, &demand, &mut blocks);
-            let supply = supply.map_err(|error| locate_error(error, &place()))?;
+            let supply = supply.map_err(|error| locate_error(error, &context()))?;
             let area = area_of(&self.grid.spans(block));
             match &self.output {
                 StageOutput::Store { root } => {
-                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &place()))?;
-                    return Ok(Value::live(AnyBlock(released(chunk))));
+                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &context()))?;
+                    return Ok(Value::live(AnyBlock(compact_chunk(chunk))));
                 }
                 StageOutput::Call(closure) => {
                     return closure.call(&self.grid, block, &supply).map(|chunk| Value::live(AnyBlock(chunk)));
@@ -109,8 +108,8 @@ impl Stage {
                     let spans = self.grid.spans(block);
                     let region =
                         Region { starts: spans.iter().map(|span| span.start).collect(), shape: self.grid.shape() };
-                    let partials = spec.folded(&supply, &area, &region);
-                    gathered.push(partials.map_err(|error| locate_error(error, &place()))?);
+                    let partials = spec.reduce_area(&supply, &area, &region);
+                    gathered.push(partials.map_err(|error| locate_error(error, &context()))?);
                     let chunks = gathered.iter().flatten().flat_map(|partial| &partial.0);
                     let nbytes: usize = chunks.map(Chunk::nbytes).sum();
                     if gathered.len() == GATHERED_MAX || gathered.len() > 1 && nbytes > GATHERED_BYTES {
@@ -123,10 +122,10 @@ impl Stage {
         let StageOutput::Reduce(spec) = &self.output else {
             return Err(locate_error(KernelError::Program("a task has no block"), &self.text()));
         };
-        spec.ended(gathered).map_err(|error| locate_error(error, &self.text()))
+        spec.finish_task(gathered).map_err(|error| locate_error(error, &self.text()))
     }
 
-    /// The inputs with the names of their blocks.
+    /// Pairs the task's inputs with their block keys.
     fn input_blocks(
         &self,
         task: usize,
@@ -147,10 +146,10 @@ impl Stage {
         Ok(InputBlocks { whole: names.iter().copied().zip(whole).collect(), split })
     }
 
-    /// Cuts a held block into pieces, one part for each task from position `first` to `last` that needs some of it.
+    /// Splits an input block into one part per task, for the tasks at positions `first` to `last` that need some of it.
     ///
     /// # Errors
-    /// If the block is not the one that was announced.
+    /// If the block has the wrong dtype or shape.
     pub(crate) fn split(
         &self,
         key: BlockKey,
@@ -181,10 +180,10 @@ impl Stage {
                 parts.push((self.part_of(task) as u32, pieces));
             }
         }
-        // Pieces that are most of the block may as well share its memory.
+        // If the pieces cover most of the block, they share its buffer.
         let taken: usize = parts.iter().flat_map(|(_, pieces)| pieces).map(Chunk::nbytes).sum();
         let keeps_block = taken > block.0.nbytes() / 2;
-        let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { released(piece) });
+        let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { compact_chunk(piece) });
         let parts = parts
             .into_iter()
             .map(|(part, pieces)| (part, Value::live(pieces.into_iter().map(own).collect::<Vec<AnyBlock>>())));
@@ -193,16 +192,16 @@ impl Stage {
 }
 
 impl ReductionSpec {
-    /// The partial result of each reduction for an area of the elements, which lies at `region` in the whole array.
-    fn folded(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
+    /// The partial result of each reduction for an area, which is at `region` in the full array.
+    fn reduce_area(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
         let Some(groups) = &self.groups else {
             let operands = supply.operands(&self.fused, area)?;
             return Ok(self.fused.kernel()?.reduce(&lens(area), &operands, &self.reductions, &self.axes, region)?);
         };
         let values = supply.fused(&self.fused, area)?;
         let labels = supply.fetch(&groups.labels, &groups.area(area))?.to_contiguous();
-        let unfit = KernelError::DType { expected: DType::Int64, found: labels.dtype() };
-        let labels = labels.elements::<i64>().ok_or(unfit)?;
+        let mismatch = KernelError::DType { expected: DType::Int64, found: labels.dtype() };
+        let labels = labels.elements::<i64>().ok_or(mismatch)?;
         let partials = self
             .reductions
             .iter()
@@ -224,7 +223,7 @@ impl ReductionSpec {
     }
 
     /// The output of a task.
-    fn ended(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
+    fn finish_task(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
         let partials = self.merge_gathered(gathered)?;
         match (partials.as_slice(), self.reductions.first()) {
             ([partial], Some(reduction)) if self.finishes => {

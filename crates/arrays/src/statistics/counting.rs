@@ -1,4 +1,4 @@
-//! Counts elements by their value: histograms. Each block counts its own, and the counts are added in a tree.
+//! `bincount`, `histogram` and `digitize`. Each block is counted separately, and the counts are summed in a tree.
 
 use std::cmp::Ordering;
 use std::ops::AddAssign;
@@ -17,12 +17,12 @@ use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::axes::Axes;
-use crate::node::rechunk::in_grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
+use crate::node::rechunk::rechunk_to;
+use crate::node::{Algorithm, Materialized, Node, NodeKind};
 use crate::sizes::Blocks;
-use crate::sorting::blocks::{FAN_IN, only, planned, tree};
-use crate::sorting::{Search, searched};
-use crate::typed_methods::known;
+use crate::sorting::blocks::{FAN_IN, only_input, tree_reduce, try_build};
+use crate::sorting::{Search, search_node};
+use crate::typed_methods::typed_result;
 use crate::types::{Integer, Real};
 
 /// The bins of a [`histogram`](AnyArray::histogram). Each contains its left edge, and the last one also its right edge.
@@ -70,7 +70,7 @@ impl<const N: usize> From<[f64; N]> for Bins {
 /// The counts of a histogram, and the edges of its bins.
 type Binned<A> = Result<(A, Vec<f64>), ArrayError>;
 
-/// Counting elements by their value.
+/// Histograms.
 impl AnyArray {
     /// The number of elements of each value from 0 to `bins - 1`, as `int64`. An element that is negative or at least
     /// `bins` fails the computation.
@@ -82,7 +82,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn bincount(&self, bins: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(counted(values(node, true)?, Count::Places(bins))))
+        self.then(&[], |node, _| Ok(count_node(values(node, true)?, Count::Indices(bins))))
     }
 
     /// The sum of the weights of the elements of each value from 0 to `bins - 1`, as `float64`. `weights` has one for
@@ -90,13 +90,12 @@ impl AnyArray {
     #[track_caller]
     pub fn bincount_with(&self, bins: usize, weights: &AnyArray) -> AnyArray {
         self.then(&[weights], |node, weights| {
-            Ok(counted(with_weights(values(node, true)?, &only(weights))?, Count::Places(bins)))
+            Ok(count_node(with_weights(values(node, true)?, &only_input(weights))?, Count::Indices(bins)))
         })
     }
 
-    /// The index of each element among ascending edges, as `int64`: the number of edges that are not larger. So 0
-    /// stands for elements before the first edge, and the number of edges for those from the last one on. NaN is behind
-    /// all.
+    /// The bin of each element for ascending edges, as `int64`: the number of edges that are not larger. Elements below
+    /// the first edge yield 0. Elements at or above the last edge, and NaN, yield the number of edges.
     ///
     /// ```no_run
     /// # fn run(income: starling_arrays::AnyArray) {
@@ -106,7 +105,7 @@ impl AnyArray {
     #[track_caller]
     pub fn digitize(&self, edges: &[f64]) -> AnyArray {
         let (shape, elements) = ([edges.len()], Chunk::new::<f64>(&[edges.len()], edges.to_vec()));
-        let given = AnyArray::given(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
+        let given = AnyArray::from_chunk(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
         self.then(&[&given], |node, given| {
             check_order(edges)?;
             check_real(node)?;
@@ -114,12 +113,12 @@ impl AnyArray {
                 DType::Float64 => Arc::clone(node),
                 _ => Arc::new(Node::map(Op::Cast(DType::Float64), vec![Arc::clone(node)])?),
             };
-            searched(&only(given), &values, Search::Behind)
+            search_node(&only_input(given), &values, Search::Behind)
         })
     }
 
-    /// The number of elements in each bin, as `int64`, and the edges of the bins. Elements outside of all bins are left
-    /// out, as is NaN.
+    /// The number of elements in each bin, as `int64`, and the edges of the bins. Elements outside of all bins are
+    /// ignored, as is NaN.
     ///
     /// Nothing is computed yet, unless the edges depend on the elements ([`Bins::Count`]).
     ///
@@ -137,7 +136,7 @@ impl AnyArray {
     /// If the edges are not ascending, and if they depend on elements that cannot be computed or are not finite.
     #[track_caller]
     pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, Binned<AnyArray>> {
-        self.counted_between(bins.into(), planned(self, &[], |node, _| values(node, false)))
+        self.histogram_of(bins.into(), try_build(self, &[], |node, _| values(node, false)))
     }
 
     /// The sum of the weights of the elements in each bin, as `float64`, and the edges of the bins. `weights` has one
@@ -147,17 +146,18 @@ impl AnyArray {
     /// As [`histogram`](AnyArray::histogram), and if the weights do not have the shape of the array.
     #[track_caller]
     pub fn histogram_with(&self, bins: impl Into<Bins>, weights: &AnyArray) -> BoxFuture<'static, Binned<AnyArray>> {
-        let inputs = planned(self, &[weights], |node, weights| with_weights(values(node, false)?, &only(weights)));
-        self.counted_between(bins.into(), inputs)
+        let inputs =
+            try_build(self, &[weights], |node, weights| with_weights(values(node, false)?, &only_input(weights)));
+        self.histogram_of(bins.into(), inputs)
     }
 
     #[track_caller]
-    fn counted_between(
+    fn histogram_of(
         &self,
         bins: Bins,
         inputs: Result<Vec<Arc<Node>>, ArrayError>,
     ) -> BoxFuture<'static, Binned<AnyArray>> {
-        let checked = planned(self, &[], |_, _| {
+        let checked = try_build(self, &[], |_, _| {
             let edges = match &bins {
                 Bins::Edges(edges) => edges.clone(),
                 Bins::Count(count) => edges_between(*count, 0.0, 1.0),
@@ -176,23 +176,23 @@ impl AnyArray {
                 let (low, high) = extent(&array).await?;
                 edges = edges_between(count, low, high);
             }
-            let Node { dtype, grid, kind } = counted(inputs, Count::Between(edges.clone()));
+            let Node { dtype, grid, kind } = count_node(inputs, Count::Between(edges.clone()));
             Ok((AnyArray::new(array.cluster(), dtype, grid, kind), edges))
         })
     }
 }
 
-known! { Integer:
+typed_result! { Integer:
     bincount(bins: usize) gives i64;
     bincount_with(bins: usize, weights: &Array<f64>) gives f64;
 }
 
-known! { Real:
+typed_result! { Real:
     digitize(edges: &[f64]) gives i64;
 }
 
 impl<T: Real> Array<T> {
-    /// The number of elements in each bin, and the edges of the bins. Elements outside of all bins are left out, as is
+    /// The number of elements in each bin, and the edges of the bins. Elements outside of all bins are ignored, as is
     /// NaN.
     ///
     /// ```no_run
@@ -228,7 +228,7 @@ impl<T: Real> Array<T> {
     }
 }
 
-/// The edges of `count` bins of the same width. If `low` is `high`, they reach from half before it to half behind it.
+/// The edges of `count` equal bins. If `low` equals `high`, the range is widened by 0.5 on each side.
 fn edges_between(count: usize, low: f64, high: f64) -> Vec<f64> {
     let (low, high) = if low == high { (low - 0.5, high + 0.5) } else { (low, high) };
     let step = (high - low) / count as f64;
@@ -250,29 +250,29 @@ fn check_real(node: &Node) -> Result<(), BuildError> {
 }
 
 /// The elements to count, as the only input.
-fn values(node: &Arc<Node>, are_places: bool) -> Result<Vec<Arc<Node>>, BuildError> {
+fn values(node: &Arc<Node>, are_bin_numbers: bool) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(node)?;
-    if are_places && !node.dtype.is_integer() {
+    if are_bin_numbers && !node.dtype.is_integer() {
         return Err(BuildError::DType { expected: DType::Int64, found: node.dtype });
     }
     Ok(vec![Arc::clone(node)])
 }
 
-/// The elements to count, and behind them their weights in the same blocks.
+/// Appends the weights to the inputs, rechunked like the values.
 fn with_weights(mut values: Vec<Arc<Node>>, weights: &Arc<Node>) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(weights)?;
     if let Some(values) = values.first().filter(|values| values.shape() != weights.shape()) {
         let (shape, given) = (values.shape(), weights.shape());
         return Err(BuildError::Shape(format!("weights of shape {given:?} do not fit elements of shape {shape:?}")));
     }
-    values.extend(values.first().map(|values| in_grid(weights, values.grid.clone())));
+    values.extend(values.first().map(|values| rechunk_to(weights, values.grid.clone())));
     Ok(values)
 }
 
-fn counted(inputs: Vec<Arc<Node>>, count: Count) -> Node {
+fn count_node(inputs: Vec<Arc<Node>>, count: Count) -> Node {
     let dtype = if inputs.len() == 1 { DType::Int64 } else { DType::Float64 };
     let bins = match &count {
-        Count::Places(bins) => *bins,
+        Count::Indices(bins) => *bins,
         Count::Between(edges) => edges.len() - 1,
     };
     Node { dtype, grid: Grid::whole(&[bins]), kind: NodeKind::Submitted { inputs, algorithm: Arc::new(count) } }
@@ -297,10 +297,10 @@ async fn extent(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
     )))
 }
 
-/// Counts elements. The second input has their weights, if they have some.
+/// Counts elements per bin. An optional second input has their weights.
 enum Count {
     /// Each element is the number of its bin.
-    Places(usize),
+    Indices(usize),
     /// The edges of the bins.
     Between(Vec<f64>),
 }
@@ -308,7 +308,7 @@ enum Count {
 impl Algorithm for Count {
     fn name(&self) -> String {
         match self {
-            Count::Places(bins) => format!("count {bins} values"),
+            Count::Indices(bins) => format!("count {bins} values"),
             Count::Between(edges) => format!("histogram of {} bins", edges.len() - 1),
         }
     }
@@ -320,14 +320,14 @@ impl Algorithm for Count {
     fn submit<'a>(
         &'a self,
         cluster: &'a Cluster,
-        inputs: Vec<Held>,
+        inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().take(1).flat_map(|input| input.blocks.iter()).enumerate();
         let weights = |number: usize| -> Vec<Future<AnyBlock>> {
             inputs.iter().skip(1).filter_map(|weights| weights.blocks.get(number).cloned()).collect()
         };
         let counts = match self {
-            Count::Places(bins) => blocks
+            Count::Indices(bins) => blocks
                 .map(|(number, block)| cluster.submit(count_places::task(block, weights(number), *bins)))
                 .collect(),
             Count::Between(edges) => {
@@ -337,7 +337,7 @@ impl Algorithm for Count {
                     .collect()
             }
         };
-        let sum = tree(counts, FAN_IN, |counts| cluster.submit(added::task(counts)));
+        let sum = tree_reduce(counts, FAN_IN, |counts| cluster.submit(added::task(counts)));
         Box::pin(std::future::ready(Ok(sum.into_iter().collect())))
     }
 }
@@ -371,8 +371,8 @@ fn sum_of<T: Element<Stored = T> + AddAssign>(counts: &[Arc<AnyBlock>]) -> Resul
     let mut sum: Vec<T> = Vec::new();
     for counts in counts {
         let counts = counts.0.to_contiguous();
-        let unfit = KernelError::DType { expected: T::DTYPE, found: counts.dtype() };
-        let counts = counts.elements::<T>().ok_or(unfit)?;
+        let mismatch = KernelError::DType { expected: T::DTYPE, found: counts.dtype() };
+        let counts = counts.elements::<T>().ok_or(mismatch)?;
         if sum.is_empty() {
             sum.extend_from_slice(counts);
         } else {

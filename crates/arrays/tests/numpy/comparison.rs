@@ -3,25 +3,25 @@
 use starling_arrays::{Chunk, Complex64, DType, Element};
 use starling_kernels::with_element;
 
-/// The required nearness of a result.
+/// The tolerance for a result.
 #[derive(Clone, Debug)]
-pub(crate) enum Nearness {
-    /// It has the same bits. All NaN count as the same.
+pub(crate) enum Tolerance {
+    /// Bit-identical, except that all NaN are equal.
     Same,
-    /// It differs by at most so many units in the last place. Those of complex numbers are units of the larger part.
+    /// Within this many ULPs. For complex numbers, these are ULPs of the larger component.
     Ulps(f64),
-    /// Each element differs by at most so much.
+    /// Within an absolute tolerance per element.
     Within(Vec<f64>),
 }
 
-impl Nearness {
+impl Tolerance {
     fn allows(&self, dtype: DType, at: usize, found: Complex64, expected: Complex64) -> bool {
         let allowed = match self {
-            Nearness::Same => {
+            Tolerance::Same => {
                 return has_same_bits(found.re, expected.re) && has_same_bits(found.im, expected.im);
             }
-            Nearness::Ulps(ulps) => ulps * unit(expected.re.abs().max(expected.im.abs()), dtype),
-            Nearness::Within(differences) => differences[at],
+            Tolerance::Ulps(ulps) => ulps * unit(expected.re.abs().max(expected.im.abs()), dtype),
+            Tolerance::Within(differences) => differences[at],
         };
         let is_near = |found: f64, expected: f64| {
             found == expected || (found.is_nan() && expected.is_nan()) || (found - expected).abs() <= allowed
@@ -34,7 +34,7 @@ fn has_same_bits(found: f64, expected: f64) -> bool {
     found.to_bits() == expected.to_bits() || (found.is_nan() && expected.is_nan())
 }
 
-/// The distance from a number to the next larger one of its type.
+/// One ULP: the distance from a number to the next larger one of its type.
 fn unit(x: f64, dtype: DType) -> f64 {
     match dtype.part() {
         DType::Float32 => f64::from((x as f32).next_up()) - x,
@@ -42,8 +42,8 @@ fn unit(x: f64, dtype: DType) -> f64 {
     }
 }
 
-/// Tells the first difference between a result and the expected one; `None` if there is none.
-pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Nearness) -> Option<String> {
+/// Describes the first difference between a result and the expected one, if any.
+pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Tolerance) -> Option<String> {
     if found.dtype() != expected.dtype() || found.shape() != expected.shape() {
         return Some(format!("the result is {found:?}, not {expected:?}"));
     }

@@ -11,7 +11,7 @@ use starling_arrays::{AnyArray, Array, ArrayError, Blocks, Chunk, Cuts, Element,
 use starling_core::splitmix::SplitMix64;
 use starling_kernels::with_element;
 
-/// The variable that sets the seed, to run a failed test again.
+/// The environment variable that sets the seed, to reproduce a failure.
 const SEED: &str = "STARLING_NUMPY_SEED";
 
 /// The seed of this run.
@@ -22,10 +22,10 @@ pub(crate) fn seed() -> u64 {
     seed
 }
 
-/// The things that expressions need beside their inputs.
+/// What expressions need besides their inputs.
 pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster,
-    /// A place for files.
+    /// A temporary directory for files.
     pub(crate) folder: &'a Path,
     state: RefCell<SplitMix64>,
 }
@@ -40,7 +40,7 @@ impl<'a> Context<'a> {
         (self.state.borrow_mut().next_u64() % end.max(1) as u64) as usize
     }
 
-    /// A few blocks of any lengths.
+    /// A random grid with a few blocks.
     pub(crate) fn blocks(&self, shape: &[usize]) -> Blocks {
         let cuts = (3 / shape.len().max(1)).max(1);
         let axes = shape.iter().map(|len| {
@@ -55,7 +55,7 @@ impl<'a> Context<'a> {
         Blocks::Grid(Grid { axes: axes.collect() })
     }
 
-    /// An array of these elements. The client has them in either order, or the cluster has them already.
+    /// An array of these elements: local in C or Fortran order, or already on the cluster.
     pub(crate) async fn given(&self, elements: &Chunk) -> Result<AnyArray, ArrayError> {
         let (shape, elements) = (IxDyn(elements.shape()), elements.to_contiguous());
         let array = with_element!(elements.dtype(), T => {

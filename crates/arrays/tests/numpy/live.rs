@@ -1,7 +1,6 @@
-//! Compares arrays with a NumPy that runs beside this test: random expressions, and files that each side writes for the
-//! other one.
+//! Differential tests against a NumPy subprocess: random expressions, and files that each side writes for the other.
 //!
-//! The Python environment lies in the target directory, and is made once. Without Python or a network these tests are
+//! The Python environment is in the target directory, and is created once. Without Python or a network these tests are
 //! skipped.
 
 use std::cell::RefCell;
@@ -23,11 +22,11 @@ use starling_kernels::with_element;
 use starling_testing::skip;
 use tokio::runtime::Runtime;
 
-use crate::comparison::{Nearness, difference};
+use crate::comparison::{Tolerance, difference};
 use crate::context::{Context, seed};
 use crate::expressions::Expression;
-use crate::growth::grown;
-use crate::stored::{StoredArray, StoredNearness};
+use crate::generator::random_expression;
+use crate::stored::{StoredArray, StoredTolerance};
 
 const PACKAGES: [&str; 3] = ["numpy==2.4.6", "xarray==2026.9.0", "zarr==3.1.6"];
 
@@ -43,7 +42,7 @@ pub(crate) fn python() -> Option<PathBuf> {
 fn environment() -> io::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
     fs::create_dir_all(&folder)?;
-    // Another test may make the environment at the same time.
+    // Another test may create the environment at the same time.
     let lock = File::create(folder.join("lock"))?;
     lock.lock()?;
     let (venv, mark, wanted) = (folder.join("venv"), folder.join("installed"), PACKAGES.join(" "));
@@ -58,7 +57,7 @@ fn environment() -> io::Result<PathBuf> {
     Ok(python)
 }
 
-/// Runs a command to its end. The error has the last line that it printed.
+/// Runs a command to completion. The error has the last line that it printed.
 fn run(command: &mut Command) -> io::Result<()> {
     let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {
@@ -88,7 +87,7 @@ struct Answer {
     /// The number of bytes that follow.
     nbytes: usize,
     array: Option<StoredArray>,
-    near: Option<StoredNearness>,
+    near: Option<StoredTolerance>,
     error: Option<String>,
 }
 
@@ -98,7 +97,7 @@ impl Numpy {
         let python = python()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/live.py");
         let mut command = Command::new(python);
-        // The source directory stays as it is.
+        // Write no bytecode into the source directory.
         command.arg("-B").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let requests = process.stdin.take().unwrap();
@@ -106,8 +105,8 @@ impl Numpy {
         Some(Numpy { process, requests, answers })
     }
 
-    /// The answer to a request, and the elements of its arrays. `elements` are those of the request.
-    fn ask(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
+    /// Sends a request with its `elements`. Returns the response and the elements of its arrays.
+    fn request(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
         let mut request = json!(request);
         request["nbytes"] = json!(elements.len());
         writeln!(self.requests, "{request}").unwrap();
@@ -124,38 +123,38 @@ impl Numpy {
         }
     }
 
-    /// NumPy's result of an expression with one input, and how near ours must be.
-    fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Nearness), String> {
+    /// NumPy's result for an expression with one input, and the tolerance for ours.
+    fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Tolerance), String> {
         let mut elements = Vec::new();
         let inputs = vec![StoredArray::add(input, &mut elements)];
-        let (answer, elements) = self.ask(&Request::Evaluate { expression, inputs }, &elements)?;
-        // Either zero may be the result of an operation before the last one.
-        let nearness = answer.near.map_or(Nearness::Ulps(0.0), |near| near.nearness(&elements));
+        let (answer, elements) = self.request(&Request::Evaluate { expression, inputs }, &elements)?;
+        // An intermediate operation may return either signed zero.
+        let nearness = answer.near.map_or(Tolerance::Ulps(0.0), |near| near.nearness(&elements));
         Ok((answer.array.unwrap().chunk(&elements), nearness))
     }
 
     /// The array in a file.
     fn load(&mut self, path: &str) -> Chunk {
-        let (answer, elements) = self.ask(&Request::Load { path }, &[]).unwrap();
+        let (answer, elements) = self.request(&Request::Load { path }, &[]).unwrap();
         answer.array.unwrap().chunk(&elements)
     }
 
     fn save(&mut self, array: &Chunk, path: &str, layout: &str) {
         let mut elements = Vec::new();
         let array = StoredArray::add(array, &mut elements);
-        self.ask(&Request::Save { array, path, layout }, &elements).unwrap();
+        self.request(&Request::Save { array, path, layout }, &elements).unwrap();
     }
 }
 
 impl Drop for Numpy {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Small numbers, a third of them 0. Some are NaN or infinite, if the type has such.
+/// Small numbers, a third of them 0. Inexact dtypes include NaN and infinities.
 fn numbers(dtype: DType, shape: &[usize], context: &Context<'_>) -> Chunk {
     let number = || match context.below(48) {
         0 if dtype.is_inexact() => f64::NAN,
@@ -171,7 +170,7 @@ fn numbers(dtype: DType, shape: &[usize], context: &Context<'_>) -> Chunk {
 }
 
 #[test]
-fn random_expressions_give_what_they_give_in_numpy() {
+fn random_expressions_match_numpy() {
     let Some(numpy) = Numpy::start().map(RefCell::new) else { return };
     let runtime = Runtime::new().unwrap();
     let _entered = runtime.enter();
@@ -184,7 +183,7 @@ fn random_expressions_give_what_they_give_in_numpy() {
         let input = numbers(dtype, &shape, &context);
         let computed = runtime.block_on(async {
             let inputs = [context.given(&input).await?];
-            let expression = grown(&steps, &inputs, &context).await;
+            let expression = random_expression(&steps, &inputs, &context).await;
             let result = expression.evaluate(&context, &inputs).await?.compute_chunk().await;
             Ok::<_, ArrayError>((expression, result))
         });
@@ -216,12 +215,12 @@ async fn npy_files_are_read_by_either_side() {
         let path = |layout: &str| folder.path().join(format!("{dtype}-{layout}.npy")).display().to_string();
         let ours = path("ours");
         context.given(&elements).await.unwrap().to_npy(&ours).await.unwrap();
-        assert_eq!(difference(&numpy.load(&ours), &elements, &Nearness::Same), None, "{ours}");
+        assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         for layout in ["rows", "columns"] {
             let theirs = path(layout);
             numpy.save(&elements, &theirs, layout);
             let read = AnyArray::from_npy(&cluster, &theirs).await.unwrap().compute_chunk().await.unwrap();
-            assert_eq!(difference(&read, &elements, &Nearness::Same), None, "{theirs}");
+            assert_eq!(difference(&read, &elements, &Tolerance::Same), None, "{theirs}");
         }
     }
 }
@@ -254,7 +253,7 @@ async fn zarr_arrays_are_read_by_either_side() {
             let ours = path(&format!("ours-{version:?}"));
             let options = ZarrOptions { version, ..ZarrOptions::default() };
             context.given(&elements).await.unwrap().to_zarr(&ours, options).await.unwrap();
-            assert_eq!(difference(&numpy.load(&ours), &elements, &Nearness::Same), None, "{ours}");
+            assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         }
         // Three for each type, so that each layout is read with several types. An array without axes has no shards.
         let layouts = LAYOUTS.iter().cycle().skip(3 * number).take(3);
@@ -262,7 +261,7 @@ async fn zarr_arrays_are_read_by_either_side() {
             let theirs = path(layout);
             numpy.save(&elements, &theirs, layout);
             let read = AnyArray::from_zarr(&cluster, &theirs).await.unwrap().compute_chunk().await.unwrap();
-            assert_eq!(difference(&read, &elements, &Nearness::Same), None, "{theirs}");
+            assert_eq!(difference(&read, &elements, &Tolerance::Same), None, "{theirs}");
         }
     }
 }

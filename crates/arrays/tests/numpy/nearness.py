@@ -1,10 +1,10 @@
-"""How near the result of another system must be to NumPy's. The arguments of the outermost method count as exact."""
+"""Tolerances for comparing a result with NumPy's. The arguments of the outermost method count as exact."""
 
 import numpy as np
 
 from expressions import COMPLEX_ROUNDED, METHODS, ROUNDED, evaluate, fold_of, named, reduce
 
-# Methods that may take either zero of several ones.
+# Methods that may return either signed zero.
 ZEROS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
 
 # Sums of products. Their errors are limited by the same sums of the absolute values.
@@ -37,7 +37,7 @@ def nearness(expression, inputs, result):
         allowed = difference(name, parameters, result, arrays)
     if allowed is None:
         return None
-    # What is infinite or NaN must be so exactly.
+    # Infinities and NaN must match exactly.
     allowed = np.where(np.isfinite(result) & np.isfinite(allowed), allowed, 0.0)
     return {"within": allowed.astype(np.float64)}
 

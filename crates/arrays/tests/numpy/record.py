@@ -76,8 +76,8 @@ def wild(dtype, *shape):
         x = (random.normal(size=shape) * 10.0 ** random.uniform(-digits, digits, shape)).astype(dtype)
         ends = [*SPECIAL, np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
     flat = x.reshape(-1)
-    for place, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends), strict=False):
-        flat[place] = value
+    for index, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends), strict=False):
+        flat[index] = value
     return flat.reshape(shape)
 
 
@@ -101,7 +101,7 @@ def conversions():
     for old, new in thinned(itertools.permutations(ALL, 2)):
         x = wild(old, 3, 5)
         if np.dtype(old).kind in "fc" and np.dtype(new).kind in "iu":
-            # What does not fit into an integer has no defined result.
+            # An out-of-range cast to an integer is undefined.
             x = within(-100 if new.startswith("int") else 0, 100, old, 3, 5)
         yield elementwise({"Cast": name_of(np.dtype(new))}, x)
 
@@ -153,7 +153,7 @@ def operations():
         yield from each(op, ["int16", *FLOATS, *COMPLEX])
     yield from each("SignBit", FLOATS)
 
-    # The range in which each function is looked at, beside all numbers.
+    # The range in which each function is sampled, in addition to arbitrary numbers.
     ranges = {
         "Sqrt": (0, 9),
         "Exp": (-700, 700),
@@ -339,9 +339,9 @@ def arrangements():
         yield call("tril", x(4, 5), diagonal=diagonal)
         yield call("triu", x(2, 3, 3), diagonal=diagonal)
     yield call("diag", x(5))
-    for place in range(3):
-        yield call("split", x(7, 2), parts=3, axis=0, part=place)
-        yield call("split_at", x(2, 7), places=[2, 2], axis=1, part=place)
+    for which in range(3):
+        yield call("split", x(7, 2), parts=3, axis=0, part=which)
+        yield call("split_at", x(2, 7), places=[2, 2], axis=1, part=which)
     yield call("unstack", x(2, 3, 4), axis=1, part=2)
 
     for dtype in ALL:
@@ -353,8 +353,8 @@ def arrangements():
         yield call("hstack", *(wild("uint32", *shape) for shape in shapes))
     for shapes in [((3,), (3,)), ((1, 2), (3, 2)), ((), ())]:
         yield call("vstack", *(wild("complex64", *shape) for shape in shapes))
-    for place, is_xy in itertools.product(range(2), [True, False]):
-        yield call("meshgrid", wild("float64", 3), wild("float64", 4), is_xy=is_xy, part=place)
+    for which, is_xy in itertools.product(range(2), [True, False]):
+        yield call("meshgrid", wild("float64", 3), wild("float64", 4), is_xy=is_xy, part=which)
 
 
 def creations():
@@ -439,7 +439,7 @@ def reductions():
     for axes in [[0, 2], [0, 1, 2], [-1, 0], []]:
         yield folded(plain("float64", 3, 4, 5), "Sum", axes)
         yield folded(plain("int16", 3, 4, 5), "Max", axes, keeps_dims=True)
-    # A program that ends in a reduction, and one that goes on from it.
+    # A program that ends in a reduction, and one that continues after it.
     x = within(-9, 9, "float64", 20, 7)
     yield folded(elementwise("Mul", elementwise("Add", x, x), x), "Sum", [0])
     yield elementwise("Sub", plain("float64", 8, 4), folded(plain("float64", 8, 4), "Max", [0], keeps_dims=True))
@@ -469,8 +469,8 @@ def orders():
         yield call("search_sorted", borders, plain(dtype, 3, 4), is_right=is_complex)
         yield call("isin", plain(dtype, 4, 5), plain(dtype, 3))
     holes = np.array([3.0, np.nan, -np.inf, 3.0, np.nan, 0.0, np.inf])
-    for place in range(2):
-        yield call("unique", holes, part=place)
+    for which in range(2):
+        yield call("unique", holes, part=which)
     yield call("search_sorted", np.sort(holes), np.array([np.nan, 0.0, np.inf, 5.0]), is_right=False)
     yield call("isin", holes, np.array([np.nan, 3.0]))
     yield call("argsort", holes, axis=0, is_descending=False)
@@ -490,9 +490,9 @@ def statistics():
     for skips_nan in [False, True]:
         yield call("median", x, axes=[0, 2], skips_nan=skips_nan)
         yield call("quantiles", x, at=[0.3], axes=[-1], skips_nan=skips_nan)
-    for place in range(2):
-        yield call("histogram", within(-3, 8, "float64", 50), bins=7, part=place)
-        yield call("histogram", plain("int16", 6, 6), plain("float64", 6, 6), bins=4, part=place)
+    for which in range(2):
+        yield call("histogram", within(-3, 8, "float64", 50), bins=7, part=which)
+        yield call("histogram", plain("int16", 6, 6), plain("float64", 6, 6), bins=4, part=which)
     for dtype in INTEGERS:
         yield call("bincount", np.abs(plain(dtype, 5, 6)), bins=12)
     yield call("bincount", np.abs(plain("int32", 30)), plain("float64", 30), bins=10)
@@ -555,7 +555,7 @@ def files():
     x = wild("float64", 3, 4, 2)
     for version in [(1, 0), (2, 0), (3, 0)]:
         yield call("from_npy", saved(np.asfortranarray(x), version))
-    # The result of another order of bytes is compared in ours.
+    # Byte-swapped results are compared in native byte order.
     yield call("from_npy", saved(x.astype(">f8")))
     yield call("from_npy", saved(np.asfortranarray(wild("int16", 5, 4)).astype(">i2")))
     for shape in [(), (0, 3), (1,)]:
@@ -590,7 +590,7 @@ def distributions():
 
 def matrices():
     def regular(dtype, *shape):
-        """Square matrices that are far from singular. Their rows must be exchanged to solve them."""
+        """Well-conditioned square matrices that need pivoting."""
         side = shape[-1]
         return within(-1, 1, dtype, *shape) + (2 * side * np.eye(side)[::-1]).astype(dtype)
 

@@ -1,22 +1,22 @@
-//! Arrays in JSON, whose elements lie apart: the format of `messages.py`.
+//! Arrays as JSON metadata with out-of-band data: the format of `messages.py`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_arrays::{Chunk, DType};
 
-use crate::comparison::Nearness;
+use crate::comparison::Tolerance;
 
-/// An array whose elements lie among those of others.
+/// An array whose data is in a shared buffer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredArray {
     dtype: DType,
     shape: Vec<usize>,
-    /// The place of the first byte.
+    /// The offset of the first byte.
     start: usize,
 }
 
 impl StoredArray {
-    /// Adds the elements of an array to others.
+    /// Appends an array's data to the buffer.
     pub(crate) fn add(chunk: &Chunk, elements: &mut Vec<u8>) -> StoredArray {
         let start = elements.len();
         elements.extend_from_slice(&chunk.to_bytes());
@@ -29,20 +29,20 @@ impl StoredArray {
     }
 }
 
-/// The required nearness of a result, as `nearness.py` says it.
+/// The tolerance for a result, in the format of `nearness.py`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum StoredNearness {
+pub(crate) enum StoredTolerance {
     Ulps(u32),
     Within(StoredArray),
 }
 
-impl StoredNearness {
-    pub(crate) fn nearness(&self, elements: &Bytes) -> Nearness {
+impl StoredTolerance {
+    pub(crate) fn nearness(&self, elements: &Bytes) -> Tolerance {
         match self {
-            StoredNearness::Ulps(ulps) => Nearness::Ulps((*ulps).into()),
-            StoredNearness::Within(differences) => {
-                Nearness::Within(differences.chunk(elements).elements::<f64>().unwrap().to_vec())
+            StoredTolerance::Ulps(ulps) => Tolerance::Ulps((*ulps).into()),
+            StoredTolerance::Within(differences) => {
+                Tolerance::Within(differences.chunk(elements).elements::<f64>().unwrap().to_vec())
             }
         }
     }

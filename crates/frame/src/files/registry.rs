@@ -1,5 +1,4 @@
-//! The stores of files on a node, as DataFusion looks them up. [`stores::open`] makes a store when a URL first needs
-//! it.
+//! The `ObjectStoreRegistry` of a node. [`stores::open`] creates a store when a URL first needs it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,8 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use url::Url;
 
 use super::error::StoreError;
-use super::explained::ExplainedStore;
 use super::local::LocalStore;
+use super::remote::ExplainedStore;
 use starling_files::paths::without_user;
 pub(super) use starling_files::stores::environment;
 use starling_files::stores::{self, MakeError, Remote};
@@ -22,7 +21,7 @@ use starling_files::stores::{self, MakeError, Remote};
 ///
 /// - `file://` and paths: the node's disk.
 /// - `http://`, `https://`: web servers. If a server does not support ranges, each part of a file is read from the
-///   file's start. Directories can be listed only on WebDAV servers. The query of a URL, behind a `?`, is not sent, so
+///   file's start. Directories can be listed only on WebDAV servers. The query string of a URL is not sent, so
 ///   signed URLs cannot be read. `SSL_CERT_FILE` names the trusted certificates, instead of the system's.
 /// - `s3://BUCKET`, `s3a://BUCKET`: Amazon S3, or with `AWS_ENDPOINT_URL` any service with the same protocol. Further
 ///   variables are `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`,
@@ -36,7 +35,7 @@ use starling_files::stores::{self, MakeError, Remote};
 ///
 /// A store that you register under a URL takes precedence.
 pub fn registry() -> Arc<dyn ObjectStoreRegistry> {
-    Arc::new(Stores::new(Arc::new(LocalStore::new()), environment()))
+    Arc::new(StoreRegistry::new(Arc::new(LocalStore::new()), environment()))
 }
 
 /// Makes a builder of `RuntimeEnv`s with these stores. Listings are not cached beyond a query, so the next query sees
@@ -46,7 +45,7 @@ pub fn runtime_env(registry: Arc<dyn ObjectStoreRegistry>) -> RuntimeEnvBuilder 
 }
 
 /// The stores that were made or registered, by scheme, host and port.
-pub(super) struct Stores {
+pub(super) struct StoreRegistry {
     local: Arc<dyn ObjectStore>,
     environment: Vec<(String, String)>,
     stores: Mutex<HashMap<String, Arc<dyn ObjectStore>>>,
@@ -67,27 +66,27 @@ impl RegisteredStores {
     }
 }
 
-impl std::fmt::Debug for Stores {
+impl std::fmt::Debug for StoreRegistry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The environment is left out, since it holds secrets.
         f.debug_list().entries(self.lock().keys()).finish()
     }
 }
 
-impl Stores {
-    pub(super) fn new(local: Arc<dyn ObjectStore>, environment: Vec<(String, String)>) -> Stores {
-        Stores { local, environment, stores: Mutex::default(), registered: RegisteredStores::default() }
+impl StoreRegistry {
+    pub(super) fn new(local: Arc<dyn ObjectStore>, environment: Vec<(String, String)>) -> StoreRegistry {
+        StoreRegistry { local, environment, stores: Mutex::default(), registered: RegisteredStores::default() }
     }
 
-    pub(super) fn reporting_to(self, registered: RegisteredStores) -> Stores {
-        Stores { registered, ..self }
+    pub(super) fn reporting_to(self, registered: RegisteredStores) -> StoreRegistry {
+        StoreRegistry { registered, ..self }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<dyn ObjectStore>>> {
         self.stores.lock()
     }
 
-    fn make(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
+    fn create_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
         if url.scheme() == "file" {
             return Ok(Arc::clone(&self.local));
         }
@@ -114,7 +113,7 @@ fn host_of(url: &Url) -> &str {
     without_user(url.scheme(), url.authority())
 }
 
-/// The part of a URL that identifies its store: all before the path, but without a user name.
+/// The part of a URL that identifies its store: scheme and authority, without a user name.
 fn key_of(url: &Url) -> String {
     format!("{}://{}", url.scheme(), host_of(url))
 }
@@ -123,7 +122,7 @@ fn without_secrets(url: &Url) -> String {
     format!("{}{}", key_of(url), url.path())
 }
 
-impl ObjectStoreRegistry for Stores {
+impl ObjectStoreRegistry for StoreRegistry {
     fn register_store(&self, url: &Url, store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
         self.registered.lock().insert(key_of(url));
         self.lock().insert(key_of(url), store)
@@ -147,7 +146,7 @@ impl ObjectStoreRegistry for Stores {
             return Ok(store);
         }
         // Two threads may make the same store at a time. The first one that is inserted stays.
-        let made = self.make(url)?;
+        let made = self.create_store(url)?;
         Ok(Arc::clone(self.lock().entry(key).or_insert(made)))
     }
 }

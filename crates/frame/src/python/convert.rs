@@ -1,7 +1,7 @@
 //! The tasks that convert between Python's partitions and the outputs of stages.
 //!
-//! A Python value is encoded as a list of buffers. That of a partition has two: a pickle, and the Arrow stream that it
-//! loads. This crate does not know the value's type, so these tasks take and return its encoding.
+//! A Python value is encoded as a list of buffers. A partition has two: a pickle, and the Arrow stream that it loads.
+//! This crate does not know the value's type, so these tasks take and return its encoding.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef};
 use starling_runtime::value::{Buffer, CodecError, Encoded, Value};
 
 use super::request::read_schema;
-use crate::exchange::batches_of;
+use crate::exec::exchange::batches_of;
 
 /// The pickle of the call `starling._protocol.partitions.load_table(buffer)`, whose buffer is out of band.
 const PICKLE: &[u8] = b"\x80\x05cstarling._protocol.partitions\nload_table\n\x97\x85R.";

@@ -23,14 +23,14 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::convert::{import_call, schema_stream};
-use crate::exchange::batches_of;
-use crate::failure::failed;
-use crate::persist::no_cluster;
-use crate::stored::StoredExec;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::from_client_error;
+use crate::exec::stored::StoredExec;
+use crate::persist::no_cluster_error;
 
 type Outputs = Vec<Future<Parts>>;
 
-/// An extension of a session whose query has waited for its inputs. Its scans measure them.
+/// A session extension that makes scans collect statistics. It is set once the query has waited for its inputs.
 #[derive(Debug)]
 pub(super) struct MeasureInputs;
 
@@ -40,7 +40,7 @@ pub(super) struct InputTable {
     cluster: WeakCluster,
     schema: SchemaRef,
     inputs: Vec<Future<Value>>,
-    /// The imported partitions that plans still use, by their columns. Equal scans then make equal stages.
+    /// The imported partitions that plans still use, by projected schema, so that equal scans yield equal stages.
     imported: Mutex<HashMap<SchemaRef, Weak<Outputs>>>,
 }
 
@@ -85,13 +85,13 @@ impl TableProvider for InputTable {
         if self.inputs.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let cluster = self.cluster.upgrade().ok_or_else(no_cluster)?;
+        let cluster = self.cluster.upgrade().ok_or_else(no_cluster_error)?;
         let scan = StoredExec::new(Arc::clone(&schema), self.import(&cluster, &schema)?, None);
         if state.config().get_extension::<MeasureInputs>().is_none() {
             return Ok(Arc::new(scan));
         }
         let tasks: Vec<_> = scan.outputs.iter().map(|output| cluster.submit(measure_partition::task(output))).collect();
-        let partitions = cluster.gather(&tasks).await.map_err(failed)?;
+        let partitions = cluster.gather(&tasks).await.map_err(from_client_error)?;
         Ok(Arc::new(scan.with_statistics(statistics_of(&schema, &partitions))))
     }
 }
@@ -100,7 +100,7 @@ impl TableProvider for InputTable {
 struct PartitionStatistics {
     rows: usize,
     nbytes: usize,
-    /// The least and the largest value of each column of integers, dates or timestamps.
+    /// The minimum and maximum of each integer, date or timestamp column.
     bounds: Vec<Option<(i64, i64)>>,
 }
 
@@ -137,8 +137,8 @@ fn statistics_of(schema: &Schema, partitions: &[PartitionStatistics]) -> Statist
             ScalarValue::from(number).cast_to(field.data_type()).map_or(Precision::Absent, Precision::Inexact)
         };
         let bounds = partitions.iter().filter_map(|partition| *partition.bounds.get(index)?);
-        if let Some((least, largest)) = bounds.reduce(merge_bounds) {
-            (column.min_value, column.max_value) = (bound(least), bound(largest));
+        if let Some((minimum, maximum)) = bounds.reduce(merge_bounds) {
+            (column.min_value, column.max_value) = (bound(minimum), bound(maximum));
         }
     }
     statistics

@@ -1,7 +1,8 @@
-//! Arranges the outputs of a query as partitions of sizes that suit pandas.
+//! Repartitions a query's outputs into sizes that suit pandas.
 //!
-//! A large output is split only by what is [stable](super::stability): by position, by hash, or by
-//! [ranges](super::ranges) if it is sorted. If nothing is, it stays whole. A query can also number the partitions itself.
+//! A large output is split only by a criterion that is [stable](super::stability) under recomputation: position, hash,
+//! or [ranges](super::ranges) if it is sorted. Otherwise it is not split. A query can also assign partitions
+//! explicitly.
 
 use std::sync::Arc;
 
@@ -19,20 +20,20 @@ use starling_runtime::task::Future;
 use starling_runtime::value::{Buffer, Value};
 
 use super::convert::export_call;
+use super::execute::{StoredResult, wait_for_sizes};
 use super::ranges::merge_by_ranges;
 use super::request::read_schema;
-use super::running::{StoredResult, wait_for_sizes};
-use crate::exchange::batches_of;
-use crate::memory::OutputRoom;
-use crate::persist::store;
-use crate::sink::OutputSink;
-use crate::stored::StoredExec;
+use crate::exec::exchange::batches_of;
+use crate::exec::memory::OutputBudget;
+use crate::exec::sink::OutputSink;
+use crate::exec::stored::StoredExec;
+use crate::persist::compute_and_store;
 
 /// Larger outputs are split. Workers with little memory get smaller partitions.
 const PARTITION_BYTES_MAX: u64 = 128 << 20;
-/// Neighbouring outputs are joined up to this size.
+/// Adjacent outputs are coalesced up to this size.
 const PARTITION_BYTES_MIN: u64 = 1 << 20;
-/// The size of sorted rows from which another task is worth it.
+/// The minimum size of a range that justifies another merge task.
 const RANGE_BYTES_MIN: u64 = 16 << 20;
 const BATCH_ROWS: usize = 8192;
 
@@ -70,7 +71,7 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
         });
     }
     let ranged = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
-    let (outputs, _) = store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
+    let (outputs, _) = compute_and_store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
     let sizes = wait_for_sizes(cluster, &outputs).await?;
     if is_prescribed {
         return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
@@ -85,7 +86,7 @@ async fn export_numbered(result: &StoredResult, column: &str, count: usize) -> R
     let points = (1..count as i64).map(|number| SplitPoint::new(vec![ScalarValue::from(number)])).collect();
     let ranges = Partitioning::Range(RangePartitioning::try_new(LexOrdering::from([key]), points)?);
     let plan = RepartitionExec::try_new(Arc::clone(&result.gather), ranges)?;
-    let (outputs, _) = store(Arc::new(plan), &result.state).await?;
+    let (outputs, _) = compute_and_store(Arc::new(plan), &result.state).await?;
     assert_eq_or_internal_err!(outputs.len(), count, "each partition must be one output");
     let schema = Buffer(result.schema.clone());
     Ok(outputs.chunks(1).map(|output| result.cluster.submit(export_call(&schema, output, 0, 1))).collect())
@@ -102,12 +103,12 @@ impl Exporter<'_> {
         Exporter { bytes_max: u64::MAX, ..self }
     }
 
-    /// Joins small outputs, and splits large ones.
+    /// Coalesces small outputs, and splits large ones.
     fn export_by_size(&self, outputs: &[Future<Parts>], sizes: &[u64], keys: &[usize]) -> Vec<Future<Value>> {
         let (mut partitions, mut start, mut nbytes) = (Vec::new(), 0, 0);
         let mut export = |group: &[Future<Parts>], nbytes: u64| {
             let mut count = nbytes.div_ceil(self.bytes_max).max(1) as usize;
-            // The same hash may have chosen the output. With a common divisor some parts would stay empty.
+            // The outputs may be partitioned by the same hash. With a common divisor some parts would stay empty.
             let is_common =
                 |divisor, count: usize| count.is_multiple_of(divisor) && outputs.len().is_multiple_of(divisor);
             while !keys.is_empty() && (2..=count).any(|divisor| is_common(divisor, count)) {
@@ -146,7 +147,7 @@ fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -
     }
     let schema = read_schema(schema)?;
     let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
-    let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
+    let room = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
     let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, room)?;
     batches.iter().try_for_each(|batch| sink.push(batch?))?;
     Ok(Parts::live(sink.finish()?))

@@ -1,7 +1,7 @@
 //! SQL queries of Python clients. Rows pass between Python and a query as Arrow streams in shared memory.
 //!
 //! ```text
-//!  JSON (request) -> plan -> stages (running) -> the client
+//!  JSON (request) -> plan -> stages (execute) -> the client
 //!                     ^                     |-> a file (partition_file)
 //!                     |                     `-> partitions (layout, ranges, convert) -> Python tasks
 //!  Python tasks -> a table (convert, input_table)
@@ -9,12 +9,12 @@
 
 mod convert;
 mod dask_partition;
+mod execute;
 mod input_table;
 mod layout;
 mod partition_file;
 mod ranges;
 mod request;
-mod running;
 mod stability;
 
 use std::sync::Arc;
@@ -31,24 +31,27 @@ use starling_runtime::value::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
-pub(super) use self::dask_partition::dask_partition_function;
+pub(crate) use self::dask_partition::dask_partition_function;
+use self::execute::{run_plan, wait_for_all};
 use self::input_table::MeasureInputs;
 use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
-use self::running::{run_plan, wait_for_all};
-use crate::{FrameExt, deep};
+use crate::{FrameExt, recursion};
 
-inventory::submit! { QueryAnswerer(rows) }
+inventory::submit! { QueryAnswerer(answer_query) }
 
-/// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
-/// does not come between.
+/// Held while a query's tables are registered and it is planned, so that a concurrent query cannot replace them.
 static PLANNING: Mutex<()> = Mutex::const_new(());
 
 /// Limits the threads that plan. They come from the runtime's blocking pool, which they also need to read files.
 static PLANNERS: Semaphore = Semaphore::const_new(8);
 
-/// The rows of a query that the Python package has written in JSON.
-fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture<'static, Result<QueryRows, String>> {
+/// Runs a query that the Python package has encoded as JSON.
+fn answer_query(
+    cluster: Cluster,
+    query: Bytes,
+    inputs: Vec<Future<Value>>,
+) -> BoxFuture<'static, Result<QueryRows, String>> {
     Box::pin(async move {
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
@@ -58,13 +61,13 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
         let logical = on_planner_thread(Box::pin(async move {
             let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
             drop(planning);
-            let awaited = if may_join(&plan).map_err(message)? { inputs } else { Vec::new() };
+            let awaited = if may_join(&plan).map_err(error_message)? { inputs } else { Vec::new() };
             Ok((Box::new(state), plan, awaited))
         }));
         let (mut state, plan, awaited) = logical.await?;
-        // The order of joins needs the sizes of their inputs. Other queries read each partition as it comes.
+        // Join reordering needs the sizes of the inputs. Other queries read each partition as soon as it is ready.
         if !awaited.is_empty() {
-            wait_for_all(&awaited).await.map_err(message)?;
+            wait_for_all(&awaited).await.map_err(error_message)?;
             state.config_mut().set_extension(Arc::new(MeasureInputs));
         }
         drop(awaited);
@@ -72,7 +75,7 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
             scan_in_order(&mut state);
         }
         let physical = on_planner_thread(Box::pin(async move {
-            let plan = state.create_physical_plan(&plan).await.map_err(message)?;
+            let plan = state.create_physical_plan(&plan).await.map_err(error_message)?;
             Ok((state, plan))
         }));
         let (state, plan) = physical.await?;
@@ -93,14 +96,14 @@ fn may_join(plan: &LogicalPlan) -> Result<bool> {
     Ok(end == TreeNodeRecursion::Stop)
 }
 
-/// Runs `work` with the stack for any statement. On a thread of the runtime, a long statement would hold up the client's
-/// other requests and its keep-alives. Dropping the future cancels the work.
+/// Runs `work` on a blocking thread, with enough stack for any statement. On a runtime thread, a long statement would
+/// delay the client's other requests and its keep-alives. Dropping the future cancels the work.
 async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
     let permit = PLANNERS.acquire().await;
     let (_wanted, unwanted) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        Handle::current().block_on(deep::statement(deep::LEVELS_MAX, async {
+        Handle::current().block_on(recursion::with_statement_stack(recursion::LEVELS_MAX, async {
             tokio::select! {
                 outcome = work => outcome,
                 _ = unwanted => Err("the query was cancelled".to_owned()),
@@ -114,11 +117,11 @@ async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T,
 }
 
 async fn with_deep_stack<T>(work: BoxFuture<'_, Result<T>>) -> Result<T, String> {
-    deep::statement(deep::LEVELS_MAX, work).await.map_err(message)
+    recursion::with_statement_stack(recursion::LEVELS_MAX, work).await.map_err(error_message)
 }
 
 /// The message of the exception that the client raises.
-fn message(error: DataFusionError) -> String {
+fn error_message(error: DataFusionError) -> String {
     error.strip_backtrace()
 }
 
@@ -143,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_wrong_query_is_told() {
+    async fn an_invalid_query_is_an_error() {
         assert!(answer("SELEC 1").await.unwrap_err().contains("SELEC"));
     }
 }

@@ -21,11 +21,11 @@ use starling_runtime::parts::Parts;
 
 use super::convert::with_schema;
 use super::request::read_schema;
-use crate::exchange::batches_of;
-use crate::failure::failed;
-use crate::persist::store;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::from_client_error;
+use crate::persist::compute_and_store;
 
-/// A column with more distinct values goes on without a dictionary. At the usual 1 MiB, most of the time for a partition
+/// A column whose dictionary exceeds this falls back to plain encoding. With the default of 1 MiB, most of the time
 /// goes into dictionaries that save nothing.
 const DICTIONARY_BYTES_MAX: usize = 256 << 10;
 
@@ -54,8 +54,8 @@ pub(super) async fn write_rows(
     plan: Arc<dyn ExecutionPlan>,
     file: PartitionFile,
 ) -> Result<()> {
-    let (outputs, _) = store(plan, &state).await?;
-    cluster.submit(write_partition::task(file, outputs)).wait().await.map_err(failed)
+    let (outputs, _) = compute_and_store(plan, &state).await?;
+    cluster.submit(write_partition::task(file, outputs)).wait().await.map_err(from_client_error)
 }
 
 #[task(crate = starling_runtime, json = false)]
@@ -69,7 +69,7 @@ fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()>
         // Dask takes the statistics of an index as its divisions.
         .set_statistics_truncate_length(None)
         .set_key_value_metadata(Some(metadata.collect()));
-    // A worker that was given up may still be writing the same file.
+    // A worker that was declared lost may still be writing the same file.
     let path = format!("{}.{:016x}", file.path, random());
     let _draft = Draft::new(path.clone());
     let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;

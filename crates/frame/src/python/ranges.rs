@@ -1,4 +1,4 @@
-//! Merges sorted outputs in parallel: each task merges one range of the sort keys. A sample chooses the ranges.
+//! Parallel merge of sorted outputs by range partitioning. The split points come from a sample of the sort keys.
 
 use std::sync::Arc;
 
@@ -17,18 +17,17 @@ use starling_frame_common::batches::Batches;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 
-use super::running::StoredResult;
+use super::execute::StoredResult;
 use super::stability::is_stable;
-use crate::exchange::batches_of;
-use crate::failure::failed;
-use crate::low_memory::owned::owned;
-use crate::movable::is_movable;
-use crate::stored::StoredExec;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::from_client_error;
+use crate::exec::stored::StoredExec;
+use crate::plan::low_memory::compact::compact_batch;
+use crate::plan::movable::is_movable;
 
 const SAMPLES_PER_RANGE: u64 = 32;
 
-/// The plan that gives a sorted result in up to `count` partitions, which follow each other. `None` if one task has to
-/// gather the result.
+/// A plan for the sorted result in up to `count` consecutive partitions. `None` if one task has to gather the result.
 pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(merge) = divisible_merge(&result.gather).filter(|_| count > 1) else { return Ok(None) };
     let (schema, ordering) = (merge.schema(), merge.expr());
@@ -40,7 +39,7 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
         let rows = (SAMPLES_PER_RANGE * count as u64).saturating_mul(*nbytes).div_ceil(total);
         tasks.push(result.cluster.submit(sample_output::task(output, rows)));
     }
-    let samples = result.cluster.gather(&tasks).await.map_err(failed)?;
+    let samples = result.cluster.gather(&tasks).await.map_err(from_client_error)?;
     let samples = samples.iter().flat_map(Batches::iter).collect::<Result<Vec<_>, _>>()?;
     let points = split_points(&concat_batches(&schema, &samples)?, &keys, count)?;
     if points.is_empty() {
@@ -79,17 +78,17 @@ fn split_points(sample: &RecordBatch, ordering: &LexOrdering, count: usize) -> R
     Ok(points.into_iter().map(SplitPoint::new).collect())
 }
 
-/// About `rows` rows of an output, at equal distances.
+/// Samples about `rows` evenly spaced rows of an output.
 #[task(crate = starling_runtime, json = false)]
 fn sample_output(output: &Parts, rows: u64) -> Result<Batches> {
     let batches = batches_of(output, 0)?;
     let step = (batches.rows() / rows.max(1)).max(1) as usize;
-    // With the same start, outputs of equal distributions would all give the same few keys.
+    // A random start, or else outputs with the same distribution would all yield the same few keys.
     let (mut next, mut sample) = (rand::random_range(0..step), Vec::new());
     for batch in batches.iter() {
         let batch = batch?;
         while next < batch.num_rows() {
-            sample.push(owned(batch.slice(next, 1))?);
+            sample.push(compact_batch(batch.slice(next, 1))?);
             next += step;
         }
         next -= batch.num_rows();

@@ -1,4 +1,4 @@
-//! A query as the Python package writes it in JSON, and its tables.
+//! The JSON request in which the Python package sends a query and its tables.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,11 +19,11 @@ use starling_runtime::value::Value;
 
 use super::input_table::InputTable;
 use super::partition_file::PartitionFile;
-use crate::csv::CsvTable;
-use crate::parameters::Parameters;
-use crate::planning::plan_text_in;
+use crate::read::csv::CsvTable;
+use crate::read::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
 use crate::settings::SessionSettings;
-use crate::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
+use crate::sql::parameters::Parameters;
+use crate::sql::plan_text_in;
 use crate::{FrameError, Frames, TableFormat, TableSource};
 
 #[derive(Debug, Deserialize)]
@@ -49,7 +49,7 @@ pub(super) struct QueryRequest {
     pub(super) destination: Destination,
     /// The column with the partition of each row, if the client has numbered them.
     pub(super) partition_column: Option<String>,
-    /// Takes the rows in place of the destination.
+    /// If set, the rows are written to this file instead of `destination`.
     pub(super) file: Option<PartitionFile>,
     /// True if the query needs none of the session's tables, and so does not wait for earlier statements. Such a query
     /// is the translation of a frame of Dask, so its integers wrap around as in pandas.
@@ -98,12 +98,12 @@ impl QueryRequest {
         }
         let opened = try_join_all(opening).await?;
         let tables = self.temporary.keys().cloned().zip(opened).collect();
-        with_temporary_tables(&mut state, tables).await.map_err(super::message)?;
+        with_temporary_tables(&mut state, tables).await.map_err(super::error_message)?;
         if let Some(directory) = self.directory.as_deref().and_then(WorkingDirectory::new) {
             state.config_mut().set_extension(Arc::new(directory));
         }
         let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
-        let frame = frame.map_err(|error| text(&error.into()))?;
+        let frame = frame.map_err(|error| frame_error_message(&error.into()))?;
         Ok(if self.is_isolated { with_wrapping_integers(frame) } else { frame })
     }
 }
@@ -156,10 +156,10 @@ fn source_of(locations: &[String], options: &BTreeMap<String, String>) -> Result
 }
 
 fn table_error(name: &str, error: &FrameError) -> String {
-    format!("table {name}: {}", text(error))
+    format!("table {name}: {}", frame_error_message(error))
 }
 
-fn text(error: &FrameError) -> String {
+fn frame_error_message(error: &FrameError) -> String {
     match error {
         FrameError::Query(error) => error.strip_backtrace(),
         other => other.to_string(),

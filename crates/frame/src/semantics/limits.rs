@@ -1,10 +1,10 @@
-//! Keeps a `LIMIT` out of the operators below it where it would change the rows.
+//! Guards against limit pushdown that would change the result.
 //!
-//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has an aggregate that keeps only the best groups. It loses a NaN or
-//! panics at it. It is also chosen below a window function, which needs all groups, and for a sort key that only has the
-//! name of the aggregate's column, as in `SELECT -k AS k`. The plain aggregate and the sort give the rows instead.
+//! For `GROUP BY ... ORDER BY ... LIMIT` DataFusion has a top-k aggregate, which loses a NaN or panics on it. It is
+//! also chosen below a window function, which needs all groups, and for a sort key that merely shares the name of the
+//! aggregate's column, as in `SELECT -k AS k`. In these cases the regular aggregate and a sort are used instead.
 //!
-//! DataFusion also limits the input of windows, but does not add up how far several of them look ahead.
+//! DataFusion also pushes limits below windows, but does not add up the lookahead of several windows.
 
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use crate::converter::window_exprs;
-use crate::deep;
-use crate::estimate::index_of;
+use crate::codec::converter::window_exprs;
+use crate::plan::cardinality::column_index;
+use crate::recursion;
 
-/// Takes the limit from the aggregates that must keep all groups. This rule directly follows the one that sets it.
+/// Removes the limit from aggregates that must keep all groups. This rule directly follows the one that sets it.
 #[derive(Debug)]
 pub(crate) struct SoundTopK;
 
@@ -55,22 +55,23 @@ fn check_top_k(mut plan: Arc<dyn ExecutionPlan>, key: Option<usize>) -> Result<A
             plan = Arc::new(aggregate.with_new_limit_options(None));
         }
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        input_key = key.and_then(|key| index_of(&projection.expr().get(key)?.expr));
+        input_key = key.and_then(|key| column_index(&projection.expr().get(key)?.expr));
     } else if plan.is::<SortExec>() && plan.fetch().is_some() {
-        input_key = plan.output_ordering().and_then(|ordering| index_of(&ordering.first().expr));
+        input_key = plan.output_ordering().and_then(|ordering| column_index(&ordering.first().expr));
     } else if plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<UnionExec>() {
         input_key = key;
     }
-    let inputs = plan.children().into_iter().map(|input| deep::step(|| check_top_k(Arc::clone(input), input_key)));
+    let inputs =
+        plan.children().into_iter().map(|input| recursion::grow_stack(|| check_top_k(Arc::clone(input), input_key)));
     let inputs = inputs.collect::<Result<_>>()?;
     replace_children_if_necessary(plan, inputs)
 }
 
 /// DataFusion's rule that limits the input of windows, for plans with only one window operator.
 #[derive(Debug)]
-pub(crate) struct ForOneWindow(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
+pub(crate) struct SingleWindowLimitPushdown(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 
-impl PhysicalOptimizerRule for ForOneWindow {
+impl PhysicalOptimizerRule for SingleWindowLimitPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let mut windows = 0;
         plan.apply(|node| {

@@ -1,5 +1,5 @@
-//! Keeps DataFusion from taking rows for sorted when they are not. It would drop a sort or one of its keys, or end a
-//! group or a window's partition too early.
+//! Guards against unsound ordering inferences. If DataFusion wrongly believes that rows are sorted, it drops a sort or
+//! one of its keys, or ends a group or a window partition too early.
 //!
 //! | DataFusion infers | which is wrong |
 //! |---|---|
@@ -30,11 +30,11 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 
 use super::opaque::{OpaqueExec, opaque};
 use super::output_columns;
-use crate::converter::window_exprs;
-use crate::deep;
+use crate::codec::converter::window_exprs;
+use crate::recursion;
 
-/// Hides the inputs from which an operator would infer a wrong order. This rule comes just before the one that places
-/// sorts, when joins have their sides and filters their places.
+/// Hides the inputs from which an operator would infer a wrong order. This rule runs just before sort enforcement,
+/// after join selection and filter pushdown.
 #[derive(Debug)]
 pub(crate) struct SoundOrderings;
 
@@ -57,8 +57,8 @@ fn guard_inputs(plan: &Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<
     let is_sorted = is_sorted_above || needs_order(plan);
     let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
     for (index, input) in plan.children().into_iter().enumerate() {
-        let input = deep::step(|| guard_inputs(input, is_sorted))?;
-        let is_misleading = adds_nulls_to_facts(plan, index, &input)
+        let input = recursion::grow_stack(|| guard_inputs(input, is_sorted))?;
+        let is_misleading = null_extends_equivalences(plan, index, &input)
             || (index == 0 && appends_left_order(plan, is_sorted_above)?)
             || (is_sorted_above && sorts_unique_keys(plan, &input))
             || (is_sorted && is_top_k(&input) && !plan.is::<GlobalLimitExec>());
@@ -76,18 +76,18 @@ fn needs_order(plan: &Arc<dyn ExecutionPlan>) -> bool {
 }
 
 /// True if the operator may output NULLs for columns of this input, and that breaks one of its constants or equalities.
-fn adds_nulls_to_facts(plan: &Arc<dyn ExecutionPlan>, index: usize, input: &Arc<dyn ExecutionPlan>) -> bool {
-    let facts = input.equivalence_properties();
+fn null_extends_equivalences(plan: &Arc<dyn ExecutionPlan>, index: usize, input: &Arc<dyn ExecutionPlan>) -> bool {
+    let equivalences = input.equivalence_properties();
     if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-        return aggregate.group_expr().has_grouping_set() && !facts.eq_group().is_empty();
+        return aggregate.group_expr().has_grouping_set() && !equivalences.eq_group().is_empty();
     }
     let join_type = (plan.downcast_ref::<HashJoinExec>().map(|join| *join.join_type()))
         .or_else(|| plan.downcast_ref::<NestedLoopJoinExec>().map(|join| *join.join_type()))
         .or_else(|| plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type));
     // A join replaces all columns of a row at once, so equal columns stay equal.
-    let mut equal = facts.eq_group().iter().flat_map(|class| class.iter());
+    let mut equal = equivalences.eq_group().iter().flat_map(|class| class.iter());
     matches!((join_type, index), (Some(JoinType::Full), _) | (Some(JoinType::Left), 1) | (Some(JoinType::Right), 0))
-        && (!facts.constants().is_empty() || equal.any(|expr| !expr.is::<Column>()))
+        && (!equivalences.constants().is_empty() || equal.any(|expr| !expr.is::<Column>()))
 }
 
 /// True for a hash join that may claim the order of its left side. A sort above it may move to its right side.
@@ -107,8 +107,8 @@ fn sorts_unique_keys(plan: &Arc<dyn ExecutionPlan>, input: &Arc<dyn ExecutionPla
         && !input.equivalence_properties().constraints().is_empty()
 }
 
-/// True for the first rows of an order. DataFusion would move a sort with more keys into their partitions, and still
-/// merge these by the old keys.
+/// True for a top-k. DataFusion would push a sort with more keys into its partitions, and still merge them by the old
+/// keys.
 fn is_top_k(plan: &Arc<dyn ExecutionPlan>) -> bool {
     (plan.is::<SortExec>() && plan.fetch().is_some())
         || (plan.is::<GlobalLimitExec>() && plan.output_ordering().is_some())
@@ -134,7 +134,7 @@ fn without_estimated_constants(filter: &FilterExec) -> Result<Option<Arc<dyn Exe
     Ok(Some(Arc::new(FilterExecBuilder::from(filter).with_predicate(unestimated).build()?)))
 }
 
-/// Hides the results of the node's window aggregates that DataFusion takes for sorted.
+/// Hides the results of window aggregates that DataFusion wrongly considers monotonic.
 pub(super) fn hide_running_aggregates(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
     let mut columns = output_columns(&node);

@@ -1,8 +1,8 @@
-//! Subqueries with at most one row.
+//! Corrects subqueries that return at most one row, including the "count bug" of decorrelation.
 //!
-//! As a join, an aggregate without `GROUP BY` loses the row that it has for an empty input. DataFusion restores that row
-//! only in scalar and lateral subqueries that select expressions of the aggregates and nothing else. Of scalar
-//! subqueries it assumes that they always have a row.
+//! When an aggregate without `GROUP BY` is decorrelated into a join, it loses the row that it returns for an empty
+//! input. DataFusion restores that row only in scalar and lateral subqueries that select nothing but expressions of the
+//! aggregates. It also assumes that a scalar subquery always returns a row.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use datafusion::logical_expr::{
     scalar_subquery, when,
 };
 
-use super::position::Position;
+use super::null_context::NullContext;
 use super::{has_expr, output_columns, rewrite_exprs};
-use crate::deep;
+use crate::recursion;
 
 const VALUE: &str = "__value";
 const HAS_ROW: &str = "__has_row";
@@ -36,7 +36,7 @@ impl AggregateRow {
             return Ok(Some(AggregateRow { values: values.collect::<Result<_>>()?, exists: lit(true) }));
         }
         let Some(input) = row_source(plan) else { return Ok(None) };
-        let Some(mut row) = deep::step(|| AggregateRow::of(input))? else { return Ok(None) };
+        let Some(mut row) = recursion::grow_stack(|| AggregateRow::of(input))? else { return Ok(None) };
         match plan {
             LogicalPlan::Projection(projection) => {
                 row.values = projection.expr.iter().map(|expr| row.inline(expr, input)).collect::<Result<_>>()?;
@@ -55,7 +55,7 @@ impl AggregateRow {
         self.values.iter().map(|value| when(self.exists.clone(), value.clone()).end()).collect()
     }
 
-    /// Moves an expression over `input`, whose row this is, to the outer query.
+    /// Rewrites an expression over `input`, which produces this row, as an expression of the outer query.
     fn inline(&self, expr: &Expr, input: &LogicalPlan) -> Result<Expr> {
         let inlined = expr.clone().transform_up(|part| {
             Ok(Transformed::yes(match part {
@@ -87,8 +87,8 @@ pub(super) fn lateral_subquery(join: &Join) -> Option<&Subquery> {
     if let LogicalPlan::Subquery(subquery) = side { Some(subquery) } else { None }
 }
 
-/// Moves all that is above the aggregate out of the node's scalar and lateral subqueries, if DataFusion would get their
-/// row wrong.
+/// Lifts the operators above the aggregate out of the node's scalar and lateral subqueries, if DataFusion would compute
+/// their row incorrectly.
 pub(super) fn lift_aggregate_rows(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if let LogicalPlan::Join(join) = &node
         && matches!(join.join_type, JoinType::Inner | JoinType::Left)
@@ -154,7 +154,7 @@ fn row_sources(plan: &LogicalPlan) -> impl Iterator<Item = &LogicalPlan> {
     std::iter::successors(Some(plan), |plan| row_source(plan))
 }
 
-/// The input of a filter, or of an operator that makes one row of one row.
+/// The input of a filter, or of an operator that maps one row to one row.
 pub(super) fn row_source(plan: &LogicalPlan) -> Option<&LogicalPlan> {
     match plan {
         LogicalPlan::Projection(projection) => Some(&projection.input),
@@ -175,11 +175,11 @@ pub(super) fn allow_missing_rows(node: LogicalPlan) -> Result<Transformed<Logica
     if !has_expr(&node, |expr| matches!(expr, Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery)))? {
         return Ok(Transformed::no(node));
     }
-    let position = if matches!(node, LogicalPlan::Filter(_)) { Position::Conjunct } else { Position::Value };
+    let position = if matches!(node, LogicalPlan::Filter(_)) { NullContext::Conjunct } else { NullContext::Value };
     rewrite_exprs(node, |expr| make_nullable(expr, position))
 }
 
-fn make_nullable(expr: Expr, position: Position) -> Result<Transformed<Expr>> {
+fn make_nullable(expr: Expr, position: NullContext) -> Result<Transformed<Expr>> {
     match &expr {
         // A `CASE` without `ELSE` is nullable, and one with an operand is not simplified.
         Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery) => {
@@ -187,14 +187,14 @@ fn make_nullable(expr: Expr, position: Position) -> Result<Transformed<Expr>> {
         }
         // Such a condition is right as it is, and may become the key of a join.
         Expr::BinaryExpr(both)
-            if position == Position::Conjunct
+            if position == NullContext::Conjunct
                 && matches!((&*both.left, &*both.right), (Expr::Column(_), Expr::ScalarSubquery(_))) =>
         {
             Ok(Transformed::no(expr))
         }
         _ => {
             let below = position.below(&expr);
-            expr.map_children(|child| deep::step(|| make_nullable(child, below)))
+            expr.map_children(|child| recursion::grow_stack(|| make_nullable(child, below)))
         }
     }
 }

@@ -6,13 +6,13 @@ use super::*;
 pub(crate) struct TestRng(pub(crate) u64);
 
 impl TestRng {
-    /// A number from 0 to below `end`.
+    /// A number in `0..end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.0 >> 33) as usize) % end
     }
 
-    /// An element out of few, so that equal ones are frequent. Inexact types have NaN and zeros of both signs.
+    /// An element from a small set, so that duplicates are frequent. Inexact dtypes include NaN and signed zeros.
     fn element(&mut self, dtype: DType) -> Scalar {
         let special = [f64::NAN, -0.0, f64::INFINITY, f64::NEG_INFINITY];
         let number = |rng: &mut TestRng| match rng.below(12) {
@@ -27,7 +27,7 @@ impl TestRng {
         }
     }
 
-    /// A chunk whose elements lie one after the other.
+    /// A contiguous random chunk.
     pub(crate) fn dense(&mut self, dtype: DType, shape: &[usize]) -> Chunk {
         let count = shape.iter().product();
         with_element!(dtype, T => {
@@ -36,7 +36,7 @@ impl TestRng {
         })
     }
 
-    /// A random view: transposed, sliced by steps of both signs, and repeated. Some have no elements, some no axes.
+    /// A random view: transposed, sliced with positive and negative steps, and broadcast. It may be empty or 0-d.
     pub(crate) fn view(&mut self, dtype: DType) -> Chunk {
         let axes = self.below(4);
         let shape: Dims = (0..axes).map(|_| [0, 1, 2, 3, 5, 7, 40][self.below(7)]).collect();
@@ -62,23 +62,23 @@ impl TestRng {
     }
 }
 
-/// All indices of a shape in their order.
-pub(crate) fn places(shape: &[usize]) -> Vec<Dims> {
+/// All indices of a shape, in C order.
+pub(crate) fn all_indices(shape: &[usize]) -> Vec<Dims> {
     let count = shape.iter().product::<usize>();
-    let place = |mut number: usize| {
-        let mut place = Dims::from_elem(0, shape.len());
+    let index = |mut number: usize| {
+        let mut index = Dims::from_elem(0, shape.len());
         for axis in (0..shape.len()).rev() {
-            place[axis] = number % shape[axis];
+            index[axis] = number % shape[axis];
             number /= shape[axis];
         }
-        place
+        index
     };
-    (0..count).map(place).collect()
+    (0..count).map(index).collect()
 }
 
-/// The elements in the order of their indices, one by one.
+/// The elements in C order, one by one.
 pub(crate) fn scalars(chunk: &Chunk) -> Vec<Scalar> {
-    places(chunk.shape()).iter().map(|place| chunk.get(place).unwrap()).collect()
+    all_indices(chunk.shape()).iter().map(|index| chunk.get(index).unwrap()).collect()
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn large_transposed_chunks_are_copied_in_tiles() {
 }
 
 #[test]
-fn pieces_lie_at_their_places_and_the_last_one_stays() {
+fn assemble_positions_pieces_and_the_last_one_wins() {
     let mut rng = TestRng(2);
     for round in 0..400 {
         let dtype = DType::ALL[round % DType::ALL.len()];
@@ -112,7 +112,7 @@ fn pieces_lie_at_their_places_and_the_last_one_stays() {
         let shape: Dims = (0..axes).map(|_| 1 + rng.below(40)).collect();
         let mut expected = vec![fill; shape.iter().product()];
         let mut pieces = Vec::new();
-        // Half of the blocks have no lists, so that many of them are written in one go.
+        // Half of the blocks have no index lists, so that many take the single-pass path.
         let lists = rng.below(2);
         for _ in 0..rng.below(4) {
             let mut own = Dims::new();
@@ -130,15 +130,15 @@ fn pieces_lie_at_their_places_and_the_last_one_stays() {
                 _ => rng.dense(dtype, &own),
             };
             let piece = Piece { chunk, to };
-            for place in places(&own) {
+            for index in all_indices(&own) {
                 let number = shape.iter().enumerate().fold(0, |number, (axis, len)| {
                     number * len
                         + match &piece.to[axis] {
-                            Target::From(start) => start + place[axis],
-                            Target::List(places) => places[place[axis]],
+                            Target::From(start) => start + index[axis],
+                            Target::List(indices) => indices[index[axis]],
                         }
                 });
-                expected[number] = piece.chunk.get(&place).unwrap();
+                expected[number] = piece.chunk.get(&index).unwrap();
             }
             pieces.push(piece);
         }
@@ -156,7 +156,7 @@ fn a_piece_that_is_the_whole_block_is_not_copied() {
 }
 
 #[test]
-fn a_block_without_elements_has_none_however_many_pieces_it_has() {
+fn an_empty_block_is_empty_for_any_number_of_pieces() {
     let piece = |start| Piece {
         chunk: Chunk::new::<f64>(&[1, 0], Vec::new()).unwrap(),
         to: vec![Target::From(start), Target::From(0)],
@@ -181,18 +181,18 @@ fn pieces_outside_of_the_block_are_refused() {
 }
 
 #[test]
-fn places_are_taken_along_any_axis() {
+fn take_works_along_any_axis() {
     let mut rng = TestRng(3);
     for round in 0..400 {
         let view = rng.view(DType::ALL[round % DType::ALL.len()]);
         for (axis, len) in view.shape().iter().enumerate() {
             let chosen: Vec<usize> = (0..rng.below(6) * len.min(&1)).map(|_| rng.below(*len)).collect();
             let taken = take(&view, axis, &chosen).unwrap();
-            let expected: Vec<Scalar> = places(taken.shape())
+            let expected: Vec<Scalar> = all_indices(taken.shape())
                 .into_iter()
-                .map(|mut place| {
-                    place[axis] = chosen[place[axis]];
-                    view.get(&place).unwrap()
+                .map(|mut index| {
+                    index[axis] = chosen[index[axis]];
+                    view.get(&index).unwrap()
                 })
                 .collect();
             assert_eq!(scalars(&taken), expected, "round {round}, axis {axis}");

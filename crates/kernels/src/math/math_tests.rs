@@ -1,12 +1,12 @@
 use super::*;
 use crate::copy::copy_tests::TestRng;
 
-/// Numbers between two others.
+/// Sample points in a range.
 fn between(rng: &mut TestRng, from: f64, to: f64) -> f64 {
     from + (to - from) * (rng.below(1 << 30) as f64 / (1_u64 << 30) as f64)
 }
 
-/// The distance of two numbers in units of the last place, where one NaN equals another.
+/// The distance between two numbers in ULPs. NaN equals NaN.
 fn distance_f64(one: f64, other: f64) -> u64 {
     let ordered = |x: f64| if x.is_sign_negative() { -((x.to_bits() << 1 >> 1) as i64) } else { x.to_bits() as i64 };
     if one.is_nan() || other.is_nan() {
@@ -39,9 +39,9 @@ fn angles() -> Vec<f64> {
     angles
 }
 
-/// Two correctly rounded functions may differ by one unit, and the platform's are not better than that.
+/// Two accurate implementations may differ by 1 ULP, and libm guarantees no more than that.
 #[test]
-fn functions_of_angles_are_within_a_unit_of_the_platforms() {
+fn trigonometric_functions_are_within_one_ulp_of_libm() {
     for x in angles() {
         let (sine, cosine) = sin_cos_f64(x);
         assert!(distance_f64(sine, x.sin()) <= 1, "sin({x:e}) = {sine:e}, not {:e}", x.sin());
@@ -60,7 +60,7 @@ fn functions_of_angles_are_within_a_unit_of_the_platforms() {
 }
 
 #[test]
-fn exponentials_and_logarithms_are_within_a_unit_of_the_platforms() {
+fn exp_and_ln_are_within_one_ulp_of_libm() {
     let mut rng = TestRng(6);
     let mut exponents =
         vec![0.0, -0.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 709.78, 709.79, -745.13, -745.14, -1e9];
@@ -84,7 +84,7 @@ fn exponentials_and_logarithms_are_within_a_unit_of_the_platforms() {
 }
 
 #[test]
-fn angles_far_from_zero_do_not_change_their_neighbours() {
+fn large_angles_do_not_affect_other_elements() {
     let tile = [1.0, 1e9, f64::NAN, -3e300, 2.5];
     let (mut sine, mut cosine, mut tangent) = ([0.0; 5], [0.0; 5], [0.0; 5]);
     sin_cos_tile_f64(&mut sine, &mut cosine, &tile);

@@ -12,10 +12,10 @@ mod order_tests;
 use bytemuck::Pod;
 
 pub use self::histogram::{count_bins, histogram};
-pub(crate) use self::keys::Ordered;
+pub(crate) use self::keys::SortKey;
 pub use self::quantiles::quantiles;
 pub use self::unique::{merge_unique, unique};
-use crate::copy::{in_order, to_vec};
+use crate::copy::{contiguous_slice, to_vec};
 use crate::{Chunk, Dims, Element, KernelError, with_element};
 
 /// Sorts along an axis.
@@ -27,7 +27,7 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
     with_element!(chunk.dtype(), T => {
         let mut elements = to_vec::<T>(&lanes.chunk)?;
         for lane in elements.chunks_mut(lanes.len()) {
-            <T as Ordered>::sort(lane, false);
+            <T as SortKey>::sort(lane, false);
             if is_descending {
                 lane.reverse();
             }
@@ -36,34 +36,33 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
     })
 }
 
-/// The indices along an axis in the order of their elements, as `int64`. Equal elements keep their order, also in
-/// descending order.
+/// The indices that sort an axis, as `int64`. The sort is stable, also in descending order.
 ///
 /// # Errors
 /// If the axis does not exist.
 pub fn argsort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, KernelError> {
     let lanes = Lanes::new(chunk, axis)?;
-    // Descending order is ascending order turned around, in which equal elements must lie the other way.
-    let turned = |place: i64| if is_descending { !place } else { place };
+    // Descending order reverses the ascending one, so ties must first be sorted by descending index.
+    let tie_break = |index: i64| if is_descending { !index } else { index };
     with_element!(chunk.dtype(), T => {
         let elements = lanes.chunk.to_contiguous();
-        let elements = in_order::<T>(&elements)?;
-        let mut places = Vec::with_capacity(elements.len());
+        let elements = contiguous_slice::<T>(&elements)?;
+        let mut indices = Vec::with_capacity(elements.len());
         let mut keys = Vec::with_capacity(lanes.len());
         for lane in elements.chunks(lanes.len()) {
             keys.clear();
-            keys.extend(lane.iter().zip(0..).map(|(element, place)| (<T as Ordered>::key(*element), turned(place))));
+            keys.extend(lane.iter().zip(0..).map(|(element, index)| (<T as SortKey>::key(*element), tie_break(index))));
             keys.sort_unstable();
             if is_descending {
                 keys.reverse();
             }
-            places.extend(keys.iter().map(|(_, place)| turned(*place)));
+            indices.extend(keys.iter().map(|(_, index)| tie_break(*index)));
         }
-        lanes.finish::<i64>(chunk.shape()[axis], places)
+        lanes.finish::<i64>(chunk.shape()[axis], indices)
     })
 }
 
-/// The `count` largest elements along an axis, in descending order; all of them if there are fewer.
+/// Top-k: the `count` largest elements along an axis in descending order, or all if there are fewer.
 ///
 /// # Errors
 /// If the axis does not exist.
@@ -76,20 +75,20 @@ pub fn largest(chunk: &Chunk, axis: usize, count: usize) -> Result<Chunk, Kernel
         let mut found = Vec::with_capacity(elements.len() / lanes.len() * count);
         for lane in elements.chunks_mut(lanes.len()).filter(|_| count > 0) {
             if count < len {
-                lane.select_nth_unstable_by_key(len - count, |element| <T as Ordered>::key(*element));
+                lane.select_nth_unstable_by_key(len - count, |element| <T as SortKey>::key(*element));
             }
             let top = &mut lane[len - count..];
-            <T as Ordered>::sort(top, false);
+            <T as SortKey>::sort(top, false);
             found.extend(top.iter().rev());
         }
         lanes.finish::<T>(count, found)
     })
 }
 
-/// One sorted chunk from several ones with one axis, each in ascending order.
+/// Merges one-dimensional chunks that are sorted in ascending order.
 ///
 /// # Errors
-/// If there is no part, or one has several axes or another type.
+/// If `parts` is empty, or a part is not one-dimensional or has another dtype.
 pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     let Some(first) = parts.first() else {
         return Err(KernelError::Argument("there are no sorted parts to merge".to_owned()));
@@ -97,37 +96,37 @@ pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     with_element!(first.dtype(), T => {
         let mut elements = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
         for part in parts {
-            has_one_axis(part)?;
-            elements.extend_from_slice(in_order::<T>(&part.to_contiguous())?);
+            check_one_dimensional(part)?;
+            elements.extend_from_slice(contiguous_slice::<T>(&part.to_contiguous())?);
         }
-        <T as Ordered>::sort(&mut elements, true);
+        <T as SortKey>::sort(&mut elements, true);
         Chunk::new::<T>(&[elements.len()], elements)
     })
 }
 
-/// The index for each value at which it would be inserted into a sorted chunk with one axis, as `int64`: before equal
-/// elements, or behind them if `is_right`.
+/// NumPy's `searchsorted`: the insertion index of each value in a sorted one-dimensional chunk, as `int64`. It is
+/// before equal elements, or after them if `is_right`.
 ///
 /// # Errors
 /// If the chunks have different types, or the sorted one has several axes.
 pub fn search_sorted(sorted: &Chunk, values: &Chunk, is_right: bool) -> Result<Chunk, KernelError> {
-    has_one_axis(sorted)?;
+    check_one_dimensional(sorted)?;
     let (sorted, values) = (sorted.to_contiguous(), values.to_contiguous());
     with_element!(sorted.dtype(), T => {
-        let sorted = in_order::<T>(&sorted)?;
-        let place = |value: &<T as Element>::Stored| {
-            let value = <T as Ordered>::key(*value);
+        let sorted = contiguous_slice::<T>(&sorted)?;
+        let index = |value: &<T as Element>::Stored| {
+            let value = <T as SortKey>::key(*value);
             let is_before = |element: &<T as Element>::Stored| {
-                let element = <T as Ordered>::key(*element);
+                let element = <T as SortKey>::key(*element);
                 element < value || (is_right && element == value)
             };
             sorted.partition_point(is_before) as i64
         };
-        Chunk::new::<i64>(values.shape(), in_order::<T>(&values)?.iter().map(place).collect())
+        Chunk::new::<i64>(values.shape(), contiguous_slice::<T>(&values)?.iter().map(index).collect())
     })
 }
 
-/// The elements where a mask of the same shape is true, in the order of their indices, with one axis.
+/// Boolean indexing: the elements where a mask of the same shape is true, flattened in C order.
 ///
 /// # Errors
 /// If the shapes differ, or the mask is not of `bool`.
@@ -137,31 +136,31 @@ pub fn compress(chunk: &Chunk, mask: &Chunk) -> Result<Chunk, KernelError> {
         return Err(KernelError::Argument(text));
     }
     let (chunk, mask) = (chunk.to_contiguous(), mask.to_contiguous());
-    let mask = in_order::<bool>(&mask)?;
+    let mask = contiguous_slice::<bool>(&mask)?;
     with_element!(chunk.dtype(), T => {
-        let chosen = chosen(in_order::<T>(&chunk)?, mask);
-        Chunk::new::<T>(&[chosen.len()], chosen)
+        let selected = selected(contiguous_slice::<T>(&chunk)?, mask);
+        Chunk::new::<T>(&[selected.len()], selected)
     })
 }
 
 /// The elements where the mask is not 0.
-fn chosen<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
-    // Every element is written, and the next one in its place if it is not chosen. A branch would be guessed wrongly
-    // half of the time.
+fn selected<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
+    // Branch-free, since a branch would often be mispredicted: every element is written, and an unselected one is
+    // overwritten by the next.
     let count = mask.iter().filter(|mask| **mask != 0).count();
-    let mut chosen = vec![S::zeroed(); count + 1];
-    let mut place = 0;
+    let mut selected = vec![S::zeroed(); count + 1];
+    let mut index = 0;
     for (element, mask) in elements.iter().zip(mask) {
-        chosen[place] = *element;
-        place += usize::from(*mask != 0);
+        selected[index] = *element;
+        index += usize::from(*mask != 0);
     }
-    chosen.truncate(count);
-    chosen
+    selected.truncate(count);
+    selected
 }
 
-/// A chunk whose lanes along one axis lie one after the other.
+/// A chunk viewed as one-dimensional lanes along one axis.
 struct Lanes {
-    /// The chunk with that axis as the last one.
+    /// The chunk with that axis moved to the end.
     chunk: Chunk,
     axis: usize,
 }
@@ -176,7 +175,7 @@ impl Lanes {
         Ok(Lanes { chunk: chunk.permuted(&order)?, axis })
     }
 
-    /// The length of the lanes, but 1 if they are empty: then there are no elements to cut into lanes.
+    /// The length of a lane, or 1 if lanes are empty, so that it is a valid argument for `chunks`.
     fn len(&self) -> usize {
         self.chunk.shape().last().map_or(1, |len| (*len).max(1))
     }
@@ -186,7 +185,7 @@ impl Lanes {
         self.chunk.shape().iter().rev().skip(1).product()
     }
 
-    /// The chunk with these elements, lane by lane, and the axes in their first order. The lanes have the length `len`.
+    /// Builds the result from consecutive lanes of length `len`, and restores the original axis order.
     fn finish<T: Element>(&self, len: usize, elements: Vec<T::Stored>) -> Result<Chunk, KernelError> {
         let last = self.chunk.shape().len() - 1;
         let mut shape: Dims = self.chunk.shape().into();
@@ -197,9 +196,9 @@ impl Lanes {
     }
 }
 
-fn has_one_axis(chunk: &Chunk) -> Result<(), KernelError> {
+fn check_one_dimensional(chunk: &Chunk) -> Result<(), KernelError> {
     match chunk.shape() {
         [_] => Ok(()),
-        shape => Err(KernelError::Argument(format!("sorted elements have one axis, not the shape {shape:?}"))),
+        shape => Err(KernelError::Argument(format!("sorted input must be one-dimensional, not of shape {shape:?}"))),
     }
 }

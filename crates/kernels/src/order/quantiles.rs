@@ -2,24 +2,24 @@
 
 use super::Lanes;
 use super::keys::ordered_i64;
-use crate::copy::in_order;
+use crate::copy::contiguous_slice;
 use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 
-/// The number of quantiles from which on a lane is sorted, not only searched.
-const SORTED_FROM: usize = 8;
+/// With at least this many quantiles, a lane is fully sorted instead of using quickselect.
+const FULL_SORT_MIN: usize = 8;
 
-/// The values below which the parts `at` of the elements along an axis lie, each between 0 and 1, interpolated between
-/// the two nearest elements. The axis gets the length of `at`. The result is `float32` for `float32`, else `float64`.
+/// The quantiles `at`, each between 0 and 1, along an axis, with linear interpolation. The axis gets the length of
+/// `at`. The result is `float32` for `float32`, else `float64`.
 ///
-/// A lane with a NaN has only NaN, unless `skips_nan`; so has a lane without elements.
+/// An empty lane yields NaN, as does a lane that contains NaN unless `skips_nan`.
 ///
 /// # Errors
-/// If the axis does not exist, the elements are complex, or a part is not between 0 and 1.
+/// If the axis does not exist, the elements are complex, or a quantile is not between 0 and 1.
 pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Result<Chunk, KernelError> {
     if chunk.dtype().kind() == Kind::Complex {
         return Err(KernelError::NoReduction { reduction: "quantile", dtype: chunk.dtype() });
     }
-    if let Some(wrong) = at.iter().find(|part| !(0.0..=1.0).contains(*part)) {
+    if let Some(wrong) = at.iter().find(|q| !(0.0..=1.0).contains(*q)) {
         return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")));
     }
     let lanes = Lanes::new(chunk, axis)?;
@@ -29,10 +29,10 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
     let elements = lanes.chunk.to_contiguous();
     with_element!(chunk.dtype(), T => {
         let mut lane = Lane::default();
-        let elements = in_order::<T>(&elements)?.chunks(lanes.len());
+        let elements = contiguous_slice::<T>(&elements)?.chunks(lanes.len());
         for (elements, found) in elements.zip(found.chunks_mut(at.len().max(1))) {
             let numbers = elements.iter().map(|element| <T as Element>::of_stored(*element).cast::<f64>());
-            lane.fill(numbers, at.len() >= SORTED_FROM);
+            lane.fill(numbers, at.len() >= FULL_SORT_MIN);
             if lane.keys.is_empty() || (lane.has_nan && !skips_nan) {
                 continue;
             }
@@ -50,12 +50,12 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
 /// The elements of a lane without NaN.
 #[derive(Default)]
 struct Lane {
-    /// The bits of the elements as integers of the same order.
+    /// The elements as order-preserving integer keys.
     keys: Vec<i64>,
     has_nan: bool,
-    /// Keys before this index are not larger than those behind. The last one of them is at its index in the order, and
-    /// so are those that were asked for.
-    settled: usize,
+    /// The keys are partitioned at this index: none before it exceeds one after it. The last key before it, and every
+    /// rank selected so far, is in its sorted position.
+    partitioned: usize,
 }
 
 impl Lane {
@@ -64,18 +64,18 @@ impl Lane {
         self.keys.clear();
         self.keys.extend(numbers.filter(|number| !number.is_nan()).map(|number| ordered_i64(number.to_bits() as i64)));
         self.has_nan = self.keys.len() < count;
-        self.settled = 0;
+        self.partitioned = 0;
         if is_sorted {
             self.keys.sort_unstable();
-            self.settled = self.keys.len();
+            self.partitioned = self.keys.len();
         }
     }
 
-    /// The quantile at a part that is not below that of the last call.
-    fn quantile(&mut self, part: f64) -> f64 {
-        let place = part * (self.keys.len() - 1) as f64;
-        let below = place.floor();
-        let (low, weight) = (self.nth(below as usize), place - below);
+    /// The quantile `q`, which must not be below that of the previous call.
+    fn quantile(&mut self, q: f64) -> f64 {
+        let rank = q * (self.keys.len() - 1) as f64;
+        let below = rank.floor();
+        let (low, weight) = (self.nth(below as usize), rank - below);
         if weight == 0.0 {
             return low;
         }
@@ -83,8 +83,8 @@ impl Lane {
         if low == high {
             return low;
         }
-        // The result is computed from the nearer element, so that it never passes the other one. If one element is
-        // infinite, it is computed from the finite one.
+        // Interpolate from the nearer element, so that the result never overshoots the other. If one element is
+        // infinite, interpolate from the finite one.
         let distance = high - low;
         if low.is_finite() && (weight < 0.5 || high.is_infinite()) {
             low + distance * weight
@@ -93,12 +93,12 @@ impl Lane {
         }
     }
 
-    /// The element with this index in the order.
-    fn nth(&mut self, place: usize) -> f64 {
-        if place >= self.settled {
-            self.keys[self.settled..].select_nth_unstable(place - self.settled);
-            self.settled = place + 1;
+    /// The element with this rank.
+    fn nth(&mut self, rank: usize) -> f64 {
+        if rank >= self.partitioned {
+            self.keys[self.partitioned..].select_nth_unstable(rank - self.partitioned);
+            self.partitioned = rank + 1;
         }
-        f64::from_bits(ordered_i64(self.keys[place]) as u64)
+        f64::from_bits(ordered_i64(self.keys[rank]) as u64)
     }
 }

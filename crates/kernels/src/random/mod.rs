@@ -1,13 +1,12 @@
-//! Random numbers as functions of a seed and of an element's number in its array. So an array has the same elements
-//! however it is cut into blocks, and any of them can be computed alone.
+//! Counter-based random numbers: each is a function of the seed and the element's flat index. An array's elements
+//! therefore do not depend on its chunking, and each can be computed independently.
 //!
-//! Words come from the generator Philox. Distributions that need one or two words for two elements, such as the normal
-//! one, share them between the numbers `2n` and `2n + 1`; those that try until a candidate fits have words of their own
-//! for each element.
+//! Random words come from Philox. Distributions with a fixed cost, such as the normal one, share two words between the
+//! indices `2n` and `2n + 1`. Rejection samplers use separate streams for each element.
 
-mod counts;
+mod discrete;
 mod philox;
-mod tries;
+mod rejection;
 
 #[cfg(test)]
 mod random_tests;
@@ -15,16 +14,16 @@ mod random_tests;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use self::philox::{Run, part};
-use self::tries::{fill_by_tries, gamma};
+use self::philox::{CounterRun, unit_float};
+use self::rejection::{fill_by_rejection, gamma};
 use crate::math::{ln_normal, sin_cos_turns};
-use crate::ops::Vectors;
+use crate::ops::SimdLevel;
 use crate::{DType, KernelError};
 
 /// The distribution of random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Distribution {
-    /// Numbers from 0 to below 1, multiples of 2^-53.
+    /// Uniform on `[0, 1)`, in multiples of 2^-53.
     Uniform,
     /// The normal distribution with the mean 0 and the variance 1.
     Normal,
@@ -35,19 +34,19 @@ pub enum Distribution {
         /// The shape, which is also the mean.
         shape: f64,
     },
-    /// Integers from `low` to below `high`, all equally likely.
+    /// Uniform on the integers `low..high`.
     Integers {
         /// The smallest integer.
         low: i64,
-        /// The end, which is never drawn.
+        /// The exclusive upper bound.
         high: i64,
     },
-    /// The number of events in a time in which there are `mean` on average.
+    /// The Poisson distribution.
     Poisson {
         /// The mean.
         mean: f64,
     },
-    /// The number of successes.
+    /// The binomial distribution.
     Binomial {
         /// The number of trials.
         trials: i64,
@@ -61,7 +60,7 @@ pub enum Distribution {
     },
 }
 
-/// The largest mean of a Poisson distribution whose numbers surely fit into 64 bits.
+/// The largest Poisson mean whose samples safely fit into an `int64`.
 const POISSON_MAX: f64 = 9.2e18;
 
 impl Distribution {
@@ -81,7 +80,7 @@ impl Distribution {
     /// Checks the parameters.
     ///
     /// # Errors
-    /// If there is no such distribution.
+    /// If a parameter is out of range.
     pub fn check(self) -> Result<(), KernelError> {
         let problem = match self {
             Distribution::Gamma { shape } if !(shape >= 0.0 && shape.is_finite()) => {
@@ -108,27 +107,27 @@ impl Distribution {
     }
 }
 
-/// Random elements of an array or of a part of it. The element at a place has the number `start + sum(steps * place)`,
-/// which wraps around.
+/// A strided view of a random array. The element at `index` has the counter `start + sum(steps * index)`, with wrapping
+/// arithmetic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Source {
     /// The seed.
     pub seed: u64,
     /// The distribution.
     pub distribution: Distribution,
-    /// The number of the first element.
+    /// The counter of the first element.
     pub start: u64,
-    /// The step of the number along each axis.
+    /// The counter's stride along each axis.
     pub steps: SmallVec<[i64; 4]>,
 }
 
-/// Fills a run with the elements `number`, `number + step` and so on. The distribution was checked, and is one of
-/// floats.
+/// Generates the elements with the counters `number`, `number + step` and so on. The distribution must be validated,
+/// and have dtype `float64`.
 pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64]) {
-    let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
-    // Taking `out` itself makes a closure that can only be called once. Others are called by way of a function that is
-    // not inlined, and so not compiled for vectors.
-    Vectors::detect().run(
+    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
+    // Moving `out` makes the closure `FnOnce`. Other closures are called through a shim that is not inlined, and so not
+    // vectorized.
+    SimdLevel::detect().run(
         #[inline(always)]
         move || {
             let out = out;
@@ -137,11 +136,10 @@ pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64])
     );
 }
 
-/// Fills a run with the elements `number`, `number + step` and so on. The distribution was checked, and is one of
-/// integers.
+/// Like [`fill_f64`], for distributions with dtype `int64`.
 pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64]) {
-    let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
-    Vectors::detect().run(
+    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
+    SimdLevel::detect().run(
         #[inline(always)]
         move || {
             let out = out;
@@ -151,31 +149,31 @@ pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64])
 }
 
 #[inline(always)]
-fn floats(run: Run, distribution: Distribution, out: &mut [f64]) {
+fn floats(run: CounterRun, distribution: Distribution, out: &mut [f64]) {
     match distribution {
         Distribution::Uniform => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| (part(a), part(b)),
+                |a, b| (unit_float(a), unit_float(b)),
             );
         }
         Distribution::Normal => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| normals([a, b]),
+                |a, b| box_muller([a, b]),
             );
         }
         Distribution::Exponential => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| (waiting_time(a), waiting_time(b)),
+                |a, b| (exponential_sample(a), exponential_sample(b)),
             );
         }
         Distribution::Gamma { shape } => {
-            fill_by_tries(
+            fill_by_rejection(
                 run,
                 out,
                 #[inline(always)]
@@ -187,26 +185,26 @@ fn floats(run: Run, distribution: Distribution, out: &mut [f64]) {
 }
 
 #[inline(always)]
-fn integers(run: Run, distribution: Distribution, out: &mut [i64]) {
+fn integers(run: CounterRun, distribution: Distribution, out: &mut [i64]) {
     match distribution {
-        Distribution::Integers { low, high } => counts::integers(run, (low, high), out),
-        Distribution::Poisson { mean } => counts::poisson(run, mean, out),
-        Distribution::Binomial { trials, chance } => counts::binomial(run, (trials, chance), out),
-        Distribution::Geometric { chance } => counts::geometric(run, chance, out),
+        Distribution::Integers { low, high } => discrete::integers(run, (low, high), out),
+        Distribution::Poisson { mean } => discrete::poisson(run, mean, out),
+        Distribution::Binomial { trials, chance } => discrete::binomial(run, (trials, chance), out),
+        Distribution::Geometric { chance } => discrete::geometric(run, chance, out),
         other => unreachable!("{other:?} has the type {}", other.dtype()),
     }
 }
 
-/// A number of the exponential distribution.
+/// A sample of the exponential distribution.
 #[inline(always)]
-fn waiting_time(word: u64) -> f64 {
-    -ln_normal(1.0 - part(word))
+fn exponential_sample(word: u64) -> f64 {
+    -ln_normal(1.0 - unit_float(word))
 }
 
-/// Two numbers of the normal distribution, by the method of Box and Muller.
+/// Two samples of the normal distribution, by the Box-Muller transform.
 #[inline(always)]
-fn normals([a, b]: [u64; 2]) -> (f64, f64) {
-    let radius = (-2.0 * ln_normal(1.0 - part(a))).sqrt();
-    let (sine, cosine) = sin_cos_turns(part(b));
+fn box_muller([a, b]: [u64; 2]) -> (f64, f64) {
+    let radius = (-2.0 * ln_normal(1.0 - unit_float(a))).sqrt();
+    let (sine, cosine) = sin_cos_turns(unit_float(b));
     (radius * cosine, radius * sine)
 }

@@ -1,12 +1,12 @@
-//! Running sums, products and extremes along an axis.
+//! Cumulative sums, products, minima and maxima along an axis.
 
 use serde::{Deserialize, Serialize};
 
-use crate::copy::{in_order, to_vec};
-use crate::order::Ordered;
+use crate::copy::{contiguous_slice, to_vec};
+use crate::order::SortKey;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind, with_element};
 
-/// An operation that runs along an axis: each result takes in all elements up to its own index.
+/// The operation of an inclusive scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Scan {
     /// The sum.
@@ -29,8 +29,8 @@ impl Scan {
         }
     }
 
-    /// The type of the results: that of the elements, but for sums and products of integers and `bool`s `int64` or
-    /// `uint64`.
+    /// The result's dtype. Sums and products widen integers and `bool` to `int64` or `uint64`; other dtypes are
+    /// unchanged.
     ///
     /// # Errors
     /// For extremes of complex numbers.
@@ -44,12 +44,12 @@ impl Scan {
     }
 }
 
-/// Runs along an axis. `before` has the results at the last place of the block before, and so an axis of length 1: they
-/// are taken in first. With `skips_nan`, NaN counts as if it were not there.
+/// Scans along an axis. `before` is the carry: the last results of the previous block, with length 1 along the axis.
+/// With `skips_nan`, NaN is ignored.
 ///
 /// # Errors
-/// If the axis does not exist, `before` does not fit, a sum or product of integers does not fit into 64 bits, or the
-/// elements are complex and have no order.
+/// If the axis does not exist, `before` has the wrong shape, an integer sum or product overflows 64 bits, or a minimum
+/// or maximum of complex numbers is requested.
 pub fn scan(
     chunk: &Chunk,
     axis: usize,
@@ -70,8 +70,8 @@ pub fn scan(
     }
 }
 
-/// A type in which sums and products run. Each result comes with the answer whether it did not fit.
-trait Total: Ordered<Stored = Self> {
+/// The accumulator type of a sum or product. Each operation also returns an overflow flag.
+trait Total: SortKey<Stored = Self> {
     const ONE: Self;
 
     fn plus(self, next: Self) -> (Self, bool);
@@ -116,16 +116,16 @@ fn totals<T: Total>(
 ) -> Result<Chunk, KernelError> {
     let whole = chunk.to_contiguous();
     let mut elements: Vec<T> = with_element!(chunk.dtype(), U => {
-        in_order::<U>(&whole)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
+        contiguous_slice::<U>(&whole)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
     });
     let is_sum = scan == Scan::Sum;
     if skips_nan {
-        // NaN is replaced by the value that changes no result.
-        let nothing = if is_sum { T::default() } else { T::ONE };
-        elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = nothing);
+        // Replace NaN by the identity.
+        let identity = if is_sum { T::default() } else { T::ONE };
+        elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = identity);
     }
     let mut has_overflow = false;
-    let done = run::<T>(chunk.shape(), axis, elements, before, |one, next| {
+    let done = scan_with::<T>(chunk.shape(), axis, elements, before, |one, next| {
         let (result, is_over) = if is_sum { one.plus(next) } else { one.times(next) };
         has_overflow |= is_over;
         result
@@ -134,14 +134,14 @@ fn totals<T: Total>(
 }
 
 /// Smallest or largest elements.
-fn extremes<T: Ordered>(
+fn extremes<T: SortKey>(
     chunk: &Chunk,
     axis: usize,
     is_max: bool,
     skips_nan: bool,
     before: Option<&Chunk>,
 ) -> Result<Chunk, KernelError> {
-    run::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, before, |one, next| {
+    scan_with::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, before, |one, next| {
         let keeps_first = match (T::is_nan(one), T::is_nan(next)) {
             (false, false) => one == next || (T::key(one) > T::key(next)) == is_max,
             (is_first_nan, _) => is_first_nan != skips_nan,
@@ -150,8 +150,8 @@ fn extremes<T: Ordered>(
     })
 }
 
-/// Puts an operation between the elements along an axis.
-fn run<T: Element>(
+/// Scans along an axis with a binary operation.
+fn scan_with<T: Element>(
     shape: &[usize],
     axis: usize,
     mut elements: Vec<T::Stored>,
@@ -163,11 +163,11 @@ fn run<T: Element>(
     let mut first: Dims = shape.into();
     first[axis] = 1;
     if let Some(wrong) = before.as_ref().filter(|before| before.shape() != first.as_slice()) {
-        let text = format!("results before a block have the shape {first:?}, not {:?}", wrong.shape());
+        let text = format!("the carry of a scan must have the shape {first:?}, not {:?}", wrong.shape());
         return Err(KernelError::Argument(text));
     }
-    let before = before.as_ref().map(in_order::<T>).transpose()?;
-    // The elements at one index of the axis lie together, `width` of them.
+    let before = before.as_ref().map(contiguous_slice::<T>).transpose()?;
+    // Each index of the axis covers `width` contiguous elements.
     let width = shape[axis + 1..].iter().product::<usize>();
     if elements.is_empty() {
         return Chunk::new::<T>(shape, elements);
@@ -186,9 +186,9 @@ fn run<T: Element>(
             }
             continue;
         }
-        for place in 1..len {
-            let (done, rest) = block.split_at_mut(place * width);
-            for (element, last) in rest[..width].iter_mut().zip(&done[(place - 1) * width..]) {
+        for index in 1..len {
+            let (done, rest) = block.split_at_mut(index * width);
+            for (element, last) in rest[..width].iter_mut().zip(&done[(index - 1) * width..]) {
                 *element = operation(*last, *element);
             }
         }

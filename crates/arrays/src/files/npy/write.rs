@@ -17,26 +17,25 @@ use tempfile::NamedTempFile;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::files::writing::{blocking, is_shared, write_blocks};
-use crate::formats::errors::refused;
-use crate::formats::npy::header::written;
+use crate::formats::errors::file_error;
+use crate::formats::npy::header::encode_header;
 use crate::formats::npy::runs::{Runs, runs};
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::Node;
-use crate::node::rechunk::in_grid;
+use crate::node::rechunk::rechunk_to;
 use crate::run::Run;
-use crate::sizes::auto_grid_over;
+use crate::sizes::auto_grid_aligned;
 
-/// If blocks would be written in shorter pieces than this, whole rows are made first.
-const PIECE_BYTES_MIN: usize = 4 << 10;
+/// If a block's contiguous writes would be shorter than this, the array is first rechunked into complete rows.
+const WRITE_BYTES_MIN: usize = 4 << 10;
 
 impl AnyArray {
-    /// Writes the array to one `.npy` file, which `np.load` reads. The file replaces an earlier one once it is whole.
+    /// Writes the array to one `.npy` file, for `np.load`. An existing file is replaced once the new one is complete.
     /// Missing directories are created.
     ///
-    /// The path is one of the client's. If all workers see the same directory, as on one machine or a shared disk, they
-    /// write their blocks to the file at the same time. Otherwise the blocks go to the client, a few at a time, and it
-    /// writes them.
+    /// The path is on the client. If all workers see the same directory, as on one machine or a shared disk, they write
+    /// their blocks in parallel. Otherwise the client fetches a few blocks at a time and writes them itself.
     ///
     /// ```no_run
     /// # async fn run(anomaly: starling_arrays::Array<f64>) -> Result<(), starling_arrays::ArrayError> {
@@ -46,43 +45,47 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// If the array cannot be computed, or the file cannot be written. Then there is no part of it.
+    /// If the array cannot be computed, or the file cannot be written. No partial file is left.
     pub async fn to_npy(&self, path: &str) -> Result<(), ArrayError> {
         let node = self.node()?;
         if is_url(path) {
-            return Err(refused(
+            return Err(file_error(
                 path,
                 "an .npy file can only be written to a path: write a Zarr array there, by to_zarr",
             ));
         }
         let (dtype, shape) = (node.dtype, node.shape());
         let path = absolute(path);
-        let header = written(dtype, &shape);
+        let header = encode_header(dtype, &shape);
         let (start, nbytes) = (header.len() as u64, node.nbytes() as u64);
-        let place = path.clone();
-        let begun = move || begin(&place, &header, nbytes).map_err(|error| refused(&place, error.to_string()));
-        let file = blocking(begun).await?;
+        let destination = path.clone();
+        let create = move || {
+            create_temp_file(&destination, &header, nbytes).map_err(|error| file_error(&destination, error.to_string()))
+        };
+        let file = blocking(create).await?;
         let is_shared = is_shared(self.cluster(), file.path()).await?;
-        let held = Run::new(self.cluster()).held(&in_long_pieces(node)).await?;
-        let place = Place { part: file.path().display().to_string(), start, shape };
-        let here = place.clone();
+        let held = Run::new(self.cluster()).materialize(&rechunk_for_writing(node)).await?;
+        let destination = Place { part: file.path().display().to_string(), start, shape };
+        let here = destination.clone();
         write_blocks(
             self.cluster(),
             held,
             is_shared,
-            |block, spans| write_block::task(block, &place, spans),
+            |block, spans| write_block::task(block, &destination, spans),
             move |block, spans| here.write(&block.0, spans),
         )
         .await?;
-        blocking(move || put_in_place(file.path(), Path::new(&path)).map_err(|error| refused(&path, error.to_string())))
-            .await
+        blocking(move || {
+            put_in_place(file.path(), Path::new(&path)).map_err(|error| file_error(&path, error.to_string()))
+        })
+        .await
     }
 }
 
-/// The array in blocks whose pieces in the file are not too short.
-fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
+/// Rechunks the array if its blocks would cause short writes.
+fn rechunk_for_writing(node: &Arc<Node>) -> Arc<Node> {
     let Some(last) = node.grid.axes.last() else { return Arc::clone(node) };
-    if last.count() == 1 || last.longest() * node.dtype.nbytes() >= PIECE_BYTES_MIN {
+    if last.count() == 1 || last.longest() * node.dtype.nbytes() >= WRITE_BYTES_MIN {
         return Arc::clone(node);
     }
     let shape = node.shape();
@@ -90,11 +93,11 @@ fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
     if let Some(last) = unit.last_mut() {
         *last = 0;
     }
-    in_grid(node, auto_grid_over(&shape, node.dtype, &Grid::regular(&shape, &unit)))
+    rechunk_to(node, auto_grid_aligned(&shape, node.dtype, &Grid::regular(&shape, &unit)))
 }
 
-/// Creates the file beside its place, under a hidden name, with its header and room for `nbytes` of elements.
-fn begin(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
+/// Creates a hidden temporary file next to `path`, with the header and space for `nbytes` of data.
+fn create_temp_file(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     let path = Path::new(path);
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"));
@@ -112,23 +115,23 @@ fn begin(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     Ok(file)
 }
 
-/// The file that is being written.
+/// The destination of the writes: a temporary file and its layout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Place {
-    /// Its hidden path.
+    /// The path of the temporary file.
     part: String,
-    /// The place of the first element.
+    /// The byte offset of the first element.
     start: u64,
     /// The shape of the array.
     shape: Dims,
 }
 
 impl Place {
-    /// Writes the elements of a box.
+    /// Writes one block.
     fn write(&self, chunk: &Chunk, spans: &Spans) -> Result<(), ArrayError> {
         let written =
             OpenOptions::new().write(true).open(&self.part).and_then(|file| self.write_to(&file, chunk, spans));
-        written.map_err(|error| refused(&self.part, error.to_string()))
+        written.map_err(|error| file_error(&self.part, error.to_string()))
     }
 
     fn write_to(&self, file: &File, chunk: &Chunk, spans: &Spans) -> io::Result<()> {
@@ -151,6 +154,6 @@ impl Place {
 }
 
 #[task(crate = starling_runtime, json = false)]
-fn write_block(block: &AnyBlock, place: &Place, spans: &Spans) -> Result<(), ArrayError> {
-    place.write(&block.0, spans)
+fn write_block(block: &AnyBlock, destination: &Place, spans: &Spans) -> Result<(), ArrayError> {
+    destination.write(&block.0, spans)
 }

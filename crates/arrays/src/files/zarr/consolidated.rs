@@ -1,4 +1,4 @@
-//! Enters a new array into the consolidated metadata of the groups above it, if they have any.
+//! Adds a new array to the consolidated metadata of its parent groups, if they have any.
 //!
 //! xarray reads only that copy. If it were stale, xarray would miss a new array, and decode a replaced one with the old
 //! type and scale.
@@ -8,18 +8,20 @@ use serde_json::{Map, Value, json};
 
 use crate::error::ArrayError;
 use crate::formats::zarr::json::{read_for_edit, write_edited};
-use crate::formats::zarr::metadata::{Found, inspect_folder};
+use crate::formats::zarr::metadata::{ZarrNode, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
-/// Arrays that a process writes at the same time must not lose each other's entries.
+/// Serializes updates within a process, so that concurrent writes do not lose each other's entries.
 static EDITING: Mutex<()> = Mutex::new(());
 
 pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError> {
     let _editing = EDITING.lock();
     let mut members = vec![array];
     let folders = array.rmatch_indices('/').map(|(at, _)| &array[..at]);
-    // The user need not have access to the folder above a store.
-    for group in folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == Found::Group(version))) {
+    // The user need not have access to the directory above a store.
+    for group in
+        folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == ZarrNode::Group(version)))
+    {
         update_group(group, &members, version)?;
         members.push(group);
     }

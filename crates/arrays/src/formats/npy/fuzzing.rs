@@ -1,10 +1,10 @@
-//! Files of NumPy with any content.
+//! Fuzz target for the `.npy` reader.
 
 use starling_files::plain::FoundFile;
 use starling_kernels::DType;
 use starling_testing::fuzzing::decoder;
 
-use super::header::written;
+use super::header::encode_header;
 use super::source::NpySource;
 use crate::formats::FileSource;
 use crate::grid::Span;
@@ -15,7 +15,7 @@ decoder!(
     npy_file,
     "arrays",
     [&[][..], &[2, 3], &[4, 0, 5], &[0, 1 << 62, 1 << 62]].into_iter().flat_map(|shape| {
-        [DType::Bool, DType::Int16, DType::Complex64].map(|dtype| [written(dtype, shape), vec![1; 48]].concat())
+        [DType::Bool, DType::Int16, DType::Complex64].map(|dtype| [encode_header(dtype, shape), vec![1; 48]].concat())
     })
 );
 

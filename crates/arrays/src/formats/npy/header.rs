@@ -6,16 +6,16 @@ use starling_kernels::{DType, Dims};
 
 const MAGIC: &[u8; 6] = b"\x93NUMPY";
 
-/// The number of bytes from which [`extent`] finds the header.
-pub(crate) const BEGINNING: usize = 12;
+/// The length of the prefix from which [`header_range`] locates the header.
+pub(crate) const PREFIX_LEN: usize = 12;
 
-/// The largest header that is read. NumPy's own have some 100 bytes.
+/// The maximum header size. NumPy writes about 100 bytes.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 
-/// Elements begin at multiples of this number of bytes.
+/// The alignment of the data in the file, in bytes.
 const ALIGNMENT: usize = 64;
 
-/// The code of each type in NumPy's descriptions, without the order of its bytes.
+/// NumPy's type code for each dtype, without the byte order.
 const CODES: [(DType, &str); 13] = [
     (DType::Bool, "b1"),
     (DType::Int8, "i1"),
@@ -36,19 +36,19 @@ const CODES: [(DType, &str); 13] = [
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) dtype: DType,
-    /// True if the bytes of numbers are in the other order than this machine's.
+    /// True if the byte order is not the native one.
     pub(crate) is_swapped: bool,
-    /// True if the first axis is the fastest.
+    /// True for Fortran order.
     pub(crate) is_fortran: bool,
     pub(crate) shape: Dims,
 }
 
-/// The place of the header's text in a file that begins with `beginning`. The elements follow it.
+/// The byte range of the header in a file that starts with `prefix`. The data follows it.
 ///
 /// # Errors
-/// The reason why this is no such file.
-pub(crate) fn extent(beginning: &[u8; BEGINNING]) -> Result<Range<usize>, String> {
-    let [m0, m1, m2, m3, m4, m5, major, _, a, b, c, d] = *beginning;
+/// If this is not a valid `.npy` file.
+pub(crate) fn header_range(prefix: &[u8; PREFIX_LEN]) -> Result<Range<usize>, String> {
+    let [m0, m1, m2, m3, m4, m5, major, _, a, b, c, d] = *prefix;
     if [m0, m1, m2, m3, m4, m5] != *MAGIC {
         return Err("this is not an .npy file: it does not begin with NumPy's magic string".to_owned());
     }
@@ -69,9 +69,9 @@ impl Header {
     /// # Errors
     /// The reason why the array cannot be read.
     pub(crate) fn parse(text: &[u8]) -> Result<Header, String> {
-        let damaged = || "the header is damaged: copy the file again".to_owned();
-        let text = std::str::from_utf8(text).map_err(|_| damaged())?;
-        let Some(Literal::Dict(entries)) = (Literals { rest: text }).value(0) else { return Err(damaged()) };
+        let corrupt = || "the header is damaged: copy the file again".to_owned();
+        let text = std::str::from_utf8(text).map_err(|_| corrupt())?;
+        let Some(Literal::Dict(entries)) = (LiteralParser { rest: text }).value(0) else { return Err(corrupt()) };
         let is_named = |key: &Literal<'_>, name: &str| matches!(key, Literal::Text(text) if *text == name);
         let entry = |name: &str| entries.iter().find(|(key, _)| is_named(key, name)).map(|(_, value)| value);
         let (descr, is_fortran, shape) = match (entry("descr"), entry("fortran_order"), entry("shape")) {
@@ -81,7 +81,7 @@ impl Header {
             (Some(Literal::List(_)), ..) => {
                 return Err("the array has a structured dtype: save each field in a file of its own".to_owned());
             }
-            _ => return Err(damaged()),
+            _ => return Err(corrupt()),
         };
         let (dtype, is_swapped) = element(descr).ok_or_else(|| {
             let known = CODES.map(|(dtype, _)| dtype.name()).join(", ");
@@ -90,12 +90,12 @@ impl Header {
             )
         })?;
         let lengths = shape.iter().map(|len| if let Literal::Number(len) = len { Some(*len) } else { None });
-        let shape: Dims = lengths.collect::<Option<_>>().ok_or_else(damaged)?;
+        let shape: Dims = lengths.collect::<Option<_>>().ok_or_else(corrupt)?;
         Ok(Header { dtype, is_swapped, is_fortran, shape })
     }
 }
 
-/// The type with this description, and whether its bytes are in the other order than this machine's.
+/// Parses a `descr`: the dtype, and whether its byte order is not the native one.
 fn element(descr: &str) -> Option<(DType, bool)> {
     let (order, code) = descr.split_at_checked(1)?;
     let (dtype, _) = CODES.into_iter().find(|(_, known)| *known == code)?;
@@ -108,14 +108,13 @@ fn element(descr: &str) -> Option<(DType, bool)> {
     Some((dtype, is_swapped && dtype.nbytes() > 1))
 }
 
-/// The code of a type in NumPy's descriptions. In a file the order of the type's bytes stands before the code, or `|`
-/// if the type has only one byte.
+/// NumPy's type code for a dtype. In a file it is preceded by the byte order, or by `|` for one-byte types.
 pub(crate) fn code(dtype: DType) -> &'static str {
     CODES.into_iter().find(|(known, _)| *known == dtype).map_or("", |(_, code)| code)
 }
 
-/// The beginning of a file for elements in this machine's order of bytes, the last axis fastest.
-pub(crate) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
+/// Encodes the header for data in native byte order and C order.
+pub(crate) fn encode_header(dtype: DType, shape: &[usize]) -> Vec<u8> {
     let order = match dtype.nbytes() {
         1 => '|',
         _ if cfg!(target_endian = "little") => '<',
@@ -136,7 +135,7 @@ pub(crate) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
     [&MAGIC[..], &[1, 0], &(len as u16).to_le_bytes(), text.as_bytes()].concat()
 }
 
-/// A value in Python's notation, as far as headers have them.
+/// The subset of Python literals that headers use.
 enum Literal<'a> {
     Text(&'a str),
     Number(usize),
@@ -146,15 +145,15 @@ enum Literal<'a> {
     Dict(Vec<(Literal<'a>, Literal<'a>)>),
 }
 
-/// Reads literals from a string.
-struct Literals<'a> {
+/// A recursive-descent parser for literals.
+struct LiteralParser<'a> {
     rest: &'a str,
 }
 
-/// The largest depth of values within each other.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 8;
 
-impl<'a> Literals<'a> {
+impl<'a> LiteralParser<'a> {
     /// The next literal; `None` if there is none.
     fn value(&mut self, depth: usize) -> Option<Literal<'a>> {
         self.rest = self.rest.trim_start();
@@ -167,13 +166,13 @@ impl<'a> Literals<'a> {
             }
             '(' | '[' => {
                 let close = if first == '(' { ')' } else { ']' };
-                self.list(close, |literals| literals.value(depth + 1)).map(Literal::List)
+                self.list(close, |parser| parser.value(depth + 1)).map(Literal::List)
             }
             '{' => {
-                let entry = |literals: &mut Literals<'a>| {
-                    let key = literals.value(depth + 1)?;
-                    literals.take(':')?;
-                    Some((key, literals.value(depth + 1)?))
+                let entry = |parser: &mut LiteralParser<'a>| {
+                    let key = parser.value(depth + 1)?;
+                    parser.take(':')?;
+                    Some((key, parser.value(depth + 1)?))
                 };
                 self.list('}', entry).map(Literal::Dict)
             }
@@ -191,8 +190,8 @@ impl<'a> Literals<'a> {
         }
     }
 
-    /// The elements up to a closing bracket. The text begins with the opening one.
-    fn list<T>(&mut self, close: char, mut element: impl FnMut(&mut Literals<'a>) -> Option<T>) -> Option<Vec<T>> {
+    /// Parses a bracketed list. The remaining text must start with the opening bracket.
+    fn list<T>(&mut self, close: char, mut element: impl FnMut(&mut LiteralParser<'a>) -> Option<T>) -> Option<Vec<T>> {
         self.rest = &self.rest[1..];
         let mut elements = Vec::new();
         while self.take(close).is_none() {
@@ -205,7 +204,7 @@ impl<'a> Literals<'a> {
         Some(elements)
     }
 
-    /// Passes over a character; `None` if another one follows.
+    /// Consumes a character; `None` if the next one differs.
     fn take(&mut self, wanted: char) -> Option<()> {
         self.rest = self.rest.trim_start().strip_prefix(wanted)?;
         Some(())
@@ -222,15 +221,15 @@ mod tests {
 
     #[test]
     fn a_header_is_written_as_numpy_does() {
-        let bytes = written(DType::Float64, &[3, 4]);
+        let bytes = encode_header(DType::Float64, &[3, 4]);
         let text = "{'descr': '<f8', 'fortran_order': False, 'shape': (3, 4), }";
         assert_eq!(bytes[..10], *b"\x93NUMPY\x01\x00\x76\x00");
         assert_eq!(bytes[10..], *format!("{text:<117}\n").as_bytes());
-        assert!(written(DType::Bool, &[7]).windows(14).any(|part| part == b"'shape': (7,),"));
+        assert!(encode_header(DType::Bool, &[7]).windows(14).any(|part| part == b"'shape': (7,),"));
         for dtype in DType::ALL {
             for shape in [&[][..], &[0], &[3, 1, usize::MAX]] {
-                let bytes = written(dtype, shape);
-                let text = extent(bytes.first_chunk().unwrap()).unwrap();
+                let bytes = encode_header(dtype, shape);
+                let text = header_range(bytes.first_chunk().unwrap()).unwrap();
                 assert_eq!((text.end, text.end % ALIGNMENT), (bytes.len(), 0));
                 let expected = Header { dtype, is_swapped: false, is_fortran: false, shape: shape.into() };
                 assert_eq!(Header::parse(&bytes[text]), Ok(expected));
@@ -245,20 +244,20 @@ mod tests {
         assert_eq!(header.shape.as_slice(), [2, 3]);
         assert!(!parse("{'descr': '>i1', 'fortran_order': False, 'shape': ()}").unwrap().is_swapped);
         let mut second = *b"\x93NUMPY\x02\x00\x00\x01\x00\x00";
-        assert_eq!(extent(&second), Ok(12..268));
+        assert_eq!(header_range(&second), Ok(12..268));
         second[6] = 9;
-        assert!(extent(&second).unwrap_err().contains("version 9"));
+        assert!(header_range(&second).unwrap_err().contains("version 9"));
     }
 
     #[test]
-    fn what_cannot_be_read_says_why() {
+    fn invalid_headers_give_the_reason() {
         let error = |descr: &str| parse(&format!("{{'descr': {descr}, 'fortran_order': False, 'shape': (1,)}}"));
         assert!(error("'<f2'").unwrap_err().contains("elements of type \"<f2\" cannot be read"));
         assert!(error("[('a', '<f8')]").unwrap_err().contains("structured dtype"));
-        for damaged in ["", "{", "{'descr': '<f8'}", "{'descr': '<f8', 'fortran_order': False, 'shape': (-1,)}"] {
-            assert!(parse(damaged).unwrap_err().contains("damaged"), "{damaged}");
+        for corrupt in ["", "{", "{'descr': '<f8'}", "{'descr': '<f8', 'fortran_order': False, 'shape': (-1,)}"] {
+            assert!(parse(corrupt).unwrap_err().contains("damaged"), "{corrupt}");
         }
         assert!(parse(&"(".repeat(100_000)).is_err());
-        assert!(extent(b"PK\x03\x04........").unwrap_err().contains("not an .npy file"));
+        assert!(header_range(b"PK\x03\x04........").unwrap_err().contains("not an .npy file"));
     }
 }

@@ -1,5 +1,5 @@
-//! Checks the arguments of table functions and of `EXECUTE`, which DataFusion folds without the analyzer, and those of
-//! `LIMIT` and `OFFSET`, whose errors it replaces.
+//! Overflow checks for constant arguments. DataFusion folds the arguments of table functions and `EXECUTE` without
+//! running the analyzer, and replaces the errors of `LIMIT` and `OFFSET` arguments with its own.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{self, FunctionArg, FunctionArgExpr, LimitC
 
 use super::with_checked_operators;
 use crate::settings::{SessionSettings, WRAP_INTEGER_OVERFLOW};
-use crate::syntax_tree::{Rewriter, contains, visit};
+use crate::sql::syntax_tree::{Rewriter, contains, visit};
 
 /// Fails if such an argument overflows.
 pub(crate) fn check_constant_arguments(statement: &mut Statement, state: &SessionState) -> Result<()> {

@@ -1,14 +1,15 @@
-//! Gives the key of `USING` and `NATURAL` joins the value of the side that has a row.
+//! Coalesces the key columns of `USING` and `NATURAL` outer joins.
 //!
-//! DataFusion keeps the keys of both sides. It resolves a bare `id` to the first of them, and `*` to the one whose table
-//! sorts first. An outer join may have NULL in either. So the join gets one more column, which is first in both orders:
+//! DataFusion keeps the keys of both sides. It resolves a bare `id` to the first of them, and `*` to the one whose
+//! table sorts first. An outer join may have NULL in either. So the join gets one more column, which is first in both
+//! orders:
 //!
 //! ```text
 //!  a FULL JOIN b USING (id)   ->   "(a, b)".id = coalesce(a.id, b.id),  a.id, a.x,  b.id, b.y
 //! ```
 //!
-//! DataFusion takes columns for one key only if a single `USING` join names them all. A *scaffold* is such a join with
-//! nothing. It exists only while names are resolved.
+//! DataFusion treats columns as one key only if a single `USING` join names them all. A *scaffold* is such a join with
+//! an empty relation. It exists only while names are resolved.
 
 mod bare_keys;
 
@@ -26,15 +27,15 @@ use datafusion::logical_expr::{Expr, Join, JoinConstraint, JoinType, LogicalPlan
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor, TableWithJoins};
 
-use crate::deep;
-use crate::syntax_tree::{Rewriter, visit};
+use crate::recursion;
+use crate::sql::syntax_tree::{Rewriter, visit};
 use bare_keys::{BareKeys, KeyMarker};
 
 /// The aliases that mark a join for [`UsingJoins`], in a `SELECT` without and with `*`.
 const MARK: &str = "\0using";
 const MARK_WILDCARD: &str = "\0using *";
 
-/// Plans a statement, with the right keys if it has such joins.
+/// Plans a statement, and corrects the keys of its `USING` joins.
 pub(super) async fn plan_with_keys(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let mut joins = JoinMarker::default();
     visit(&mut statement, &mut joins)?;
@@ -73,7 +74,7 @@ impl JoinMarker {
 
     fn mark_nested(&mut self, relation: &mut TableFactor, mark: &str) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = relation {
-            deep::step(|| self.mark_joins(table_with_joins, mark));
+            recursion::grow_stack(|| self.mark_joins(table_with_joins, mark));
         }
     }
 }
@@ -89,7 +90,7 @@ impl Rewriter for JoinMarker {
 
 fn has_using(from: &TableWithJoins) -> bool {
     let nests_using = |relation: &TableFactor| match relation {
-        TableFactor::NestedJoin { table_with_joins, .. } => deep::step(|| has_using(table_with_joins)),
+        TableFactor::NestedJoin { table_with_joins, .. } => recursion::grow_stack(|| has_using(table_with_joins)),
         _ => false,
     };
     from.joins.iter().any(|join| is_using(&join.join_operator) || nests_using(&join.relation))
@@ -121,7 +122,7 @@ impl RelationPlanner for UsingJoins {
         let TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } = relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
-        let plan = deep::step(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
+        let plan = recursion::grow_stack(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
         let planned = match (plan, alias.name.value.as_str()) {
             (LogicalPlan::Join(join), mark @ (MARK | MARK_WILDCARD)) => {
                 let keys: Vec<_> = join.on.iter().filter_map(|(left, _)| left.try_as_col().cloned()).collect();
@@ -182,7 +183,7 @@ fn merge_keys(mut join: Join, has_wildcard: bool) -> Result<LogicalPlan> {
         plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?);
     }
     let key_columns = plan.schema().columns().into_iter().filter(is_key).collect();
-    scaffold(plan, key_columns)
+    add_scaffold(plan, key_columns)
 }
 
 fn merged_key(left: &Column, right: &Column, join_type: JoinType) -> Expr {
@@ -199,7 +200,7 @@ fn is_merged(column: &Column) -> bool {
     column.relation.as_ref().is_some_and(|table| table.table().starts_with('('))
 }
 
-fn scaffold(plan: LogicalPlan, keys: Vec<Column>) -> Result<LogicalPlan> {
+fn add_scaffold(plan: LogicalPlan, keys: Vec<Column>) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Join(Join {
         schema: Arc::clone(plan.schema()),
         left: Arc::new(plan),
