@@ -130,7 +130,7 @@ upgrade = Step(
     "upgrade",
     "rolling upgrades from the previous protocol",
     f"{AS_USER} integration-tests/upgrade/check target/debug/node",
-    ("integration-tests/upgrade", "crates/core/src/wire.rs", "crates/layouts", "crates/link", "crates/quorum"),
+    ("integration-tests/upgrade", "crates/core/src/wire.rs", "crates/testing/golden", "crates/link", "crates/quorum"),
 )
 rehearsal = Step(
     "rehearsal",
@@ -148,7 +148,15 @@ installs = Step(
     "installs",
     "installs from an sdist, a wheel and a git URL",
     f"{AS_USER} deploy/wheel/installs",
-    ("deploy/wheel/installs", "Cargo.toml", "crates/page/dist", "python/pyproject.toml", "python/program"),
+    (
+        "deploy/wheel/installs",
+        "Cargo.toml",
+        "crates/page/dist",
+        "crates/pyhost/allocator",
+        "node/Cargo.toml",
+        "python/pyproject.toml",
+        "python/program",
+    ),
 )
 python_again = Step(
     "python-again",

@@ -87,7 +87,7 @@ def test_each_name_is_found_and_none_is_also_refused() -> None:
 
 
 def test_the_manual_lists_what_is_refused() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "libraries.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "dask-differences.md").read_text()
     names = [name.removeprefix("distributed.").removesuffix(".*") for name in REFUSED]
     assert [name for name in (*names, *REFUSED_METHODS, *REFUSED_OF_WORKER) if f"{name}`" not in page] == []
 

@@ -1,4 +1,4 @@
-"""What `distributed` has and Starling lacks on purpose, each with what to use. `docs/libraries.md` lists the same."""
+"""What `distributed` has and Starling lacks on purpose, each with what to use. See `docs/dask-differences.md`."""
 
 from collections.abc import Mapping
 from typing import Final

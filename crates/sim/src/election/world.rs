@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_core::ids::NodeId;
-use starling_quorum::{Pace, Quorum, QuorumConfig};
+use starling_quorum::{Quorum, QuorumConfig, RaftTimeouts};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -32,8 +32,12 @@ pub(crate) struct World {
 }
 
 /// The default pace with less patience for lost nodes, which would take half a minute.
-pub(crate) fn pace() -> Pace {
-    Pace { patience: Duration::from_secs(10), handover: Duration::from_secs(3), ..Pace::default() }
+pub(crate) fn pace() -> RaftTimeouts {
+    RaftTimeouts {
+        replace_voter_after: Duration::from_secs(10),
+        hand_over_after: Duration::from_secs(3),
+        ..RaftTimeouts::default()
+    }
 }
 
 impl World {
@@ -57,7 +61,7 @@ impl World {
         let config = QuorumConfig {
             rank: self.plan.ranks[number],
             voters_max: self.plan.voters_max,
-            pace: pace(),
+            timeouts: pace(),
             log_bytes_max: self.plan.log_bytes_max,
             ..QuorumConfig::new(node.id)
         };
