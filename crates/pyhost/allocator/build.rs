@@ -19,19 +19,30 @@ fn main() -> Result<(), Box<dyn Error>> {
     compile_shared_library(&library)
 }
 
-/// `RUSTFLAGS` do not apply: code with sanitizers or coverage could not be loaded into Python.
 fn compile_shared_library(library: &Path) -> Result<(), Box<dyn Error>> {
     let status = Command::new(var("RUSTC")?)
         .args(["src/lib.rs", "--crate-name=starling_allocator", "--crate-type=cdylib", "--edition=2024"])
         .args(["--cfg=is_shared_library", "--cfg=is_supported"])
         .args(["-Copt-level=2", "-Clto", "-Cpanic=abort", "-Cstrip=symbols", "-Ctarget-feature=-crt-static"])
         .args(var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .args(linker_options(&var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default()))
         .args(["--target", &var("TARGET")?, "-o"])
         .arg(library)
         .status()?;
     if !status.success() {
-        let advice = "when cross-compiling, name the linker in CARGO_TARGET_<TRIPLE>_LINKER, not in RUSTFLAGS";
+        let advice = "when cross-compiling, name the linker in CARGO_TARGET_<TRIPLE>_LINKER";
         return Err(format!("the allocator for NumPy cannot be built; {advice}").into());
     }
     Ok(())
+}
+
+/// The options of `RUSTFLAGS` that select the linker and its target. Others do not apply: code with sanitizers or
+/// coverage could not be loaded into Python.
+fn linker_options(encoded_flags: &str) -> impl Iterator<Item = String> {
+    const PREFIXES: [&str; 5] =
+        ["linker=", "linker-flavor=", "link-arg=--target", "link-arg=--sysroot", "link-arg=-fuse-ld="];
+    let options = encoded_flags.split('\x1f').map(|flag| flag.strip_prefix("-C").unwrap_or(flag));
+    options
+        .filter(|option| PREFIXES.iter().any(|prefix| option.starts_with(prefix)))
+        .map(|option| format!("-C{option}"))
 }
