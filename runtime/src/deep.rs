@@ -1,9 +1,8 @@
-//! Large stacks for code whose depth its users determine: nested values and generated expressions.
+//! Stack overflow protection for recursion whose depth the user controls: nested values and generated expressions.
 //!
-//! An overflowing stack ends the whole process. So a thread that runs tasks gets a stack of up to 256 MiB, of which
-//! only the used pages take memory. The codec and the size estimate check how much of the stack is left while they walk
-//! a value. If it runs out, they start again on a larger stack; a value that is too deep even for that is refused
-//! ([`TooDeep`]).
+//! A stack overflow aborts the process, so task threads get a stack of up to 256 MiB, of which only the touched pages
+//! use memory. The codec and the size estimator check the remaining stack as they recurse. If it runs out, they retry
+//! on a larger stack, and fail with [`TooDeep`] if that is not enough either.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -24,15 +23,14 @@ const TASK_STACK_BYTES: [usize; 3] = [256 << 20, 32 << 20, STACK_BYTES_MIN];
 /// The smallest stack of a thread, in bytes.
 const STACK_BYTES_MIN: usize = 2 << 20;
 
-/// The divisor that gives a stack's largest share of the memory that `ulimit` allows the process, if there are many
-/// such threads. The limit counts whole stacks, used or not.
+/// For a pool of threads, each stack gets at most the `ulimit` on memory divided by this. The limit counts entire
+/// stacks, used or not.
 pub(crate) const PART_IF_MANY: u64 = 32;
 
-/// The divisor, used in the same way, for a thread of which each worker has one.
+/// The same divisor for a thread that exists once per worker.
 pub(crate) const PART_IF_SINGLE: u64 = 4;
 
-/// The size in bytes of the stack on which a value is handled again after the thread's own stack did not suffice.
-/// No thread has a larger one.
+/// The size in bytes of the fallback stack, used when the thread's own stack is too small. No thread has a larger one.
 static DEEP_STACK_BYTES: LazyLock<usize> = LazyLock::new(|| deep_stack_bytes(memory::address_space_left()));
 
 /// The address space in bytes from which a limited process can afford the largest stacks for all its threads.
@@ -73,9 +71,9 @@ fn stack_bytes(limit: Option<u64>, part: u64) -> impl Iterator<Item = usize> {
     TASK_STACK_BYTES.into_iter().filter(move |bytes| *bytes == STACK_BYTES_MIN || *bytes as u64 <= max)
 }
 
-/// Runs `run`, which handles (for instance drops) a value of about `nbytes` bytes, with enough stack for a deeply
-/// nested value. If the address space has no room for another stack, it runs on the current one, which suffices for all
-/// but very deep values.
+/// Calls `run`, which processes (for instance drops) a value of about `nbytes` bytes, with enough stack for deep
+/// nesting. If no address space is left for another stack, the current one is used, which suffices for all but very
+/// deep values.
 pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
     if nbytes <= DROPPED_BYTES {
         return run();
@@ -122,7 +120,7 @@ impl StackFloor {
         StackFloor(stack_position().saturating_sub(left.saturating_sub(RESERVE_BYTES) / share))
     }
 
-    /// True if the stack has grown past the floor. The caller then has to end with an error.
+    /// True if the stack has grown past the floor. The caller must then return an error.
     #[inline(always)]
     pub(crate) fn is_reached(self) -> bool {
         let is_reached = stack_position() < self.0;

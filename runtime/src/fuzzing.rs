@@ -1,4 +1,4 @@
-//! The decoders of secrets and values, under any input. The mesh and the store have their own.
+//! Fuzz targets for the decoders of secrets and values. The mesh and the store have their own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

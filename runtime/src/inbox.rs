@@ -1,10 +1,9 @@
-//! An actor's inbox, which wakes the actor once for many events.
+//! A batching inbox for an actor: one wake-up delivers many events.
 //!
-//! A wake-up across threads costs tens of microseconds, an event a fraction of one. So producers add events to a shared
-//! vector, and only the producer that finds it empty wakes the actor, which then takes all events at once. A producer
-//! that reads from a peer waits while the inbox is full, so that the peer's stream stalls as well. A producer whose
-//! events answer the actor's own requests (a task handed to a thread) does not wait, since the actor bounds their
-//! number.
+//! A cross-thread wake-up costs tens of microseconds, an event a fraction of one. Producers therefore append to a shared
+//! vector, only the producer that finds it empty wakes the actor, and the actor drains all events at once. A producer
+//! that reads from a peer waits while the inbox is full, which applies backpressure to the peer's stream. Replies to the
+//! actor's own requests (such as task completions) never wait, since the actor already bounds their number.
 
 use std::sync::Arc;
 
@@ -65,7 +64,7 @@ impl<T> Inbox<T> {
         self.extend(events);
     }
 
-    /// Takes all events, in order, and leaves the empty vector `empty` in their place, whose memory is reused.
+    /// Drains all events in order, by swapping them with the vector `empty`, whose allocation is reused.
     pub fn take(&self, empty: &mut Vec<T>) {
         debug_assert!(empty.is_empty(), "the vector given in exchange must be empty");
         if let Some(gathered) = self.lock().as_mut() {
@@ -74,7 +73,7 @@ impl<T> Inbox<T> {
         self.shared.taken.notify_waiters();
     }
 
-    /// Drops the waiting events and all later ones. Called when the actor has ended.
+    /// Drops the pending events and all later ones. Called when the actor has stopped.
     pub fn close(&self) {
         let gathered = self.lock().take();
         self.shared.taken.notify_waiters();

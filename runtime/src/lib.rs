@@ -1,5 +1,4 @@
-//! The parts of a node that do input and output: the mesh, the codec, the store, the executor's threads and the flight
-//! recorder.
+//! The I/O layer of a node: networking (the mesh), serialization, the data store, the executor and the flight recorder.
 //!
 //! `starling_core` decides where and when a task runs; this crate carries its decisions out.
 

@@ -1,14 +1,14 @@
-//! Postcard's encoding, for small messages in great numbers.
+//! A faster postcard encoder for small, frequent messages.
 //!
-//! Postcard hands each number over as a slice of a few bytes, and its own writers call `memcpy` for each. The one here
-//! writes the same bytes without that call.
+//! Postcard emits each varint as a slice of a few bytes, and its own writers call `memcpy` for each. This writer
+//! produces the same bytes without that call.
 
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 
-/// The capacity in bytes with which an encoding begins.
+/// The initial buffer capacity in bytes.
 const FIRST_BYTES: usize = 16;
-/// The longest encoding of a number of 64 bits, in bytes.
+/// The maximum length of a 64-bit varint, in bytes.
 const NUMBER_BYTES_MAX: usize = 10;
 
 /// Appends the encoding of `message` to `bytes`. After an error, a part of it may be there.

@@ -1,11 +1,10 @@
-//! A value in numbered parts that other tasks fetch one at a time, for tasks that split their data for many others.
+//! Partitioned task outputs for shuffles: one value with numbered parts that other tasks fetch individually.
 //!
-//! A shuffle from M tasks to N tasks makes M of these values instead of M*N single ones. A task that asks for a part
-//! ([`Call::part`](crate::task::Call::part)) gets values of which only its part was fetched, or whole values if they
-//! are on its own worker.
+//! A shuffle from M tasks to N tasks creates M of these values instead of M*N separate ones. A task that requests a
+//! part ([`Call::part`](crate::task::Call::part)) receives only that part of remote inputs, and local inputs in full.
 //!
-//! Each part has an encoding of its own. So one part can be cut out of an encoded value without knowing its type and
-//! without copying it, and only the requested part of a live value is ever encoded.
+//! Each part is encoded separately. A part can therefore be extracted from an encoded value without knowing its type
+//! and without copying, and only the requested part of a live (deserialized) value is ever encoded.
 //!
 //! ```text
 //! encoding:   mark, number of parts, then for each part that is present: its number, head and buffers
@@ -20,11 +19,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use crate::size;
 use crate::value::{self, Buffer, CodecError, Data, Encoded, Value};
 
-/// The first bytes of each encoding of [`Parts`]. They are long and random enough that no other encoding begins with
-/// them.
+/// The magic bytes that start an encoded [`Parts`]. They are long and random enough not to start any other encoding.
 const MARK: [u8; 16] = *b"\xc8\x1f\x9a\x03starling\xe6\x52\x0d\xb7";
 
-/// A value in parts, some of which may be absent. Cloning shares the parts.
+/// A partitioned value, some of whose parts may be absent. Cloning shares the parts.
 ///
 /// ```
 /// # use starling_runtime::parts::Parts;
@@ -53,8 +51,8 @@ impl Parts {
         Parts::new(parts.into_iter().map(Value::live).collect())
     }
 
-    /// A value of `len` parts, of which only these are present, each with its number. A number that does not exist is
-    /// left out, and of several parts with the same number all but the first.
+    /// A value of `len` parts, of which only the given ones are present. Out-of-range part numbers are ignored, and for
+    /// a duplicate number the first part wins.
     ///
     /// ```
     /// # use starling_runtime::parts::Parts;
@@ -169,7 +167,7 @@ impl<'de> Deserialize<'de> for Parts {
     }
 }
 
-/// The places of the parts among the buffers of an encoded [`Parts`]. With them one part is cut out without the others.
+/// The buffer indices of each part in an encoded [`Parts`], for extracting one part without reading the others.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PartsLayout {
     len: u32,
@@ -201,8 +199,8 @@ impl PartsLayout {
     }
 }
 
-/// The encoding of a value with only one of its parts. A value that is not in parts is encoded whole, so that a task
-/// gets the same from another worker as from its own.
+/// Encodes one part of a partitioned value. Any other value is encoded in full, so that a task sees the same input
+/// whether it is local or remote.
 pub(crate) fn encode_part(value: &Value, number: u32) -> Result<Encoded, CodecError> {
     match value {
         Value::Live(live) => match Arc::clone(live).into_any().downcast::<Parts>() {
@@ -269,7 +267,7 @@ mod tests {
                 let expected = (other == number && other < 4).then(|| Arc::new(chunk(other as u8)));
                 assert_eq!(back.get::<Chunk>(other as usize).unwrap(), expected);
             }
-            // Cutting the same part out again changes nothing, and cutting out another one leaves no part.
+            // Extracting the same part again changes nothing, and extracting another one leaves no part.
             assert_eq!(encode_part(&Value::Encoded(part.clone()), number).unwrap(), part);
             assert!(encode_part(&Value::Encoded(part.clone()), 7).unwrap().decode::<Parts>().unwrap().here.is_empty());
             assert!(part.nbytes() < 100_200, "{}", part.nbytes());

@@ -1,7 +1,7 @@
-//! Measures this process together with those that it has started, such as the processes of Python tasks, and divides
-//! the result among the workers of this process.
+//! CPU and memory metrics of this process and its descendants, such as Python task processes, attributed to the
+//! workers in this process.
 //!
-//! The figures come from `/proc`. Other systems report whole resident sets, in which shared pages count repeatedly.
+//! The metrics come from `/proc`. Other systems report RSS, which counts shared pages once per process.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,22 +17,22 @@ use crate::os::proc::{self, ProcessStat, ProcessStatus};
 use crate::os::{is_portable, usage};
 use crate::store::Store;
 
-/// The shortest time over which the use of the processor is measured. In a shorter one, single ticks would count much.
+/// The minimum interval for measuring CPU use. Over a shorter one, clock tick granularity would dominate.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
-/// The time after which the list of processes is read anew, because the system may have used a number again.
+/// The interval at which the process list is rebuilt, because pids may have been reused.
 const LIST_AGE_MAX: Duration = Duration::from_secs(10);
-/// The largest number of looks at the processes, if one of them ends during each.
+/// The maximum number of scans, if a process exits during each.
 const LOOKS_MAX: usize = 3;
 
-/// The largest number of processes below one that are searched for further ones.
+/// The maximum number of descendants that are traversed.
 const TREE_MAX: usize = 4096;
 
 /// The resources that processes use.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessUse {
-    /// Resident bytes. Memory that the processes share counts once, and copies of files do not count.
+    /// Resident bytes. Shared memory counts once, and file-backed pages do not count.
     pub memory_bytes: u64,
-    /// Processor time in percent of one core.
+    /// CPU use in percent of one core.
     pub cpu_percent: f32,
 }
 
@@ -41,7 +41,7 @@ static METER: LazyLock<Mutex<Meter>> = LazyLock::new(|| Mutex::new(Meter::start(
 /// The nodes for which child processes run tasks.
 static OWNERS: Mutex<BTreeMap<u32, NodeId>> = Mutex::new(BTreeMap::new());
 
-/// Counts a child process and its descendants for this node alone, until it ends.
+/// Attributes a child process and its descendants to this node, until the child exits.
 pub fn attribute(child: u32, node: NodeId) {
     let exists = |process: u32| Pid::from_raw(process as i32).is_some_and(|pid| test_kill_process(pid).is_ok());
     let mut owners = OWNERS.lock();
@@ -49,25 +49,25 @@ pub fn attribute(child: u32, node: NodeId) {
     owners.insert(child, node);
 }
 
-/// Measures one node's part of this process and of those that it has started, directly or not.
+/// Measures one node's share of this process and its descendants.
 ///
-/// The parts of all workers add up to the whole. Each has its outputs, the processes that are [attributed](attribute)
-/// to it, and an equal share of the rest.
+/// The shares of all workers add up to the total. Each consists of the worker's outputs, the processes
+/// [attributed](attribute) to it, and an equal share of the rest.
 #[derive(Debug)]
 pub struct ProcessMeter {
     node: NodeId,
 }
 
 impl ProcessMeter {
-    /// Begins to measure. A node without a worker, and so without a `store`, is given the whole rest.
+    /// Starts measuring. A node without a worker, and so without a `store`, is charged all unattributed use.
     pub fn start(node: NodeId, store: Option<&Arc<Store>>) -> ProcessMeter {
         METER.lock().workers.extend(store.map(|store| (node, Arc::downgrade(store))));
         ProcessMeter { node }
     }
 
-    /// The memory that is in use now, and the CPU time in the last period. A call ends the period for all nodes, if
-    /// that has lasted half a second. The first call, and each one after a pause of 10 seconds, reads a file for each
-    /// process of the machine.
+    /// The current memory use, and the CPU use in the last interval. A call starts a new interval for all nodes once
+    /// the current one is half a second old. The first call, and any call after a gap of 10 seconds, reads one file per
+    /// process on the machine.
     pub fn measure(&mut self) -> ProcessUse {
         METER.lock().measure(self.node)
     }
@@ -93,14 +93,14 @@ struct Meter {
 /// The CPU time of processes since their start.
 #[derive(Debug, Default)]
 struct CpuTimes {
-    /// That of this process and all its descendants.
+    /// The total for this process and all its descendants.
     total: Duration,
-    /// That of each child with its descendants.
+    /// The total for each child and its descendants.
     children: BTreeMap<u32, Duration>,
 }
 
 impl Meter {
-    /// Processes that this one has started before count in the first period with all of their time.
+    /// All earlier CPU time of existing children is charged to the first interval.
     fn start() -> Meter {
         let total = if is_portable() {
             usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
@@ -170,8 +170,8 @@ fn sample_portably(owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
     (Some(CpuTimes { total: all.cpu_time, children }), all.memory_bytes.saturating_sub(owned_bytes))
 }
 
-/// One worker's part of the `nbytes` bytes that several have in common. Their outputs may add up to more, since workers
-/// share copies.
+/// One worker's share of `nbytes` bytes that several workers use together. Their outputs may add up to more, since
+/// workers share replicas.
 fn share_of(nbytes: u64, outputs: u64, all_outputs: u64, workers: u64) -> u64 {
     match nbytes.checked_sub(all_outputs) {
         Some(rest) => outputs + rest / workers,
@@ -183,14 +183,14 @@ fn share_of(nbytes: u64, outputs: u64, all_outputs: u64, workers: u64) -> u64 {
 #[derive(Clone, Debug, Default)]
 struct ProcessList {
     parents: BTreeMap<u32, u32>,
-    /// The time of the last look; `None` before the first one.
+    /// The time of the last scan; `None` before the first.
     read_at: Option<Instant>,
 }
 
 impl ProcessList {
-    /// The CPU times of this process and of those that it has started.
+    /// The CPU times of this process and its descendants.
     fn look(&mut self) -> Option<CpuTimes> {
-        // The time of a process that ends goes to its parent, which is read earlier. So the look is repeated then.
+        // The CPU time of an exiting process moves to its parent, which was already read, so scan again.
         (0..LOOKS_MAX).find_map(|_| {
             let processes = self.with_started()?;
             let (own, descendants) = processes.split_first()?;
@@ -208,21 +208,21 @@ impl ProcessList {
         })
     }
 
-    /// This process, and those that it has started, directly or not. Each comes after its parent.
+    /// This process and its descendants, parents first.
     fn with_started(&mut self) -> Option<Vec<u32>> {
         self.update()?;
         let mut others: Vec<(u32, u32)> = self.parents.iter().map(|(process, parent)| (*process, *parent)).collect();
         let mut found = vec![proc::own_process_id()?];
         let mut at = 0;
         while let Some(&parent) = found.get(at) {
-            // Each entry is taken out, so that this ends whatever the system says.
+            // Removing each entry guarantees termination even if the parent links form a cycle.
             found.extend(others.extract_if(.., |(_, its)| *its == parent).map(|(process, _)| process));
             at += 1;
         }
         Some(found)
     }
 
-    /// Adds new processes and removes those that have ended.
+    /// Adds new processes and removes those that have exited.
     fn update(&mut self) -> Option<()> {
         if self.read_at.is_none_or(|read_at| read_at.elapsed() > LIST_AGE_MAX) {
             self.parents.clear();
@@ -241,8 +241,8 @@ impl ProcessList {
     }
 }
 
-/// The resident bytes of a process and of those that it has started. Pages that they share after a fork count once.
-/// Shared memory counts where outputs are kept, and not here.
+/// The resident bytes of a process and its descendants. Pages shared after a fork count once. Shared memory is
+/// excluded, since the store accounts for it.
 pub fn tree_bytes(process: u32) -> u64 {
     if is_portable() {
         return usage::of_tree(process).map_or(0, |tree| tree.memory_bytes);

@@ -1,12 +1,12 @@
-//! The flight recorder: writes a scheduler's events to a file, without the scheduler waiting for the disk.
+//! The flight recorder: logs a scheduler's events to a file for replay, without blocking the scheduler on disk I/O.
 //!
-//! [`Recorder::record`] encodes an event into memory, and a thread writes the gathered bytes some twenty times a
-//! second. A scheduler that is killed loses the events since the last write. Memory is bounded: if the disk is slower
-//! than the events, the recording ends and says so in its last record, since a recording with a gap could not be
-//! replayed. It ends in the same way at its size limit. The end is logged once and never disturbs the scheduler.
+//! [`Recorder::record`] encodes an event into a buffer, which a thread flushes about twenty times a second. A killed
+//! scheduler loses the events since the last flush. The buffer is bounded: if the disk cannot keep up, the recording
+//! stops and gives the reason in its last record, since a recording with a gap could not be replayed. It stops in the
+//! same way at its size limit. This is logged once and never affects the scheduler.
 //!
-//! The recording of the previous run is kept as `FILE.1`, and the one before that is deleted. So a service that
-//! restarts by itself keeps the recording of the run that failed. Only recordings are ever replaced.
+//! The previous recording is rotated to `FILE.1`, and the one before is deleted, so a service that restarts
+//! automatically keeps the recording of the failed run. A file that is not a recording is never replaced.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -21,17 +21,17 @@ use starling_core::protocol::Input;
 use starling_core::record::{Encoder, Ending, Header, MAGIC};
 use starling_core::scheduler::Event;
 
-/// The time for which events gather before they are written.
+/// The flush interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The number of gathered bytes that are written at once.
+/// The number of buffered bytes that triggers an early flush.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The largest number of unwritten bytes, which one event may exceed. Beyond it the disk is too slow, and the recording
 /// ends.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// The longest time that the end of a recording waits for the disk.
+/// The timeout for the final flush.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Errors of starting a recording. Nothing was changed.
@@ -59,7 +59,7 @@ pub enum RecordError {
     },
 }
 
-/// Takes a scheduler's events. Clones add to the same recording.
+/// A handle for recording a scheduler's events. Clones append to the same recording.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     shared: Arc<RecorderShared>,
@@ -68,7 +68,7 @@ pub struct Recorder {
 #[derive(Debug)]
 struct RecorderShared {
     encoder: Mutex<Encoder>,
-    /// Notified when many bytes have gathered, or when the recording has ended.
+    /// Notified when the buffer should be flushed early, or when the recording has stopped.
     wake: Condvar,
     path: PathBuf,
     backlog_bytes_max: usize,
@@ -81,7 +81,7 @@ impl std::panic::RefUnwindSafe for RecorderShared {}
 #[derive(Debug)]
 pub struct Recording {
     recorder: Recorder,
-    /// Disconnected when the writer has ended. The mutex is never locked: it lets threads share the node that has this.
+    /// Disconnected when the writer thread exits. The mutex is never locked: it only makes this type `Sync`.
     written: Mutex<Receiver<()>>,
 }
 
@@ -178,7 +178,7 @@ impl RecorderShared {
         self.encoder.lock()
     }
 
-    /// Writes the gathered bytes until the recording ends. `_done` is dropped then, which tells [`Recording`] about it.
+    /// Flushes the buffer until the recording stops. Dropping `_done` then notifies [`Recording`].
     fn write(&self, mut out: impl Write, _done: &SyncSender<()>) {
         let mut bytes = Vec::new();
         loop {
@@ -194,7 +194,7 @@ impl RecorderShared {
         }
     }
 
-    /// Moves the gathered bytes to `bytes`, after a pause if there are few. Returns true if no more will follow.
+    /// Moves the buffered bytes to `bytes`, waiting first if there are few. Returns true if no more will follow.
     fn take(&self, bytes: &mut Vec<u8>) -> bool {
         let is_little = |encoder: &mut Encoder| encoder.pending_bytes() < WRITE_BYTES && !encoder.has_ended();
         let mut encoder = self.lock();
@@ -203,7 +203,7 @@ impl RecorderShared {
         encoder.has_ended()
     }
 
-    /// Ends the recording after a failed write, so that no more events gather.
+    /// Stops the recording after a failed write, so that no more events are buffered.
     fn fail(&self) {
         let mut encoder = self.lock();
         let last = encoder.last();
@@ -234,7 +234,7 @@ pub fn check(path: &Path) -> Result<(), RecordError> {
     Ok(())
 }
 
-/// Creates the file, after moving the recording of the previous run out of its way.
+/// Rotates the previous recording, and creates the file.
 fn create(path: &Path) -> Result<File, RecordError> {
     let failed = |source| RecordError::Io { path: path.to_owned(), source };
     let mut options = OpenOptions::new();
@@ -258,7 +258,7 @@ fn create(path: &Path) -> Result<File, RecordError> {
             options.create_new(true);
         }
     }
-    // The names of tasks and the messages of errors are for the owner only.
+    // Task names and error messages may be sensitive, so only the owner can read the file.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let file = options.open(path).map_err(failed)?;
@@ -442,7 +442,7 @@ mod tests {
         assert!(std::fs::metadata(&path).unwrap().len() < 10_100);
     }
 
-    /// A disk that takes nothing until the test lets go.
+    /// A writer that blocks until the test releases it.
     struct Stuck {
         go_on: Receiver<()>,
         written: Arc<Mutex<Vec<u8>>>,

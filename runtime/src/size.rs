@@ -1,8 +1,7 @@
 //! Estimates the size of a value in bytes without encoding it.
 //!
-//! The estimate comes from a serde serializer that only counts. It measures the first `SAMPLE` elements of a sequence
-//! or map and takes the rest to be like them: walking through a partition of ten million records after every task would
-//! take too long.
+//! The estimate comes from a serde serializer that only counts. It samples the first `SAMPLE` elements of a sequence or
+//! map and extrapolates: traversing a partition of ten million records after every task would be too slow.
 //!
 //! A `Serialize` that would have to encode its data to be counted may report its size instead: see [`is_counting`].
 
@@ -35,7 +34,7 @@ pub fn estimate<T: Serialize + ?Sized>(value: &T) -> Result<u64, Refused> {
 thread_local! {
     /// True while this thread runs [`estimate`].
     static IS_COUNTING: Cell<bool> = const { Cell::new(false) };
-    /// The bytes that are on disk of the value that is being counted.
+    /// The bytes of the current value that are already on disk.
     static ASIDE: Cell<u64> = const { Cell::new(0) };
 }
 

@@ -1,6 +1,6 @@
-//! A container with at most one value of each type, made on first use.
+//! A type map: at most one lazily initialized value of each type.
 //!
-//! A client or a node keeps in it the state of the layers that are built on it, whose types it does not know.
+//! Clients and nodes use it to hold the state of higher layers, whose types they do not know.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-/// A value, set once it is made.
+/// A lazily initialized value.
 type ValueSlot = Arc<OnceLock<Arc<dyn Any + Send + Sync>>>;
 
 /// Holds at most one value of each type.
@@ -22,7 +22,7 @@ impl std::panic::RefUnwindSafe for Slots {}
 impl std::panic::UnwindSafe for Slots {}
 
 impl Slots {
-    /// The value of type `T`, made by `make` if there is none. `make` may ask for values of other types.
+    /// The value of type `T`, initialized by `make` on first use. `make` may request values of other types.
     pub fn get_or_init<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         let slot = {
             let mut values = self.values.lock();

@@ -1,10 +1,10 @@
-//! The spans of tasks: periods with a name, of which a collector makes traces.
+//! Distributed tracing: the spans of jobs and tasks, for export to a trace collector.
 //!
-//! A job is a trace. The leader describes the tries of its tasks, and each worker what it does for them. The ids of
-//! spans are hashes of the ids of jobs, tasks and attempts. So the spans of all nodes link up, although no message
-//! carries a trace's id.
+//! Each job is one trace. The leader emits a span per task attempt, and workers emit spans for execution and input
+//! fetches. Span ids are hashes of job ids, task ids and attempts, so spans from all nodes link up without propagating
+//! a trace context.
 //!
-//! Whoever exports the spans reads them from a queue. While the queue is full, further spans are lost.
+//! The exporter reads spans from a bounded queue. While the queue is full, new spans are dropped.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ pub const SPANS_WAITING_MAX: usize = 64 * 1024;
 /// The queue for the nodes of this process.
 static OF_PROCESS: RwLock<Option<Spans>> = RwLock::new(None);
 
-/// The subject of a span, from which its ids follow.
+/// What a span describes. Its trace id and span id are derived from this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// A job, which is the root of its trace.
     Job(JobId),
-    /// One try of a task, from its submission to its end.
+    /// One attempt of a task, from submission to completion.
     Try(TaskId, Attempt),
     /// The run of the task's function on a worker.
     Run(TaskId, Attempt),
-    /// The fetch of an input, the last id here, for this try of a task.
+    /// The fetch of an input (the last field) for this attempt of a task.
     Fetch(TaskId, Attempt, TaskId),
 }
 
@@ -78,7 +78,7 @@ fn hash<const N: usize>(numbers: &[u32]) -> [u8; N] {
     std::array::from_fn(|at| hash[at])
 }
 
-/// A value that describes a span.
+/// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
     /// A string.
@@ -87,20 +87,20 @@ pub enum Fact {
     Number(u64),
 }
 
-/// A period that has ended. Times are in microseconds since 1970.
+/// A finished span. Times are in microseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The subject.
     pub subject: Subject,
-    /// The name for people, such as that of a function.
+    /// The display name, such as a function name.
     pub name: Cow<'static, str>,
-    /// The begin.
+    /// The start time.
     pub begin_us: u64,
-    /// The end.
+    /// The end time.
     pub end_us: u64,
-    /// Values with their names.
+    /// The span's attributes.
     pub facts: Vec<(&'static str, Fact)>,
-    /// Moments within the period, with their names.
+    /// The span's events: names and timestamps.
     pub moments: Vec<(&'static str, u64)>,
     /// The reason for a failure; `None` if there was none.
     pub failure: Option<String>,
@@ -125,7 +125,7 @@ impl UnixClock {
     }
 }
 
-/// Takes spans, and never waits.
+/// The sending side of the span queue. It never blocks.
 #[derive(Clone, Debug)]
 pub struct Spans {
     queue: mpsc::Sender<Span>,
@@ -144,7 +144,7 @@ impl Spans {
         (Spans { queue, lost: Arc::clone(&lost) }, WaitingSpans { spans, lost })
     }
 
-    /// Has the nodes that start in this process from now on describe their tasks here; `None` ends that.
+    /// Sets the queue for nodes that start in this process from now on. `None` disables tracing for them.
     pub fn install(spans: Option<Spans>) {
         *OF_PROCESS.write() = spans;
     }
@@ -162,7 +162,7 @@ impl Spans {
     }
 }
 
-/// The spans that wait to be exported.
+/// The receiving side of the span queue.
 #[derive(Debug)]
 pub struct WaitingSpans {
     spans: mpsc::Receiver<Span>,

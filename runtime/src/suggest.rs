@@ -2,14 +2,14 @@
 
 use strsim::levenshtein;
 
-/// The known name that is most like `name`, if it is near enough to have been meant. Ignores the case of letters.
+/// The known name closest to `name`, if it is close enough to be a likely typo. Case-insensitive.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let distances = known.into_iter().map(|known| (distance(name, known), known));
     let (distance, nearest) = distances.min_by_key(|(distance, _)| *distance)?;
     is_near(distance, name, nearest).then_some(nearest)
 }
 
-/// The number of letters by which `name` differs from `known`, if it is near enough to have been meant.
+/// The edit distance between `name` and `known`, if it is small enough for a likely typo.
 pub(crate) fn distance_if_near(name: &str, known: &str) -> Option<usize> {
     Some(distance(name, known)).filter(|&distance| is_near(distance, name, known))
 }
@@ -18,7 +18,7 @@ fn distance(name: &str, known: &str) -> usize {
     levenshtein(&name.to_lowercase(), &known.to_lowercase())
 }
 
-/// Two names are near if at most half of their letters differ. Two letters that changed places count as two.
+/// Two names are close if at most half of their characters differ. A transposition counts as two edits.
 fn is_near(distance: usize, name: &str, known: &str) -> bool {
     distance * 2 <= name.chars().count().max(known.chars().count())
 }

@@ -1,4 +1,4 @@
-//! The time since 1970. Earlier times count as zero.
+//! Unix timestamps. Times before the epoch saturate to zero.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! Files that appear under their names only when they are complete and on the disk, so that neither a crash nor a power
-//! cut leaves an empty or a short file.
+//! Atomic, durable file writes: write a temporary file, fsync it, and rename it. Neither a crash nor a power failure
+//! leaves an empty or truncated file.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -33,7 +33,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     new.put_in_place()
 }
 
-/// A file that is being written beside its place under a hidden name. It is removed if it is dropped before
+/// A hidden temporary file in the directory of its destination. It is removed if it is dropped before
 /// [`NewFile::put_in_place`].
 #[derive(Debug)]
 pub struct NewFile {
@@ -68,7 +68,7 @@ impl NewFile {
         &self.file
     }
 
-    /// Moves the file to its place, where it replaces an existing file.
+    /// Atomically renames the file to its destination, replacing any existing file.
     ///
     /// # Errors
     /// Those of [`put_in_place`].
@@ -88,18 +88,17 @@ impl Drop for NewFile {
     }
 }
 
-/// Moves the complete file `part` to `path` in the same directory, where it replaces an existing file. Its data is on
-/// the disk before that.
+/// Fsyncs the file `part` and renames it to `path` in the same directory, replacing any existing file.
 ///
 /// # Errors
-/// If the file is not in its place, or may be missing there after a crash.
+/// If the rename failed, or may not survive a crash.
 pub fn put_in_place(part: &Path, path: &Path) -> io::Result<()> {
     File::open(part)?.sync_all()?;
     fs::rename(part, path)?;
     sync_directory(path.parent().unwrap_or(Path::new("/")))
 }
 
-/// Writes the entries of a directory to the disk.
+/// Fsyncs a directory.
 ///
 /// # Errors
 /// If the system reports one. Where directories cannot be synced there is no error.

@@ -1,5 +1,5 @@
-//! The executor's threads: the order of tasks, their slots, and cancelled and abandoned tasks. Tasks stop at gates,
-//! which the tests open, so that nothing here depends on how fast the machine is.
+//! The executor's task order, slots, cancellation and abandonment. Tasks block at gates that the tests open, so that
+//! nothing depends on the machine's speed.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -40,7 +40,7 @@ fn open(number: u64) {
     gate(number).send_replace(true);
 }
 
-/// Waits in the way in which a task should wait for others.
+/// Blocks at the gate with `block_on`, which releases the slot.
 fn wait_at(number: u64) {
     let mut opened = gate(number).subscribe();
     block_on(async move { opened.wait_for(|is_open| *is_open).await.map(|_| ()).unwrap() });
@@ -154,7 +154,7 @@ fn thread_name() -> String {
     std::thread::current().name().unwrap().to_owned()
 }
 
-/// Takes tasks before their turn, and begins none of them.
+/// Accepts pipelined tasks, but never starts them.
 #[derive(Default)]
 struct IdleProcess(Mutex<Vec<(TaskId, Attempt)>>);
 
@@ -169,7 +169,7 @@ impl TakesAhead for IdleProcess {
     }
 }
 
-/// Passes the next task on, and then keeps its slot until the gate is open.
+/// Forwards the next task, and then keeps its slot until the gate is open.
 #[task(crate = starling_runtime)]
 fn passes_on(gate: u64) -> u64 {
     let process: Arc<dyn TakesAhead> = Arc::new(IdleProcess::default());
@@ -428,7 +428,7 @@ fn a_cancelled_task_that_waits_ends_at_once() {
         threads.expect(&["resumed 0#1", &format!("executed 0#1: {}", FailureCause::Cancelled)]);
         threads.run(1, number::task(1_u64));
         threads.expect(&["executed 1#1: stored"]);
-        // An abandoned task that waits ends as well, and nobody hears of it.
+        // A blocked task that is abandoned exits too, without an event.
         threads.run(2, waits::task(never));
         threads.expect(&["suspended 2#1"]);
         assert!(threads.executor.abandon(task(2), Attempt(1)));
@@ -489,7 +489,7 @@ fn what_has_not_begun_is_taken_back_or_abandoned_and_never_runs() {
     threads.expect_silence();
 }
 
-/// A thread whose task has passed the next one on, and keeps its slot until the returned gate is open.
+/// A thread whose task has forwarded the next one, and keeps its slot until the returned gate is open.
 fn with_a_task_passed_on() -> (Threads, u64) {
     let (threads, gate) = (Threads::start(1), new_gate());
     threads.run(0, passes_on::task(gate));

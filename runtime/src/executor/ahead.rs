@@ -1,8 +1,8 @@
-//! Tasks that a thread passes on before their turn, to a process that runs them for it.
+//! Task pipelining: an executor thread forwards queued tasks to its helper process before the current task finishes.
 //!
-//! Such a task stays with its thread, which comes to it next, and then finds it begun or ended. Until the process has
-//! begun it, it can be taken back. Then it waits in the queue again, like any other. That happens when another thread
-//! has nothing to do, when the thread's current task waits or is given up, and when the worker wants the task back.
+//! A forwarded task stays assigned to that thread, which runs it next and finds it already started or finished. Until
+//! the process starts the task, it can be recalled to the queue. That happens when another thread is idle, when the
+//! thread's current task blocks or is abandoned, and when the worker revokes the task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use super::run::args_of;
 use super::{ExecutorShared, ExecutorState, ThreadState, own_thread};
 use crate::task::{TaskArgs, TaskDef, Tasks};
 
-/// Takes tasks before their turn, and runs them one after the other.
+/// A process that accepts pipelined tasks and runs them in order.
 pub trait TakesAhead: Send + Sync {
-    /// Takes a task with these arguments. Returns false if it cannot.
+    /// Accepts a task with these arguments. Returns false if it cannot.
     fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool;
 
-    /// Gives up all tasks that have not begun, and returns them in their order. The executor is locked meanwhile, so
-    /// this must not call it, and must not wait.
+    /// Releases all tasks that have not started, and returns them in order. Called under the executor's lock, so it
+    /// must not block or call the executor.
     fn give_back(&self) -> Vec<(TaskId, Attempt)>;
 }
 
-/// The tasks that a thread has passed on, in the order in which it comes to them.
+/// The tasks that a thread has forwarded, in execution order.
 #[derive(Default)]
 pub(super) struct PassedOn {
     tasks: VecDeque<PassedTask>,
@@ -34,16 +34,16 @@ pub(super) struct PassedOn {
 
 struct PassedTask {
     execution: Execution,
-    /// True if it was cancelled or ran out of time after it had begun.
+    /// True if the task was cancelled or timed out after it had started.
     is_cancelled: bool,
 }
 
-/// Passes the next queued task on to `taker`, if it calls the function `def` and no other thread is free for it. Only
-/// for the thread of a task. Returns false if no task was passed on.
+/// Forwards the next queued task to `taker`, if it calls the function `def` and no other thread is free to run it.
+/// Must be called on a task's thread. Returns false if no task was forwarded.
 pub fn pass_on(def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> bool {
     let Some((shared, number)) = own_thread() else { return false };
     let Some(next) = shared.reserve(number, def, taker) else { return false };
-    // Reading the arguments takes time, and the executor is not locked meanwhile.
+    // Reading the arguments is slow, so it happens outside the executor's lock.
     let is_taken = args_of(&next, &shared.store).is_ok_and(|mut args| taker.take(next.task, next.attempt, &mut args));
     if !is_taken {
         shared.put_back(number, next.task, next.attempt);
@@ -51,7 +51,7 @@ pub fn pass_on(def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> bool {
     is_taken
 }
 
-/// Puts the tasks that this thread has passed on, and that have not begun, back into the queue.
+/// Requeues the tasks that this thread has forwarded and that have not started.
 pub fn take_all_back() {
     if let Some((shared, number)) = own_thread() {
         let mut state = shared.state.lock();
@@ -61,7 +61,7 @@ pub fn take_all_back() {
 }
 
 impl ExecutorShared {
-    /// Takes the next task out of the queue, for this thread to pass it on.
+    /// Dequeues the next task so that this thread can forward it.
     fn reserve(&self, number: usize, def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> Option<Execution> {
         let mut state = self.state.lock();
         let is_own = |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
@@ -82,7 +82,7 @@ impl ExecutorShared {
         Some(execution)
     }
 
-    /// Returns a task to the queue that was not taken.
+    /// Requeues a task that the process did not accept.
     fn put_back(self: &Arc<Self>, number: usize, task: TaskId, attempt: Attempt) {
         let mut state = self.state.lock();
         state.return_to_queue(number, &[(task, attempt)]);
@@ -98,13 +98,13 @@ impl ExecutorState {
         &mut self.passed_on[number]
     }
 
-    /// The next task that this thread has passed on, and whether it was cancelled meanwhile.
+    /// The next task that this thread has forwarded, and whether it has been cancelled since.
     pub(super) fn next_passed_on(&mut self, number: usize) -> Option<(Execution, bool)> {
         let next = self.passed_on.get_mut(number)?.tasks.pop_front()?;
         Some((next.execution, next.is_cancelled))
     }
 
-    /// Puts the tasks that a thread has passed on, and that have not begun, back to the front of the queue.
+    /// Moves a thread's forwarded tasks that have not started to the front of the queue.
     pub(super) fn take_back_from(&mut self, number: usize) {
         let Some(passed_on) = self.passed_on.get(number).filter(|passed_on| !passed_on.tasks.is_empty()) else {
             return;
@@ -120,15 +120,14 @@ impl ExecutorState {
         }
     }
 
-    /// Puts this task back into the queue, with those that were passed on together with it, if it was passed on and
-    /// has not begun.
+    /// If this task was forwarded and has not started, requeues it along with the thread's other forwarded tasks.
     pub(super) fn take_back_with(&mut self, task: TaskId, attempt: Attempt) {
         if let Some((number, _)) = self.find_passed_on(task, attempt) {
             self.take_back_from(number);
         }
     }
 
-    /// Notes that a task was cancelled that has begun before its thread has come to it.
+    /// Marks a forwarded task as cancelled. The process has started it, but its thread has not reached it yet.
     pub(super) fn cancel_passed_on(&mut self, task: TaskId, attempt: Attempt) {
         if let Some((number, at)) = self.find_passed_on(task, attempt) {
             self.passed_on[number].tasks[at].is_cancelled = true;
@@ -145,7 +144,7 @@ impl ExecutorState {
     fn return_to_queue(&mut self, number: usize, tasks: &[(TaskId, Attempt)]) {
         let Some(passed_on) = self.passed_on.get_mut(number) else { return };
         for &(task, attempt) in tasks.iter().rev() {
-            // The thread may have come to the task in this moment. Then it finds out that the task has not begun.
+            // The thread may have just reached the task, in which case it discovers that the task has not started.
             let at = passed_on.tasks.iter().rposition(|passed| passed.is(task, attempt));
             if let Some(passed) = at.and_then(|at| passed_on.tasks.remove(at)) {
                 self.queue.push_front(passed.execution);

@@ -1,5 +1,5 @@
-//! Claims on executions: the first claim decides what becomes of the output, and the thread learns from it that its
-//! task was cancelled.
+//! Task cancellation. Completion, cancellation and abandonment race to claim an execution, and the winner decides
+//! whether the output is stored.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -12,27 +12,26 @@ use parking_lot::{Mutex, MutexGuard};
 use super::THREAD_CONTEXT;
 use super::command::CommandGroup;
 
-/// The claim on an execution. The first to change its state decides. The lock of the executor's state orders everything
-/// else.
+/// The atomic state of one execution. The first transition wins; the executor's lock orders everything else.
 #[derive(Default)]
 pub(super) struct ExecutionClaim {
     state: AtomicU8,
     /// The waker of the thread, while it waits for a future.
     waiting: AtomicWaker,
-    /// The commands that the task has started, and that end with it.
+    /// The subprocesses that the task has started, which are killed with it.
     commands: Mutex<Vec<Arc<CommandGroup>>>,
 }
 
 // Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
 impl std::panic::RefUnwindSafe for ExecutionClaim {}
 
-/// The fate of an output that a thread has computed.
+/// What happens to a computed output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExecutionEnd {
     Wanted,
-    /// The output is dropped, and the end of the task is reported.
+    /// The output is dropped, and the cancellation is reported.
     Cancelled,
-    /// The output is dropped, and nobody waits for the end of the task.
+    /// The output is dropped, and nothing is reported.
     Abandoned,
 }
 
@@ -52,7 +51,7 @@ impl ExecutionClaim {
         self.state.load(Ordering::Relaxed) >= ExecutionClaim::CANCELLED
     }
 
-    /// Ends the execution, on its own thread. Until this returns, the execution can still be cancelled or abandoned.
+    /// Completes the execution, on its own thread. Until this returns, it can still be cancelled or abandoned.
     pub(super) fn end(&self) -> ExecutionEnd {
         if self.change(ExecutionClaim::RUNNING, ExecutionClaim::ENDED) {
             ExecutionEnd::Wanted
@@ -63,7 +62,7 @@ impl ExecutionClaim {
         }
     }
 
-    /// Tells the thread to stop. Returns true if its output will be dropped because of that.
+    /// Signals the thread to stop. Returns true if this causes its output to be dropped.
     pub(super) fn cancel(&self) -> bool {
         let is_first = self.change(ExecutionClaim::RUNNING, ExecutionClaim::CANCELLED);
         self.waiting.wake();
@@ -71,7 +70,7 @@ impl ExecutionClaim {
         is_first
     }
 
-    /// Tells the thread to stop, and that nobody waits for it. Returns false if the execution has ended.
+    /// Signals the thread to stop without reporting a result. Returns false if the execution has already finished.
     pub(super) fn abandon(&self) -> bool {
         let is_first = self.change(ExecutionClaim::RUNNING, ExecutionClaim::ABANDONED)
             || self.change(ExecutionClaim::CANCELLED, ExecutionClaim::ABANDONED);
@@ -89,7 +88,7 @@ impl ExecutionClaim {
         self.commands().iter().for_each(|command| command.kill());
     }
 
-    /// Prepares the claim for the thread's next execution. A new one takes its place if somebody still holds it.
+    /// Resets the claim for the thread's next execution, or allocates a new one if it is still shared.
     pub(super) fn renew(self: &mut Arc<Self>) {
         match Arc::get_mut(self) {
             Some(claim) => {
@@ -101,19 +100,18 @@ impl ExecutionClaim {
     }
 }
 
-/// Tells a task if its result is still wanted. It is not after the task was cancelled or has run out of time, or when
-/// nobody is left to wait for it.
+/// A task's cancellation token. It is set when the task is cancelled, times out, or has no one left waiting for it.
 ///
-/// A thread cannot be stopped from outside: a task that computes for long should check this now and then, and return
-/// early. Its result is dropped then. A check costs as much as reading a number. Waiting, in `async` tasks and for
-/// other tasks, ends by itself.
+/// Cancellation is cooperative, because a thread cannot be killed: a long computation should check the token
+/// periodically and return early. Its result is then dropped. A check costs one atomic load. Waits in `async` tasks
+/// and waits for other tasks are interrupted automatically.
 ///
 /// Clones belong to the same task, also on threads that the task has started.
 #[derive(Clone, Default)]
 pub struct Cancellation(Option<Arc<ExecutionClaim>>);
 
 impl Cancellation {
-    /// The cancellation of the task that runs on this thread. Outside of a task it never comes.
+    /// The token of the task running on this thread. Outside a task, it is never set.
     pub fn current() -> Cancellation {
         Cancellation(
             THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().and_then(|thread| thread.claim.borrow().clone())),
@@ -125,25 +123,25 @@ impl Cancellation {
         self.0.as_ref().is_some_and(|claim| claim.is_stopped())
     }
 
-    /// Ends the task at once if it should stop: its stack is unwound as in a panic, but nothing is printed. For loops
-    /// that have no way to return early.
+    /// If the task is cancelled, unwinds its stack like a panic, but prints nothing. For loops that cannot return
+    /// early.
     pub fn stop_if_cancelled(&self) {
         if self.is_cancelled() && may_stop() {
             unwind();
         }
     }
 
-    /// Has a command end with the task.
+    /// Registers a subprocess to be killed with the task.
     pub(super) fn adopt(&self, command: &Arc<CommandGroup>) {
         let Some(claim) = &self.0 else { return };
         claim.commands().push(Arc::clone(command));
-        // Whoever has stopped the task before did not know this command.
+        // An earlier cancellation could not have killed this subprocess.
         if claim.is_stopped() {
             command.kill();
         }
     }
 
-    /// Forgets a command that has ended.
+    /// Unregisters a subprocess that has exited.
     pub(super) fn release(&self, command: &Arc<CommandGroup>) {
         if let Some(claim) = &self.0 {
             claim.commands().retain(|other| !Arc::ptr_eq(other, command));
@@ -189,15 +187,15 @@ pub fn is_cancelled() -> bool {
     Cancellation::current().is_cancelled()
 }
 
-/// Ends the task that runs on this thread if it should stop: see [`Cancellation::stop_if_cancelled`].
+/// Unwinds the task running on this thread if it is cancelled: see [`Cancellation::stop_if_cancelled`].
 pub fn stop_if_cancelled() {
     Cancellation::current().stop_if_cancelled();
 }
 
-/// The panic payload with which a task is unwound that was told to stop.
+/// The panic payload that unwinds a cancelled task.
 pub(super) struct StopPayload;
 
-/// True if a task can be unwound. It cannot while it is being unwound already: a second panic would end the process.
+/// True unless the task is already unwinding, when a second panic would abort the process.
 pub(super) fn may_stop() -> bool {
     cfg!(panic = "unwind") && !std::thread::panicking()
 }

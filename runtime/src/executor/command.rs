@@ -1,8 +1,7 @@
-//! Commands that end with the task that has started them.
+//! Subprocesses that are killed when their task is cancelled.
 //!
-//! A thread cannot be stopped from outside, but a process can. So a task that waits for a command ends as soon as it is
-//! cancelled, and leaves no process behind. Each command has a process group of its own, to which the processes belong
-//! that it starts itself.
+//! A thread cannot be killed, but a process can. A task that waits for a subprocess therefore stops as soon as it is
+//! cancelled, and leaves no orphans. Each command runs in its own process group, which includes its descendants.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
@@ -17,8 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use super::claim::Cancellation;
 
-/// The process group of a command, by its first process. `None` once that was waited for: from then on the system may
-/// give its number to others.
+/// A command's process group, identified by its leader. `None` once the leader is reaped, since the pid may be reused.
 #[derive(Debug)]
 pub(super) struct CommandGroup(Mutex<Option<Pid>>);
 
@@ -34,17 +32,16 @@ impl CommandGroup {
     pub(super) fn kill(&self) {
         let first = self.lock();
         if let Some(first) = *first {
-            // An error means that all of them have just ended.
+            // An error means that the whole group has just exited.
             let _ = kill_process_group(first, Signal::KILL);
         }
     }
 }
 
-/// A running command, which ends when its task is cancelled, has run out of time or has ended.
+/// A running subprocess that is killed when its task is cancelled, times out or finishes.
 ///
-/// The processes that it has started end with it, unless they have left its process group, as daemons do. If the node
-/// is killed, all of them go on. Started on another thread than the task's own, a command ends only when this value is
-/// dropped.
+/// Its descendants are killed too, unless they have left its process group, as daemons do. If the node is killed, they
+/// all keep running. A subprocess spawned outside the task's own thread is killed only when this value is dropped.
 #[derive(Debug)]
 pub struct TaskChild {
     child: Child,
@@ -53,8 +50,7 @@ pub struct TaskChild {
 }
 
 impl TaskChild {
-    /// Starts a command. Like [`Command::spawn`], it leaves the command the task's own input and output, unless the
-    /// command says otherwise.
+    /// Spawns a command. As with [`Command::spawn`], it inherits stdin, stdout and stderr by default.
     pub fn spawn(command: &mut Command) -> io::Result<TaskChild> {
         let child = command.process_group(0).spawn()?;
         let group = Arc::new(CommandGroup(Mutex::new(Some(Pid::from_child(&child)))));
@@ -63,28 +59,28 @@ impl TaskChild {
         Ok(TaskChild { child, group, task })
     }
 
-    /// The number of the command's process.
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Takes the writing end of the command's input, if that is a pipe.
+    /// Takes the command's stdin, if it is piped.
     pub fn take_stdin(&mut self) -> Option<ChildStdin> {
         self.child.stdin.take()
     }
 
-    /// Takes the reading end of the command's output, if that is a pipe.
+    /// Takes the command's stdout, if it is piped.
     pub fn take_stdout(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Takes the reading end of the command's error output, if that is a pipe.
+    /// Takes the command's stderr, if it is piped.
     pub fn take_stderr(&mut self) -> Option<ChildStderr> {
         self.child.stderr.take()
     }
 
-    /// Closes the command's input, and waits until the command has ended. If the task is cancelled meanwhile, this does
-    /// not return: the task's stack is unwound, as in [`block_on`](super::block_on).
+    /// Closes stdin and waits for the command to exit. If the task is cancelled meanwhile, this does not return: the
+    /// task's stack is unwound, as in [`block_on`](super::block_on).
     pub fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.wait_for_end();
         self.task.stop_if_cancelled();
@@ -95,7 +91,7 @@ impl TaskChild {
     pub fn wait_with_output(mut self) -> io::Result<Output> {
         drop(self.take_stdin());
         let (stdout, stderr) = (self.take_stdout(), self.take_stderr());
-        // A command that has filled one pipe writes nothing into the other one. So both are read at the same time.
+        // Read both pipes concurrently: a command that has filled one of them blocks.
         let (stdout, stderr) = thread::scope(|scope| {
             let errors = thread::Builder::new().spawn_scoped(scope, || read_to_end(stderr))?;
             let stdout = read_to_end(stdout);
@@ -112,7 +108,7 @@ impl TaskChild {
         drop(self.take_stdin());
         let first = *self.group.lock();
         if let Some(first) = first {
-            // This leaves the process its number, so that the group can be killed meanwhile. An error comes again below.
+            // Do not reap the process yet, so that its pid stays valid for killing the group. Errors recur below.
             let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             let _ = retry_on_intr(|| waitid(WaitId::Pid(first), ended));
         }
@@ -140,8 +136,8 @@ fn read_to_end(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Runs a command without input to its end, and returns its output. Unlike that of [`Command::output`], the command ends
-/// when its task is cancelled: see [`TaskChild`], which also runs commands with input.
+/// Runs a command without stdin to completion, and returns its output. Unlike with [`Command::output`], the command is
+/// killed when its task is cancelled. To supply input, use [`TaskChild`].
 ///
 /// ```
 /// # use std::process::Command;

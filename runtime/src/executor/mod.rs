@@ -1,25 +1,22 @@
-//! The threads on which tasks run.
+//! The thread pool that runs tasks.
 //!
-//! User code runs here and nowhere else, under `catch_unwind`: a panic fails the task, not the node. The executor
-//! decides nothing: the worker machine hands it only as many tasks as its threads will soon be free for, which bounds
-//! its queue.
+//! User code runs only here, under `catch_unwind`: a panic fails the task, not the node. The executor makes no
+//! scheduling decisions. The worker state machine submits only as many tasks as can start soon, which bounds the queue.
 //!
-//! **Slots and threads.** As many tasks run at once as there are slots. A task that waits inside ([`block_on`]) gives
-//! its slot up meanwhile, and a task that was given up for its time limit ([`Executor::abandon`]) has none. Both keep
-//! their thread, since a thread cannot be stopped from outside, and the executor starts others. There are at most
-//! [`EXTRA_THREADS_MAX`] of these extra threads: beyond that, a task that waits keeps its slot, and an abandoned one is
-//! replaced only when another thread has ended. Threads that are not needed end after they have been idle for a while.
+//! **Slots and threads.** The number of slots limits how many tasks run concurrently. A task that blocks in
+//! [`block_on`] releases its slot, like Dask's `secede`, and so does a task that timed out ([`Executor::abandon`]).
+//! Both keep their thread, which cannot be killed, so the executor spawns replacements, up to [`EXTRA_THREADS_MAX`].
+//! Beyond that, a blocked task keeps its slot, and an abandoned thread is replaced only when another thread exits.
+//! Surplus threads exit after an idle timeout.
 //!
-//! **Cancelled and abandoned tasks.** Their outputs are dropped. A thread claims its execution before it stores
-//! anything, [`Executor::cancel`] and `abandon` claim it too, and the first claim counts. The thread can see that its
-//! task was cancelled ([`Cancellation`]), and a task that waits is unwound. A cancelled task keeps its slot until it
-//! has ended.
+//! **Cancelled and abandoned tasks.** Their outputs are dropped. A thread claims its execution before storing the
+//! output, [`Executor::cancel`] and `abandon` claim it too, and the first claim wins. A running task can poll its
+//! [`Cancellation`], and a blocked task is unwound. A cancelled task keeps its slot until it returns.
 //!
-//! **Passed on.** A thread whose task runs in another process may pass the next tasks on to it ([`pass_on`]).
+//! **Pipelining.** A thread whose task runs in another process may forward the next tasks to it ([`pass_on`]).
 //!
-//! **Hand-off.** Waking a thread costs more than a small task. A thread that has run a task reports it by `done`, which
-//! may hand out the next one. While tasks follow each other closely, it then watches the queue for some microseconds
-//! before it parks.
+//! **Spinning.** Waking a thread costs more than a small task. A thread reports each finished task through `done`,
+//! which may submit the next one. While tasks arrive in quick succession, it spins for some microseconds before parking.
 
 mod ahead;
 mod claim;
@@ -55,10 +52,10 @@ use crate::store::Store;
 /// The largest number of threads beyond the slots, for tasks that wait or were abandoned.
 pub const EXTRA_THREADS_MAX: usize = 1024;
 
-/// The time for which a thread that has run a task looks for the next one before it parks.
+/// How long a thread spins for its next task before it parks.
 const SPIN: Duration = Duration::from_micros(20);
 
-/// The time after which an idle extra thread ends.
+/// The idle timeout of an extra thread.
 const EXTRA_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The identity of a running task, and the extension that its executor was given.
@@ -68,7 +65,7 @@ pub struct TaskContext {
     pub task: TaskId,
     /// The attempt that is running.
     pub attempt: Attempt,
-    /// The user's priority of the task. Tasks that it submits go before others of the same priority.
+    /// The user's priority of the task. Tasks that it submits run before other tasks of the same priority.
     pub user_priority: i32,
     /// The extension that [`Executor::start`] was given.
     pub extension: Option<Arc<dyn Any + Send + Sync>>,
@@ -83,8 +80,8 @@ pub fn current_task() -> Option<TaskContext> {
     })
 }
 
-/// A handle to the threads. Dropping it drops the queued tasks, and ends each thread once its current task has ended.
-/// It does not wait for that, since user code cannot be stopped from outside. But it ends the commands of these tasks.
+/// A handle to the thread pool. Dropping it discards queued tasks, kills the subprocesses of running tasks, and lets
+/// each thread exit after its current task. It does not join the threads, since user code cannot be interrupted.
 pub struct Executor {
     shared: Arc<ExecutorShared>,
 }
@@ -100,26 +97,26 @@ struct ExecutorShared {
     task_threads: Arc<TaskThreads>,
     state: Mutex<ExecutorState>,
     wake: Condvar,
-    /// The length of the queue, for threads that look at it without the lock.
+    /// The length of the queue, for lock-free reads while spinning.
     queued: AtomicUsize,
 }
 
 #[derive(Default)]
 struct ExecutorState {
-    /// Tasks that were handed out and have not begun.
+    /// Submitted tasks that have not started.
     queue: VecDeque<Execution>,
-    /// The tasks that each thread has passed on before their turn, by its number.
+    /// The forwarded tasks of each thread, by thread index.
     passed_on: Vec<PassedOn>,
-    /// The state of each thread, by its number.
+    /// The state of each thread, by thread index.
     thread_states: Vec<ThreadState>,
     /// The number of threads.
     threads: usize,
-    /// The number of threads that run a task with a slot. It exceeds the number of slots only after a task has resumed
-    /// that had given its slot up.
+    /// The number of threads whose task holds a slot. It exceeds the number of slots only after a suspended task
+    /// resumes.
     busy: usize,
     suspended: usize,
     abandoned: usize,
-    /// The number of threads that will certainly look into the queue before they park.
+    /// The number of threads that will check the queue before they park.
     looking: usize,
     /// The number of parked threads, and how many of these were woken.
     parked: usize,
@@ -130,14 +127,14 @@ struct ExecutorState {
 /// The activity of a thread.
 #[derive(Clone)]
 enum ThreadState {
-    /// No thread has this number.
+    /// No thread has this index.
     Vacant,
-    /// The thread looks for a task, or is parked.
+    /// The thread is searching for a task, or is parked.
     Idle,
     Busy(RunningTask),
-    /// The thread's task waits, and has given its slot up.
+    /// The thread's task is blocked, and has released its slot.
     Suspended(RunningTask),
-    /// The thread's task was abandoned, and has not ended.
+    /// The thread's task was abandoned, but is still running.
     Abandoned,
 }
 
@@ -157,9 +154,9 @@ impl RunningTask {
 }
 
 impl Executor {
-    /// Starts `nthreads` slots on threads that take inputs from `store`, put outputs there, and report to `done`.
-    /// `done` is called on the executor's threads and must not block; it may hand out further tasks. `async` tasks use
-    /// `runtime`. Tasks find `extension` in their [`current_task`].
+    /// Starts a pool with `nthreads` slots. Tasks read their inputs from `store`, write their outputs to it, and are
+    /// reported to `done`, which runs on the pool's threads and must not block, but may submit further tasks. `async`
+    /// tasks use `runtime`. `extension` is available through [`current_task`].
     pub fn start(
         nthreads: u32,
         store: Arc<Store>,
@@ -190,8 +187,8 @@ impl Executor {
 
     /// Runs `execution` on a free thread, or on the next one that becomes free.
     ///
-    /// Returns the task without running it if more tasks wait than the worker machine ever hands out, which would be a
-    /// fault of the caller.
+    /// Returns the task as an error if the queue is longer than the worker state machine ever makes it, which is a bug
+    /// in the caller.
     pub fn execute(&self, execution: Execution) -> Result<(), Execution> {
         let queue_max = self.shared.nthreads * HANDED_OUT_PER_THREAD_MAX as usize;
         let mut state = self.shared.state.lock();
@@ -203,14 +200,14 @@ impl Executor {
         Ok(())
     }
 
-    /// Takes back a task that was handed out. `None` if it has begun or is unknown.
+    /// Removes a task from the queue. `None` if it has started or is unknown.
     pub fn take_back(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
         self.shared.take_from_queue(&mut self.shared.state.lock(), task, attempt)
     }
 
-    /// Cancels a task. Returns the task if it has not begun. Otherwise tells it to stop: it keeps its slot until it has
-    /// ended, its output is dropped, and `done` reports that it was cancelled. If it has just ended, `done` reports
-    /// how.
+    /// Cancels a task, and returns it if it has not started. A running task is signalled to stop: it keeps its slot
+    /// until it returns, its output is dropped, and `done` reports the cancellation. If it has just finished, `done`
+    /// reports its result.
     pub fn cancel(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
         let mut state = self.shared.state.lock();
         if let Some(execution) = self.shared.take_from_queue(&mut state, task, attempt) {
@@ -231,7 +228,7 @@ impl Executor {
     }
 
     /// Abandons a task: its slot is free at once, and its output is dropped, neither stored nor reported to `done`.
-    /// Returns false if the task has ended already; then `done` reports how.
+    /// Returns false if the task has already finished, in which case `done` reports its result.
     pub fn abandon(&self, task: TaskId, attempt: Attempt) -> bool {
         let mut state = self.shared.state.lock();
         if self.shared.take_from_queue(&mut state, task, attempt).is_some() {
@@ -261,7 +258,7 @@ impl Executor {
         self.shared.state.lock().abandoned as u32
     }
 
-    /// The number of threads, whatever they do.
+    /// The total number of threads.
     pub fn threads_len(&self) -> usize {
         self.shared.state.lock().threads
     }
@@ -289,15 +286,14 @@ impl Drop for Executor {
 }
 
 impl ExecutorState {
-    /// The number of threads that are there for tasks with a slot.
+    /// The number of threads that are neither suspended nor abandoned.
     fn threads_serving(&self) -> usize {
         self.threads - self.suspended - self.abandoned
     }
 }
 
 impl ExecutorShared {
-    /// Wakes as many threads as there are queued tasks and free slots, and starts threads in place of those whose tasks
-    /// have given their slots up.
+    /// Wakes one thread per queued task and free slot, and spawns replacements for suspended and abandoned threads.
     fn wake_threads(self: &Arc<Self>, state: &mut ExecutorState) {
         self.queued.store(state.queue.len(), Ordering::Release);
         while state.queue.len() > state.looking + state.woken
@@ -308,7 +304,7 @@ impl ExecutorShared {
                 self.wake.notify_one();
             } else if state.threads_serving() < self.nthreads && state.threads < self.nthreads + EXTRA_THREADS_MAX {
                 if let Err(error) = self.spawn(state) {
-                    // The next task that is handed out tries again.
+                    // The next submission retries.
                     tracing::error!(%error, threads = state.threads, "no thread can be started for a task");
                     break;
                 }
@@ -332,7 +328,7 @@ impl ExecutorShared {
         Ok(())
     }
 
-    /// Runs tasks on thread `number` until the thread ends.
+    /// The main loop of thread `number`.
     fn serve(self: Arc<Self>, number: usize) {
         let _context = self.runtime.enter();
         let _entered = self.task_threads.enter();
@@ -354,8 +350,8 @@ impl ExecutorShared {
         THREAD_CONTEXT.set(None);
     }
 
-    /// The next task for this thread; `None` if the thread has to end. The caller is counted among those that look.
-    /// `spins` tells from call to call whether the last task came without parking.
+    /// The next task for this thread; `None` if the thread should exit. The caller is counted as searching. `spins`
+    /// remembers between calls whether the last task arrived without parking.
     fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, spins: &mut bool) -> Option<Execution> {
         let mut may_spin = std::mem::replace(spins, true);
         let mut state = self.state.lock();
@@ -397,11 +393,11 @@ impl ExecutorShared {
         None
     }
 
-    /// The next task for this thread, and whether it was cancelled before the thread has come to it.
+    /// The next task for this thread, and whether it was cancelled before the thread reached it.
     fn take_next(&self, state: &mut ExecutorState, number: usize) -> Option<(Execution, bool)> {
         let has_slot = state.busy < self.nthreads;
         if !has_slot {
-            // What has begun elsewhere is ended. The rest waits for a slot.
+            // Tasks that the helper process has started must be completed. The rest wait for a slot.
             state.take_back_from(number);
         }
         let next = state.next_passed_on(number);
@@ -414,7 +410,7 @@ impl ExecutorShared {
         Some((state.queue.pop_front()?, false))
     }
 
-    /// Watches the queue for a moment, without the lock.
+    /// Polls the queue briefly, without the lock.
     fn spin(&self) {
         let began = Instant::now();
         while self.queued.load(Ordering::Acquire) == 0 && began.elapsed() < SPIN {
@@ -424,7 +420,7 @@ impl ExecutorShared {
         }
     }
 
-    /// Waits until the thread is woken. An extra thread waits only for a while; true means that this time has passed.
+    /// Parks until the thread is woken. Returns true if an extra thread reached its idle timeout.
     fn park<'a>(
         &self,
         mut state: MutexGuard<'a, ExecutorState>,
@@ -438,13 +434,12 @@ impl ExecutorShared {
             self.wake.wait(&mut state);
         }
         state.parked -= 1;
-        // A thread that wakes by itself may take the place of one that was woken, which then finds nothing. At worst a
-        // thread is woken once too often.
+        // A spurious wake-up may consume another thread's notification. At worst, a thread is woken unnecessarily.
         state.woken = state.woken.saturating_sub(1);
         (state, has_waited)
     }
 
-    /// Records that the task on this thread has ended, and that the thread looks for the next one.
+    /// Records that this thread has finished its task and is searching for the next one.
     fn leave_slot(&self, number: usize) {
         let mut state = self.state.lock();
         match std::mem::replace(&mut state.thread_states[number], ThreadState::Idle) {
@@ -456,7 +451,7 @@ impl ExecutorShared {
         state.looking += 1;
     }
 
-    /// Gives up the slot of the task on this thread. Returns the task, or `None` if it keeps its slot or has none.
+    /// Releases the slot of this thread's task. Returns the task, or `None` if it keeps its slot or has none.
     fn suspend(self: &Arc<Self>, number: usize) -> Option<(TaskId, Attempt)> {
         let mut state = self.state.lock();
         if state.suspended + state.abandoned >= EXTRA_THREADS_MAX {
@@ -501,7 +496,7 @@ impl ExecutorShared {
     }
 }
 
-/// The data that a thread of an executor has about itself.
+/// The thread-local state of an executor thread.
 struct ThreadContext {
     shared: Arc<ExecutorShared>,
     number: usize,
@@ -515,7 +510,7 @@ thread_local! {
     static THREAD_CONTEXT: RefCell<Option<ThreadContext>> = const { RefCell::new(None) };
 }
 
-/// The executor of this thread, and the thread's number there.
+/// The executor of this thread, and the thread's index in it.
 fn own_thread() -> Option<(Arc<ExecutorShared>, usize)> {
     THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)))
 }

@@ -1,19 +1,19 @@
-//! Work that a thread does for its task before the task's time limit counts, such as the start of an interpreter.
+//! Setup work that does not count toward a task's timeout, such as starting an interpreter.
 
 use starling_core::ids::{Attempt, TaskId};
 
 use super::{Executor, ThreadState, own_thread};
 
-/// How far the preparation of a running task is.
+/// The setup state of a running task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preparation {
-    /// There is none, or its end was reported.
+    /// No setup is running, and any earlier one has been reported.
     None,
     Runs,
     Ended,
 }
 
-/// Runs `prepare`, which needs a time limit of its own. The limit of this thread's task starts over at its end.
+/// Runs `prepare`, which must enforce its own timeout. The timeout of this thread's task restarts when it returns.
 pub fn preparing<R>(prepare: impl FnOnce() -> R) -> R {
     note(Preparation::Runs);
     let prepared = prepare();

@@ -1,4 +1,4 @@
-//! Runs one task, from its inputs in the store to its output in the store, whatever the user's code does.
+//! Runs one task: loads its inputs from the store, calls the user's function, catches panics, and stores the output.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -29,7 +29,7 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     let computed = if ended == ExecutionEnd::Wanted {
         computed
     } else {
-        // Nobody waits for the output, nor for what happens when it is dropped.
+        // The task was abandoned, so neither its output nor a panic in its `Drop` is reported.
         let _ = caught(|| {
             drop(computed);
             Ok(())
@@ -56,7 +56,7 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
 struct Computed {
     value: Value,
     sizes: Sizes,
-    /// The encoding, if it was asked for and is small.
+    /// The encoded value, if it was requested and is small.
     inline: Option<Bytes>,
 }
 
@@ -65,16 +65,16 @@ fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Res
     *name = task.def.name;
     let mut args = args_of(execution, store)?;
     let value = in_task(execution.kind, || (task.entries.call)(&mut args))?;
-    // An input that came encoded is decoded once, not again for each task that takes it.
+    // Cache decoded inputs, so that each is decoded once rather than once per dependent task.
     for decoded in args.into_decoded() {
         if let Some(&input) = execution.inputs.get(decoded.number as usize) {
             store.replace_decoded(input, &decoded.encoded, decoded.live);
         }
     }
-    // Counting runs the user's code, so it is done here, where the task can still be abandoned.
+    // Size estimation runs user code, so it happens here, where the task can still be abandoned.
     let sizes = value.sizes().map_err(|error| {
         if let CodecError::TooDeep { .. } = error {
-            // Dropping the value could overflow the stack, and end the node.
+            // Dropping the value could overflow the stack and abort the node.
             std::mem::forget(value.clone());
         }
         codec(error)
@@ -94,12 +94,12 @@ pub(super) fn args_of(execution: &Execution, store: &Store) -> Result<TaskArgs, 
         value.ok_or_else(missing)
     });
     let values = inputs.by_ref().collect::<Result<Vec<Value>, _>>();
-    // After a failure the store learns of all lost inputs, so that they are computed again together.
+    // Keep reading after a failure, so that the store detects all lost inputs and they are recomputed together.
     inputs.for_each(drop);
     TaskArgs::new(&execution.payload, values?)
 }
 
-/// The encoding, if it is small enough to be sent with the report that the task has ended.
+/// The encoded value, if it is small enough to inline in the task's completion report.
 fn encode_small(value: &Value, nbytes: u64) -> Result<Option<Bytes>, FailureCause> {
     // Encoding is not worth a try if the estimate is several times the limit.
     if nbytes > 4 * INLINE_RESULT_BYTES_MAX as u64 {
@@ -115,13 +115,13 @@ fn codec(error: impl std::fmt::Display) -> FailureCause {
 }
 
 thread_local! {
-    /// The place of this thread's last panic, noted by the hook while user code runs under [`caught`].
+    /// The source location of this thread's last panic, recorded by the hook while user code runs under [`caught`].
     static PANIC_AT: RefCell<Option<String>> = const { RefCell::new(None) };
     static IN_TASK: Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Installs a panic hook that notes where tasks panic, and does not print it, since the client is told. Panics of other
-/// threads are printed as usual.
+/// Installs a panic hook that records the location of a task's panic instead of printing it, since the client receives
+/// it. Other panics are printed as usual.
 pub(super) fn watch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

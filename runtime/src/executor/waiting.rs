@@ -1,4 +1,4 @@
-//! Waiting inside a task, which gives the task's slot up meanwhile.
+//! Blocking inside a task. The task releases its slot while it waits, like Dask's `secede` and `rejoin`.
 
 use std::future::Future;
 use std::pin::pin;
@@ -15,17 +15,17 @@ use super::claim::{Cancellation, may_stop, unwind};
 use super::run::outside_task;
 use super::{ExecutorShared, own_thread};
 
-/// The time after which a waiting task gives its slot up.
+/// How long a task blocks before it releases its slot.
 const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
 
-/// Runs a future to its end on this thread. For `async` tasks, and for tasks that wait for others.
+/// Runs a future to completion on this thread. For `async` tasks, and for tasks that wait for other tasks.
 ///
-/// Inside a task, the thread's slot is given up when the future has been pending for more than a millisecond, so that
-/// another task may run. When the future goes on, so does the task, even if all slots are taken by then; no other task
-/// begins until a slot is free.
+/// Inside a task, the slot is released once the future has been pending for a millisecond, so that another task can
+/// run. The task resumes as soon as the future is woken, even if all slots are in use; no new task starts until a slot
+/// is free.
 ///
-/// If the task is cancelled or reaches its time limit meanwhile, the future is dropped and this function does not
-/// return: the task's stack is unwound, as in a panic of which nobody hears.
+/// If the task is cancelled or times out meanwhile, the future is dropped and this function does not return: the
+/// task's stack is unwound, as in a silent panic.
 ///
 /// # Panics
 /// Outside of a tokio runtime's context; executor threads are always in one.
@@ -43,12 +43,12 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     output.unwrap_or_else(|| unwind())
 }
 
-/// Polls the future to its end, and frees the slot for other tasks while the future is pending for long.
+/// Polls the future to completion, and releases the slot whenever it stays pending.
 async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, number: usize) -> F::Output {
     let mut future = pin!(future);
     let mut slot = TaskSlot { shared, number, is_given_up: false };
     let mut release_timer = pin!(tokio::time::sleep(SLOT_RELEASED_AFTER));
-    // Tells a wake-up of the future from the end of the sleep.
+    // Distinguishes a wake-up by the future from one by the timer.
     let inner_waker = Arc::new(InnerWaker { is_woken: AtomicBool::new(true), outer: AtomicWaker::new() });
     let waker = Waker::from(Arc::clone(&inner_waker));
     std::future::poll_fn(move |context| {
@@ -68,7 +68,7 @@ async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, numb
     .await
 }
 
-/// Wakes the task that polls [`releasing_slot`], and notes that the inner future asked for it.
+/// Wakes the task that polls [`releasing_slot`], and records that the wake-up came from the inner future.
 struct InnerWaker {
     is_woken: AtomicBool,
     outer: AtomicWaker,
@@ -85,7 +85,7 @@ impl Wake for InnerWaker {
     }
 }
 
-/// The slot of a running task, which has it back when this is dropped.
+/// A guard that reacquires the task's slot when dropped.
 struct TaskSlot<'a> {
     shared: &'a Arc<ExecutorShared>,
     number: usize,

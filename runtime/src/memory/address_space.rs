@@ -1,7 +1,7 @@
-//! Keeps a process within `ulimit -v` and `ulimit -d`, beyond which an allocation fails and ends it.
+//! Keeps the process within `ulimit -v` and `ulimit -d`, beyond which a failed allocation aborts it.
 //!
-//! These limits hold for all workers of the process together, and also count memory that is only reserved. So the
-//! workers' own limits do not guarantee that they are kept.
+//! These limits apply to all workers in the process together, and also count memory that is only reserved, so the
+//! per-worker memory limits do not enforce them.
 
 use crate::os::proc::{ProcFs, ProcessStatus, SoftLimits};
 
@@ -21,7 +21,7 @@ pub(crate) struct AddressSpace {
     left_at_start: u64,
 }
 
-/// The measures against a shortage of address space.
+/// The response to low address space.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
     /// Bytes to spill.
@@ -41,7 +41,7 @@ impl AddressSpace {
         address_space_left().is_some_and(|left| self.shortage(left).is_short)
     }
 
-    /// The measures to take while `left` bytes are left. A third of the space is kept for transfers and running tasks.
+    /// The response when `left` bytes remain. A third of the space is reserved for transfers and running tasks.
     pub(super) fn shortage(&self, left: u64) -> Shortage {
         let reserve = self.left_at_start / 3;
         Shortage { excess: reserve.saturating_sub(left), is_short: left < reserve / 2 }

@@ -1,10 +1,10 @@
-//! The memory that a process may use before the system ends it or refuses it more.
+//! Detects the memory limit of this process, beyond which it is OOM-killed or its allocations fail.
 //!
-//! | who says | where | holds for |
+//! | source | read from | applies to |
 //! |---|---|---|
-//! | the machine | `/proc/meminfo` | all processes together |
-//! | control groups | `memory.max` and `memory.high` (version 2), `memory.limit_in_bytes` and `memory.soft_limit_in_bytes` (version 1), of the process's own group and of all above it | the group's processes together |
-//! | the process's own limits | `ulimit -v`, `-d` and `-m`, in `/proc/self/limits` | this process |
+//! | physical memory | `/proc/meminfo` | all processes together |
+//! | cgroups | `memory.max` and `memory.high` (v2), `memory.limit_in_bytes` and `memory.soft_limit_in_bytes` (v1), of the process's cgroup and its ancestors | the cgroup's processes together |
+//! | rlimits | `ulimit -v`, `-d` and `-m`, in `/proc/self/limits` | this process |
 
 use std::fmt;
 use std::fs;
@@ -18,7 +18,7 @@ use crate::os::proc::{MountInfo, ProcFs, ProcessCGroup, ProcessStatus, SoftLimit
 pub enum LimitedBy {
     /// The size of the machine's memory.
     Machine,
-    /// A control group, such as a container's.
+    /// A cgroup, such as a container's.
     ControlGroup,
     /// The process's own limit, as set by `ulimit`.
     Process,
@@ -40,7 +40,7 @@ pub type Limit = (u64, LimitedBy);
 /// The memory limits that the system sets for a process. A limit that does not exist or cannot be read is `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SystemLimits {
-    /// The least of the machine's memory and the limits of control groups. Other processes may use a part of it.
+    /// The minimum of physical memory and the cgroup limits. Other processes may use some of it.
     pub shared: Option<Limit>,
     /// The limit of this process alone, in bytes.
     pub own: Option<u64>,
@@ -59,8 +59,8 @@ impl SystemLimits {
         SystemLimits { shared: least(machine, groups), own: own_bytes(root) }
     }
 
-    /// The limit of a worker that has this process to itself and uses `nthreads` of `cores` processors: its share of
-    /// the memory, since others may use the rest. `None` if nothing is known.
+    /// The limit for the only worker in this process, which uses `nthreads` of `cores` CPUs and gets that fraction of
+    /// the shared limit. `None` if no limit is known.
     pub fn of_worker(&self, nthreads: u32, cores: usize) -> Option<Limit> {
         let part = (f64::from(nthreads) / cores.max(1) as f64).min(1.0);
         let shared = self.shared.map(|(bytes, by)| ((bytes as f64 * part) as u64, by));
@@ -100,13 +100,12 @@ fn own_bytes_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
     [space, data, limits.resident_bytes].into_iter().flatten().min()
 }
 
-/// The least limit of the process's control groups and of their parents, in bytes.
+/// The lowest limit among the process's cgroups and their ancestors, in bytes.
 fn control_groups_bytes(root: &Path) -> Option<u64> {
     limited_groups(root).into_iter().map(|(bytes, _)| bytes).min()
 }
 
-/// The innermost control group that limits this process, by the device and the inode of its folder. `None` if no group
-/// does.
+/// The innermost cgroup that limits this process, as the device and inode of its directory. `None` if there is none.
 #[cfg(target_os = "linux")]
 pub(crate) fn limiting_group() -> Option<(u64, u64)> {
     use std::os::linux::fs::MetadataExt;
@@ -116,13 +115,13 @@ pub(crate) fn limiting_group() -> Option<(u64, u64)> {
 
 #[cfg(target_os = "linux")]
 fn limiting_folder(root: &Path) -> Option<PathBuf> {
-    // Version 1 writes a limit beyond all memory for none.
+    // cgroup v1 represents "unlimited" as a huge number.
     let machine = machine_bytes(root).unwrap_or(u64::MAX);
     limited_groups(root).into_iter().find(|(bytes, _)| *bytes < machine).map(|(_, folder)| folder)
 }
 
-/// The limits in bytes of the process's control groups and of their parents, and the folders of these groups. Within a
-/// tree the innermost group comes first.
+/// The limits in bytes and the directories of the process's cgroups and their ancestors, innermost first within each
+/// hierarchy.
 fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
     let proc = ProcFs::below(root);
     let Some(groups) = proc.cgroups() else { return Vec::new() };
@@ -137,11 +136,10 @@ fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
     limits.collect()
 }
 
-/// A mounted tree of control groups that can limit memory.
+/// A mounted cgroup hierarchy with a memory controller.
 struct Hierarchy {
     is_version_2: bool,
-    /// The group at the mount point. In a container it is the container's own group, under the name that it has
-    /// outside.
+    /// The cgroup at the mount point. In a container, this is the container's cgroup, under its path on the host.
     top: String,
     mounted: PathBuf,
 }
@@ -163,7 +161,7 @@ impl Hierarchy {
         }
     }
 
-    /// The folders of `group` and of its parents, as far as they can be seen from here.
+    /// The directories of `group` and of its visible ancestors.
     fn folders(&self, group: &str) -> Vec<PathBuf> {
         let below = Path::new(group).strip_prefix(&self.top).unwrap_or(Path::new(""));
         // The path of a group outside of the mounted tree begins with `..`. Then only the mounted group is known.
@@ -194,7 +192,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// The root directory of a made-up system, which has these files.
+    /// A fake root directory with these files.
     fn made_up(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in [("proc/meminfo", "MemTotal:       16777216 kB\nMemFree: 5 kB\n")].iter().chain(files) {
@@ -205,7 +203,7 @@ mod tests {
         root
     }
 
-    /// The limits of a made-up system.
+    /// The limits of a fake system.
     fn limits(files: &[(&str, &str)]) -> SystemLimits {
         SystemLimits::read_below(made_up(files).path())
     }
@@ -281,7 +279,7 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.soft_limit_in_bytes", "9223372036854771712\n"),
         ]);
         assert_eq!(found.shared, by_group(2 * GIB));
-        // A container with a name space of its own does not know the outer name.
+        // A container with its own cgroup namespace does not see the host's path.
         let inside = [
             MOUNTED_2,
             ("proc/self/cgroup", "0::/../../outside\n"),

@@ -1,6 +1,7 @@
-//! Watches a worker's memory, has the store spill outputs, and tells the worker when to pause. `limits` finds out how
-//! much memory there is, `address_space` keeps the process within `ulimit`, and `task_processes` counts the processes
-//! that run tasks for the worker.
+//! The worker's memory monitor: samples memory use, triggers spilling, and pauses and resumes the worker.
+//!
+//! `limits` detects the memory limit, `address_space` keeps the process within `ulimit`, and `task_processes` accounts
+//! for the subprocesses that run tasks.
 
 mod address_space;
 mod limits;
@@ -23,22 +24,22 @@ use crate::os::proc::{ProcFs, ProcessStatus};
 use crate::store::{Store, Thresholds};
 use crate::value::shared;
 
-/// The time between two looks at the memory.
+/// The sampling interval.
 const PERIOD: Duration = Duration::from_millis(150);
 
-/// The fastest growth of the memory, in bytes per microsecond. A worker that is far below its thresholds is sampled only
-/// when it could have reached them, so that hundreds of idle ones do not fill a machine's cores.
+/// The assumed maximum allocation rate, in bytes per microsecond. A worker far below its thresholds is sampled only
+/// when it could have reached them, so that hundreds of idle workers do not saturate a machine's CPUs.
 const GROWTH_BYTES_PER_US: u64 = 8_000;
 
-/// The time between two reports if only numbers have changed.
+/// The reporting interval while the paused state is unchanged.
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest time that a pause lasts without any improvement. After that, either spilling cannot free what fills the
-/// memory, or the allocator keeps it (as glibc's does), and the worker would wait for ever.
+/// How long a pause may last without progress. After that, either spilling cannot free the memory or the allocator
+/// retains it (as glibc's does), and the worker would wait forever.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The divisor of the limit by which memory has to fall below the pause threshold to end a pause. After a pause that
-/// was given up, memory has to grow by as much before the next one begins.
+/// A pause ends when memory is below the pause threshold by the limit divided by this. After a pause has timed out,
+/// memory must grow by the same amount to start another.
 const HYSTERESIS_PART: u64 = 20;
 
 /// The memory that this worker uses at one time.
@@ -47,13 +48,13 @@ struct MemorySample {
     at: Instant,
     /// Bytes of outputs in memory.
     managed: u64,
-    /// Resident bytes of the processes that count, with the outputs. `None` if none does.
+    /// Resident bytes of the monitored processes, including outputs. `None` if no process is monitored.
     process: Option<u64>,
     /// Bytes that spilling has freed since the start.
     freed: u64,
 }
 
-/// The measures to take after a sample.
+/// The response to a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Decision {
     paused: bool,
@@ -63,7 +64,7 @@ struct Decision {
     is_short: bool,
 }
 
-/// Makes a decision for each sample.
+/// The state machine that turns memory samples into decisions.
 struct Pressure {
     thresholds: Thresholds,
     pause: Pause,
@@ -81,8 +82,8 @@ enum Pause {
         /// The freed bytes at the last improvement.
         freed: u64,
     },
-    /// The pause did not help while `at` bytes were in use. It is over for good when memory falls, and begins again
-    /// when memory grows further.
+    /// The pause timed out with `at` bytes in use. The state resets when memory falls, and the worker pauses again
+    /// if memory grows further.
     GivenUp { at: u64 },
 }
 
@@ -131,15 +132,14 @@ impl Pressure {
     }
 }
 
-/// The bytes to spill because processes use too much. Outputs are spilled down to the target, as for managed bytes, but
-/// never more than there are.
+/// The bytes to spill because of process memory: enough to reach the target, but at most the managed bytes.
 fn excess(Thresholds { target, spill, .. }: Thresholds, process: u64, managed: u64) -> u64 {
     if process > spill { process.saturating_sub(target.min(spill)).min(managed) } else { 0 }
 }
 
-/// Watches the memory of `store`, of the processes that run tasks and, if `counts_process` is set, of this process, for
-/// as long as it is polled. Calls `report` at once when the worker has to pause or to go on, and about once a second if numbers have
-/// changed.
+/// Monitors the memory of `store`, of task subprocesses and, if `counts_process` is set, of this process, for as long as
+/// the future is polled. Calls `report` immediately when the worker must pause or resume, and about once a second if the
+/// metrics have changed.
 pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(WorkerStatus) + Send) {
     let mut pressure = store.thresholds().map(Pressure::new);
     let counts_process = counts_process && pressure.is_some();
@@ -186,8 +186,8 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
     }
 }
 
-/// The number of resident bytes that only this process uses. Copies of files, such as the program, do not count, since
-/// the system drops them when it needs the memory. `None` where the system does not say.
+/// The resident bytes of this process, excluding file-backed pages, which the kernel can evict. `None` if the system
+/// does not report them.
 pub(crate) fn resident_bytes() -> Option<u64> {
     if os::is_portable() {
         return os::usage::own_bytes();
@@ -206,8 +206,8 @@ pub(crate) fn distinct_resident_bytes() -> Option<u64> {
     Some(resident_in(&status, mapped)?.saturating_sub(mapped.saturating_sub(distinct)))
 }
 
-/// The resident bytes by the process's status. `mapped` bytes are in shared memory, which is in use before
-/// this process has read it, but not resident here.
+/// The resident bytes according to `status`. `mapped` bytes of shared memory count even before this process has
+/// touched them and made them resident.
 fn resident_in(status: &ProcessStatus, mapped: u64) -> Option<u64> {
     let own = status.anonymous_bytes().zip(status.shared_bytes());
     own.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| status.resident_bytes())
@@ -273,7 +273,7 @@ mod tests {
         let paused = Decision { paused: true, ..CALM };
         assert_eq!(memory.after(0, 900, None, 0), paused);
         assert_eq!(memory.after(1, 900, None, 0), paused);
-        // Spilled bytes and falling memory are both reasons to go on waiting.
+        // Both spilling and falling memory count as progress.
         assert_eq!(memory.after(1, 900, None, 50), paused);
         assert_eq!(memory.after(1, 850, None, 50), paused);
         assert_eq!(memory.after(1, 850, None, 50), paused);

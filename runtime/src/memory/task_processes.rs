@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use super::{excess, resident_bytes};
 use crate::store::{MemoryConfig, Store, Thresholds};
 
-/// The worker's memory, for whoever measures the processes that run its tasks. It does not keep the store.
+/// A handle for reporting the memory of a worker's task subprocesses. It does not keep the store alive.
 #[derive(Debug)]
 pub struct TaskProcessMemory {
     store: Weak<Store>,
@@ -17,11 +17,11 @@ pub struct TaskProcessMemory {
 /// The memory that a worker uses, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkerUse {
-    /// All of it, with the processes of tasks.
+    /// The total, including task subprocesses.
     pub total: u64,
     /// The outputs in memory.
     pub outputs: u64,
-    /// What spilling has freed since the start.
+    /// The bytes freed by spilling since startup.
     pub spilled: u64,
 }
 
@@ -42,7 +42,7 @@ impl TaskProcessMemory {
         self.thresholds.refuse
     }
 
-    /// Counts this many bytes for the processes from now on, and has outputs spilled at once to make room for them.
+    /// Sets the memory use of the subprocesses, and immediately triggers spilling to compensate.
     pub fn report(&self, nbytes: u64) -> WorkerUse {
         let Some(store) = self.store.upgrade() else { return WorkerUse::default() };
         store.task_process_bytes.store(nbytes, Ordering::Relaxed);

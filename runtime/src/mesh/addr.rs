@@ -1,7 +1,7 @@
-//! Addresses and identities: parses the addresses that people type, selects those that a node advertises, and turns a
-//! [`NodeId`] into a libp2p peer id and back.
+//! Addresses and identities: parses user-supplied addresses, selects the addresses to advertise, and converts between
+//! [`NodeId`] and libp2p's peer id.
 //!
-//! Nothing here dials, listens or keeps state; [`resolve`] alone asks the system's name service.
+//! Everything here is pure, except that [`resolve`] calls the system's DNS resolver.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -15,7 +15,7 @@ use crate::secret::Ticket;
 /// The port that a node listens on, and that is dialed where an address names none.
 pub const DEFAULT_PORT: u16 = 8786;
 
-/// The largest number of addresses that a node advertises, and that are kept of another node.
+/// The maximum number of addresses that a node advertises, or stores for another node.
 pub(crate) const ADDRS_MAX: usize = 8;
 
 /// The node that a libp2p peer id names; `None` if the peer's key is not an ed25519 one.
@@ -30,7 +30,7 @@ pub fn node_of(peer: &PeerId) -> Option<NodeId> {
     Some(NodeId(key.to_bytes()))
 }
 
-/// The libp2p peer id of a node; `None` if the id is not a point of the curve, and so no node's.
+/// The libp2p peer id of a node; `None` if the id is not a valid ed25519 public key.
 pub fn peer_of(node: &NodeId) -> Option<PeerId> {
     let key = identity::ed25519::PublicKey::try_from_bytes(&node.0).ok()?;
     Some(identity::PublicKey::from(key).to_peer_id())
@@ -152,8 +152,7 @@ pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, MeshErro
     if addrs.is_empty() { Err(unknown("it has no address".to_owned())) } else { Ok(addrs) }
 }
 
-/// Selects the addresses that a node tells others from those on which it listens: loopback ones only if there are no
-/// others.
+/// Selects the listen addresses to advertise. Loopback addresses are included only if there are no others.
 pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
     let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !link_local(&ip));
     let loopback = |addr: &Multiaddr| socket(addr).is_some_and(|(ip, _)| ip.is_loopback());
@@ -165,7 +164,7 @@ pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
     addrs
 }
 
-/// True for an address that means nothing without the name of an interface.
+/// True for a link-local address, which is meaningless without an interface name.
 fn link_local(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => Ipv4Addr::is_link_local(ip),

@@ -1,22 +1,22 @@
-//! Admission: decides who may join. Both ends of every connection run this handshake before anything else is served on
-//! it.
+//! The admission handshake: mutual authentication with the cluster's secret or a ticket. Both ends run it on every
+//! connection before serving anything else.
 //!
-//! The transport has proved who the peer is; the handshake proves that the peer belongs to the cluster. The hellos
-//! settle the protocol, and give a nonce of each side. Then the dialer proves that it has the secret or a ticket, then
-//! the listener, and then each says welcome. A proof is a signature over the proving side, the plane, the protocol, both
-//! identities and both nonces: it is good for this connection and this direction only, and no key is sent. A stranger
-//! learns the protocol and whether a secret is needed, and no more: the listener proves nothing before the dialer has.
+//! The transport authenticates the peer's identity; this handshake proves cluster membership. The hellos negotiate the
+//! protocol version and exchange nonces. Then the dialer sends its proof, then the listener, and then each sends a
+//! welcome. A proof is a signature over the prover's side, the plane, the version, both identities and both nonces, so
+//! it cannot be replayed on another connection or reflected, and no key is sent. An unauthenticated peer learns only the
+//! version and whether a secret is required, since the dialer proves first.
 //!
 //! ```text
 //! dialer                    listener
 //!   hello  ------------------>
 //!          <------------------ hello
-//!   proof  ------------------>            or refused, and the end
+//!   proof  ------------------>            or a refusal, and close
 //!          <------------------ proof
-//!   welcome ----------------->            or refused, and the end
+//!   welcome ----------------->            or a refusal, and close
 //!          <------------------ welcome
 //! ```
-//! A side serves the peer's streams from just before it says welcome, so that the peer may open some at once.
+//! Each side accepts streams from just before it sends its welcome, so that the peer can open them immediately.
 
 use std::fmt;
 use std::io;
@@ -40,7 +40,7 @@ pub(crate) enum Plane {
     Bulk,
 }
 
-/// The reasons why two nodes do not admit each other. Each text says the remedy.
+/// The reason why admission failed. Each message includes the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -102,7 +102,7 @@ pub enum Refusal {
     NoTickets,
 }
 
-/// The error with which a handshake ended without admission.
+/// The error of a failed handshake.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdmitError {
     #[error(transparent)]
@@ -124,12 +124,12 @@ const HELLO_BYTES: usize = MAGIC.len() + 4 + 1 + 1 + 32;
 /// The earliest protocol that this release speaks.
 const PROTOCOL_BEFORE: u32 = PROTOCOL_VERSION - 1;
 
-/// The beginning of a dialer's nonce if it also speaks the protocol after the one that it names. A listener that does
-/// not know this mark takes it for random bytes.
+/// The prefix of a dialer's nonce if it also supports the version after the one in its hello. A listener that does not
+/// know the prefix treats it as random bytes.
 const AND_NEXT: [u8; 8] = *b"and next";
 
-/// The first message of each side. Its layout is the same in every version. The dialer names its earliest protocol, and
-/// the listener the latest that both speak, or else its own.
+/// The first message of each side, with the same layout in every version. The dialer sends its oldest version, and the
+/// listener the newest common one, or else its own.
 #[derive(Clone, Copy)]
 struct AdmissionHello {
     version: u32,
@@ -150,7 +150,7 @@ impl AdmissionHello {
         AdmissionHello { version, plane: dialer.plane, secret: keyring.secret().is_some(), nonce: rand::random() }
     }
 
-    /// The latest protocol of the dialer that has sent this.
+    /// The newest protocol version that the sending dialer supports.
     fn latest_version(&self) -> u32 {
         self.version.saturating_add(self.nonce.starts_with(&AND_NEXT).into())
     }
@@ -180,7 +180,7 @@ impl AdmissionHello {
         Ok(AdmissionHello { version: u32::from_le_bytes([v0, v1, v2, v3]), plane, secret: secret == 1, nonce })
     }
 
-    /// Fails if only one side has a secret. Both come to the same conclusion, so neither has to tell the other.
+    /// Fails if only one side has a secret. Both sides detect this, so no refusal is sent.
     fn check_secret(&self, theirs: &AdmissionHello) -> Result<(), Refusal> {
         match (self.secret, theirs.secret) {
             (true, false) => Err(Refusal::TheyAreInsecure),
@@ -232,7 +232,7 @@ impl Transcript<'_> {
         write_message(io, PROOF, &[&[length], body.as_slice()].concat()).await
     }
 
-    /// Reads and checks the peer's proof, and tells the peer if it is refused.
+    /// Reads and verifies the peer's proof, and sends a refusal if it is invalid.
     async fn verify(
         &self,
         io: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -273,7 +273,7 @@ async fn read_bytes<const N: usize>(io: &mut (impl AsyncRead + Unpin)) -> io::Re
     Ok(bytes)
 }
 
-/// Receives the kind of the next message, which must be this one.
+/// Reads the next message's kind, and fails unless it is `kind`.
 async fn expect(io: &mut (impl AsyncRead + Unpin), kind: u8, keyring: &Keyring) -> Result<(), AdmitError> {
     let refusal = match read_bytes(io).await? {
         [got] if got == kind => return Ok(()),

@@ -82,7 +82,7 @@ async fn a_secret_and_no_secret_do_not_go_together() {
 
 #[tokio::test]
 async fn a_proof_made_for_another_identity_is_worth_nothing() {
-    // The transport tells this listener another identity of the dialer, as it would in a relayed handshake.
+    // The listener sees a different dialer identity, as it would in a relayed handshake.
     let secret = ClusterSecret::generate();
     let outcome = run(Some(&secret), Some(&secret), NodeId([3; 32])).await;
     assert_eq!(refusal(outcome.listener), Refusal::Unproven);

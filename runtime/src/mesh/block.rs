@@ -1,7 +1,7 @@
-//! Blocks on a stream: a header with the lengths, the bytes as they are, then their checksum.
+//! The wire format of blocks (encoded values): a header with the lengths, the raw bytes, and a checksum.
 //!
-//! Only headers are encoded by postcard. Many small blocks share a write; a large buffer is written from the memory
-//! where it lies, and read into the memory where it stays.
+//! Only headers are postcard-encoded. Small blocks are coalesced into one write; large buffers are written and read
+//! without intermediate copies.
 
 use std::io;
 use std::task::Poll;
@@ -24,13 +24,13 @@ const HEADER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The number of bytes that are checked, written or read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The largest part in bytes that shares a write with others.
+/// The largest buffer in bytes that is coalesced with others into one write.
 const SMALL_BYTES: usize = 32 * 1024;
 
 /// The number of bytes that are read ahead, for headers and small parts.
 const READ_AHEAD: usize = 64 * 1024;
 
-/// The number of bytes after which other tasks of the thread get a turn: what a fast stream moves in a millisecond.
+/// The number of bytes after which a transfer yields to other tasks: about a millisecond on a fast stream.
 const TURN_BYTES: usize = 1024 * 1024;
 
 /// The lengths of a block's parts in bytes.
@@ -57,7 +57,7 @@ impl BlockShape {
     }
 }
 
-/// The answer for one task of a request. Answers come in the order of the request's tasks.
+/// The response for one task of a request. Responses are in request order.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BlockHeader {
     pub(crate) task: TaskId,
@@ -72,16 +72,16 @@ pub(crate) enum Received {
     Damaged,
 }
 
-/// A stream of headers and blocks, on which each operation fails if it stands still for too long.
+/// A stream of headers and blocks, with a stall timeout on each operation.
 pub(crate) struct BlockStream<S> {
     io: BufReader<S>,
-    /// Small parts that wait to be written together with others.
+    /// The write buffer, which coalesces small parts.
     out: Vec<u8>,
-    /// The last header that was read or written, whose memory is used for the next.
+    /// A reusable buffer for headers.
     header: Vec<u8>,
-    /// The number of bytes since other tasks last had a turn.
+    /// The number of bytes since the last yield.
     turn_nbytes: usize,
-    /// False if the checksum of every block is 0, and nobody computes it.
+    /// False if checksums are disabled, and sent as 0.
     has_checksums: bool,
     stall: Duration,
 }
@@ -92,18 +92,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         BlockStream { io, out: Vec::new(), header: Vec::new(), turn_nbytes: 0, has_checksums: true, stall }
     }
 
-    /// The same stream for blocks without checksums. The stream below has to notice every changed byte, and the peer has
-    /// to do the same.
+    /// Disables checksums. The underlying stream must detect corruption itself, and the peer must disable them too.
     pub(crate) fn without_checksums(self) -> BlockStream<S> {
         BlockStream { has_checksums: false, ..self }
     }
 
-    /// The stream below.
+    /// The underlying stream.
     pub(crate) fn io_mut(&mut self) -> &mut S {
         self.io.get_mut()
     }
 
-    /// Adds a header to the bytes that are to be written.
+    /// Buffers a header for writing.
     pub(crate) async fn write_header(&mut self, header: &impl Serialize) -> io::Result<()> {
         self.header.clear();
         message::append(header, &mut self.header).map_err(io::Error::other)?;
@@ -127,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
             }
             self.write_out().await?;
             for chunk in part.chunks(CHUNK_BYTES) {
-                // A chunk is checked just before it is written, while it is in the processor's cache.
+                // Checksum each chunk just before writing it, while it is in the CPU cache.
                 self.add_to(&mut crc, chunk);
                 within(self.stall, self.io.write_all(chunk)).await?;
                 self.take_turns(chunk.len()).await;
@@ -144,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         }
     }
 
-    /// Writes all bytes that wait.
+    /// Writes the buffered bytes, and flushes the underlying stream.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.write_out().await?;
         within(self.stall, self.io.flush()).await
@@ -154,7 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         if self.out.len() >= CHUNK_BYTES { self.write_out().await } else { Ok(()) }
     }
 
-    /// Writes all bytes that wait, without telling the stream below to send them at once.
+    /// Writes the buffered bytes without flushing the underlying stream.
     pub(crate) async fn write_out(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
             within(self.stall, self.io.write_all(&self.out)).await?;
@@ -164,8 +163,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         Ok(())
     }
 
-    /// Counts bytes that were read or written, and lets other tasks run now and then. A fast stream is always ready, so
-    /// that nothing else interrupts the transfer.
+    /// Counts transferred bytes, and yields to other tasks periodically. A fast stream is always ready, so the transfer
+    /// would otherwise never yield.
     async fn take_turns(&mut self, nbytes: usize) {
         self.turn_nbytes += nbytes;
         if self.turn_nbytes >= TURN_BYTES {
@@ -174,7 +173,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         }
     }
 
-    /// Writes a byte that is a message of its own. No other bytes may wait.
+    /// Writes a single-byte message. The write buffer must be empty.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn write_byte(&mut self, byte: u8) -> io::Result<()> {
         within(self.stall, self.io.write_all(&[byte])).await
@@ -188,8 +187,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         Ok(byte[0])
     }
 
-    /// Waits, for as long as it takes, until there is something to read. Returns false if the peer has closed the
-    /// stream.
+    /// Waits without a timeout until the stream is readable. Returns false if the peer has closed it.
     pub(crate) async fn wait(&mut self) -> io::Result<bool> {
         let ahead = std::future::poll_fn(|cx| {
             std::pin::Pin::new(&mut self.io).poll_fill_buf(cx).map(|filled| filled.map(|bytes| !bytes.is_empty()))
@@ -236,8 +234,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         #[cfg(target_os = "linux")]
         super::huge_pages::ask_for(&mut part);
         while part.len() < length {
-            // Only as many bytes are zeroed as come next. So they are in the processor's cache when they are filled, and
-            // a length alone takes no memory.
+            // Zero one chunk at a time: it is then in the CPU cache when it is filled, and a claimed length alone
+            // commits no memory.
             let filled = part.len();
             part.resize(length.min(filled + CHUNK_BYTES), 0);
             let chunk = &mut part[filled..];
@@ -253,7 +251,7 @@ pub(crate) fn invalid(why: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The outcome of an operation that makes progress, or an error if it makes none for the time `stall`.
+/// Awaits an I/O operation, and fails if it does not complete within `stall`.
 pub(crate) async fn within<T>(stall: Duration, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut operation = std::pin::pin!(operation);
     // Most operations only copy some bytes, which takes less time than reading the clock.

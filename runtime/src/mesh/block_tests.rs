@@ -1,4 +1,4 @@
-//! Blocks over an in-memory pipe: blocks of every shape arrive unchanged, and damage is noticed.
+//! Block streams over an in-memory pipe: round trips, size limits and corruption.
 
 use futures::FutureExt;
 use futures::io::Cursor;

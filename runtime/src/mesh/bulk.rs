@@ -1,11 +1,10 @@
-//! The bulk plane: blocks go from store to store on pooled streams, which never carry anything else.
+//! Data transfer between workers (the bulk plane): blocks move from store to store over dedicated, pooled streams.
 //!
-//! A stream carries one request at a time, and is kept for the next. A store may take long to encode, so blocks are
-//! taken from it on threads that may block, one group ahead of the group that is being written.
+//! A stream carries one request at a time, and is then reused. Encoding can be slow, so blocks are loaded from the store
+//! on blocking threads, one batch ahead of the batch being written.
 //!
-//! A stream of the mesh is slow, since it shares its connection. So it mostly serves to arrange something faster: a
-//! socket between processes of one host ([`same_host`](super::same_host)), or a connection for blocks alone
-//! ([`direct`]).
+//! A multiplexed libp2p stream is slow, so it mostly serves to negotiate a faster side channel: a Unix socket within one
+//! host ([`same_host`](super::same_host)), or a dedicated TCP connection ([`direct`]).
 
 use std::io;
 use std::sync::Arc;
@@ -29,25 +28,24 @@ use crate::value::Encoded;
 /// The largest number of tasks in one request; a longer list is split.
 const REQUEST_TASKS_MAX: usize = 4096;
 
-/// Who may ask for blocks, and who is asked.
+/// The access that both ends of a transfer need.
 pub(super) const TERMS: LinkTerms = LinkTerms::new("transferring values", Access::Client, Access::Client);
 
-/// The size in bytes at which a group of blocks is complete that are taken from the store together.
+/// The target size in bytes of a batch of blocks loaded from the store.
 const GROUP_BYTES: u64 = 1024 * 1024;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum BlockRequest {
-    /// Asks for blocks. The answer has a [`BlockHeader`] for each task, and its block if there is one.
+    /// Requests blocks. The response has a [`BlockHeader`] for each task, followed by its block if present.
     Get(Vec<TaskId>),
-    /// Stores the block that follows. The answer is a `Result<(), String>`.
+    /// Stores the block that follows. The response is a `Result<(), String>`.
     Put { task: TaskId, shape: BlockShape },
-    /// Asks for the output of one attempt. The answer is that of a [`Get`](BlockRequest::Get) of one task, whose block
-    /// is absent if the node has the output of another attempt.
+    /// Requests the output of one attempt. The response is as for a [`Get`](BlockRequest::Get) of one task; the block is
+    /// absent if the node has the output of another attempt.
     GetTry { task: TaskId, attempt: Attempt },
-    /// Asks for a socket between the two processes, if the receiver is on the host with this mark. The answer is an
-    /// `Option` of the way to it.
+    /// Requests a Unix socket, if the receiver's host fingerprint equals `mark`. The response is an optional invitation.
     SameHost { mark: [u8; 32] },
-    /// Proposes a connection for blocks alone. The answer is an `Option` of the receiver's half of the key material.
+    /// Proposes a dedicated TCP connection. The response is the receiver's half of the key material, if it accepts.
     Direct(Proposal),
 }
 
@@ -113,19 +111,19 @@ pub(crate) async fn fetch_try(
     }
 }
 
-/// Decides if an exchange that has failed is tried again.
+/// The retry policy for a failed request.
 #[derive(Default)]
 struct ExchangeRetries {
-    /// True if one connection was given up already.
+    /// True if a dead connection has already been replaced.
     is_renewed: bool,
-    /// True if what the streams had arranged was given up already.
+    /// True if the transfer has already fallen back from a side channel to a mesh stream.
     is_plain: bool,
 }
 
 impl ExchangeRetries {
-    /// True if the exchange may be tried again. Only using a pooled stream shows that its connection has gone. The
-    /// failure of a new stream counts, unless the whole connection has died silently, or only what the stream had
-    /// arranged has failed: a process with too many open files cannot receive another one, for example.
+    /// True if the request may be retried. A pooled stream is retried, since only using it reveals a dead connection. A
+    /// failure on a new stream is final, unless the whole connection has died silently or only the side channel has
+    /// failed, for example because the process has run out of file descriptors.
     async fn allow(
         &mut self,
         shared: &MeshShared,
@@ -254,7 +252,7 @@ pub(crate) async fn serve(
     let mut blocks = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
     loop {
         let served = serve_request(&shared, &account, &mut blocks).await;
-        // Only on a stream of the mesh is invalid data the peer's fault for certain.
+        // Invalid data is certainly the peer's fault only on a mesh stream.
         if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
             return account.report(Offence::Malformed, error);
         }
@@ -278,7 +276,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Serves what a stream of the mesh has arranged, once it is open, until it ends or something comes on the stream.
+/// Serves a side channel once it is open, until it closes or data arrives on the mesh stream that negotiated it.
 pub(crate) async fn serve_beside(
     shared: &MeshShared,
     account: &PeerAccount,
@@ -308,11 +306,11 @@ enum Served {
     /// The peer has closed the stream.
     Closed,
     Answered,
-    /// The request is for a socket or connection, and has not been answered.
+    /// The request is for a side channel, and has not been answered.
     Arranging(BlockRequest),
 }
 
-/// Waits for the next request, and answers it in its turn if it is for blocks.
+/// Waits for the next request. A block request is answered once the peer's transfer quota allows.
 async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut Blocks) -> io::Result<Served> {
     if !blocks.wait().await? {
         return Ok(Served::Closed);
@@ -348,7 +346,7 @@ async fn answer(shared: &MeshShared, blocks: &mut Blocks, request: BlockRequest)
             };
             blocks.write_header(&answer).await?;
         }
-        // Only streams of the mesh arrange others.
+        // Only mesh streams negotiate side channels.
         BlockRequest::SameHost { .. } | BlockRequest::Direct(_) => blocks.write_header(&None::<()>).await?,
     }
     blocks.flush().await
@@ -366,7 +364,7 @@ async fn serve_blocks(shared: &MeshShared, blocks: &mut Blocks, tasks: Vec<TaskI
             return Err(io::Error::other("the node is being shut down"));
         }
         from += group.len();
-        // The store works on the next group while this one is written.
+        // Load the next batch while this one is written.
         next = load(from);
         for (task, value) in group {
             write_answer(shared, blocks, task, value).await?;
@@ -392,8 +390,8 @@ async fn write_answer(
 
 type BlockGroup = Vec<(TaskId, Option<Encoded>)>;
 
-/// Takes the blocks of the tasks from index `from` on, until they have [`GROUP_BYTES`] together, and at least one. A
-/// block of more than `max` bytes is given as absent.
+/// Loads blocks starting at index `from`: at least one, and up to [`GROUP_BYTES`] in total. A block larger than `max`
+/// bytes is reported as absent.
 async fn group(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, max: u64) -> BlockGroup {
     let taking = tokio::task::spawn_blocking(move || {
         let mut bytes = 0;
@@ -412,7 +410,7 @@ async fn group(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, ma
     taking.await.unwrap_or_default()
 }
 
-/// Takes a block from the store. Encoding runs the user's code; if that panics, the block is given as absent.
+/// Loads a block from the store. Encoding runs user code; if that panics, the block is reported as absent.
 fn take(task: TaskId, get: impl FnOnce() -> Option<Encoded>) -> Option<Encoded> {
     let taken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(get));
     taken.unwrap_or_else(|_| {

@@ -1,4 +1,4 @@
-//! The streams that carry blocks: those of the mesh, connections for blocks alone, and sockets within a host.
+//! The transports for blocks: mesh streams, dedicated TCP connections, and Unix sockets.
 
 use std::io;
 use std::pin::Pin;
@@ -17,18 +17,18 @@ use crate::value::Encoded;
 /// A stream of requests and blocks.
 pub(crate) type Blocks = BlockStream<BulkIo>;
 
-/// The bytes below a stream of blocks.
+/// The transport under a block stream.
 pub(crate) enum BulkIo {
     /// A stream of an admitted connection, or one that a third node relays.
     Mesh(CountedStream),
-    /// A connection for blocks alone.
+    /// A dedicated TCP connection.
     Direct(Box<CipherStream>),
     /// A socket to a process of the same host.
     #[cfg(target_os = "linux")]
     Host(FileSocket),
 }
 
-/// Calls the same method of whatever carries the bytes.
+/// Delegates a method call to the transport.
 macro_rules! delegate {
     ($io:expr, $method:ident($($arg:expr),*)) => {
         match $io.get_mut() {
@@ -61,16 +61,16 @@ impl AsyncWrite for BulkIo {
 }
 
 impl Blocks {
-    /// Blocks on this stream. A connection for blocks alone notices itself if a byte was changed between the two nodes.
-    /// A stream of the mesh may be relayed, and only notices it on the way to the relay and from there.
+    /// A block stream over this transport. A dedicated connection is authenticated end to end and needs no checksums. A
+    /// mesh stream may be relayed, and is then only authenticated hop by hop.
     pub(crate) fn on(io: BulkIo, stall: Duration) -> Blocks {
         let is_direct = matches!(io, BulkIo::Direct(_));
         let blocks = BlockStream::new(io, stall);
         if is_direct { blocks.without_checksums() } else { blocks }
     }
 
-    /// Writes a block that follows the header with its lengths. Buffers from `shared_bytes_min` bytes on go in shared
-    /// memory if the peer is on this host.
+    /// Writes a block after its header. For a peer on this host, buffers of at least `shared_bytes_min` bytes are passed
+    /// in shared memory.
     #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
     pub(crate) async fn write_value(&mut self, value: &Encoded, shared_bytes_min: u64) -> io::Result<()> {
         match self.io_mut() {

@@ -1,4 +1,4 @@
-//! A bulk connection that dies silently, as behind an address translator that has forgotten it.
+//! Recovery from a bulk connection that dies silently, as when a NAT drops its mapping.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn mesh(patience: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<MeshEven
     Mesh::start(MeshConfig { keypair: None, listen, secret: None, member, limits }, Arc::new(Numbers)).await.unwrap()
 }
 
-/// Passes connections on to an address until it is frozen. Then it accepts bytes, and none come out.
+/// A TCP proxy to an address. Once frozen, it discards all traffic.
 async fn passage(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr {
     let (ip, port) = crate::mesh::addr::socket(to).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

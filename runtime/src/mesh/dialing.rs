@@ -1,4 +1,4 @@
-//! Turns failed dials and broken connections into errors that a person understands.
+//! Converts libp2p's dial and connection errors into actionable [`MeshError`]s.
 
 use std::error::Error;
 use std::io;
@@ -9,7 +9,7 @@ use libp2p::swarm::{ConnectionError, DialError};
 
 use super::MeshError;
 
-/// The error of a dial to `addr`, which the error names if the swarm names no address.
+/// Converts a dial error. It names `addr` unless the swarm's error has an address.
 pub(crate) fn error(addr: &Multiaddr, error: &DialError) -> MeshError {
     let addr = addr.clone();
     match error {
@@ -39,10 +39,10 @@ fn transport_error(addr: Multiaddr, error: &TransportError<io::Error>) -> MeshEr
     }
 }
 
-/// The system's error inside an error of the transport, if there is one.
+/// The OS error inside a transport error, if any.
 ///
-/// The transport's layers wrap it in types that pass on its text and hide it from `source()`. So its text is read: the
-/// standard library ends that of a system error with its number, and libp2p that of a timeout with a word.
+/// The transport's layers forward its message but hide it from `source()`, so the message is parsed: the standard
+/// library ends an OS error with its errno, and libp2p uses a fixed phrase for a timeout.
 fn system_error(error: &(dyn Error + 'static)) -> Option<(io::ErrorKind, String)> {
     let text = innermost(error);
     if let Some((_, number)) = text.rsplit_once("(os error ")
@@ -85,7 +85,7 @@ pub(crate) fn is_network_failure(cause: &ConnectionError) -> bool {
 mod tests {
     use super::*;
 
-    /// Has the text of its inner error and no source, like the errors of the transport's layers.
+    /// Displays its inner error but has no `source()`, like the errors of the transport's layers.
     #[derive(Debug, thiserror::Error)]
     #[error("{0}")]
     struct Opaque(io::Error);

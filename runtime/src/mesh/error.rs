@@ -1,4 +1,4 @@
-//! Errors of the mesh, told apart by what a person or a caller does about them.
+//! Errors of the mesh, classified by what the user or the caller should do about them.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,15 +12,15 @@ use super::{Access, Refusal};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MeshError {
-    /// The text is no address.
+    /// The string is not a valid address.
     #[error("{text:?} is not an address: {why}; write HOST:PORT or /ip4/IP/tcp/PORT")]
     BadAddress {
         /// The text that was given.
         text: String,
-        /// The mistake in the text.
+        /// The parse error.
         why: String,
     },
-    /// The name has no address.
+    /// The host name does not resolve.
     #[error("the host {host} is not known ({why}): check the spelling or give its IP address")]
     UnknownHost {
         /// The name.
@@ -42,7 +42,7 @@ pub enum MeshError {
         /// The system's error.
         source: io::Error,
     },
-    /// The machine answers, and says that nobody listens on that port.
+    /// The connection was refused: nothing listens on that port.
     #[error("nobody listens on {addr}: start the node there first, or check the address and port")]
     NobodyListens {
         /// The address.
@@ -67,7 +67,7 @@ pub enum MeshError {
         /// The program's behaviour.
         why: String,
     },
-    /// Another node answers than the one that the address names.
+    /// The node at the address does not have the expected peer id.
     #[error("another node answers on {addr} than the one that its /p2p part names: check the address")]
     OtherNode {
         /// The address.
@@ -79,7 +79,7 @@ pub enum MeshError {
         /// The address.
         addr: Multiaddr,
     },
-    /// The two nodes do not admit each other. Trying again without a change is of no use.
+    /// The admission handshake failed. Retrying without a change will not help.
     #[error("{at} and this node do not admit each other: {refusal}")]
     Refused {
         /// The address or the node.
@@ -87,12 +87,12 @@ pub enum MeshError {
         /// The reason.
         refusal: Refusal,
     },
-    /// This node's ticket does not allow the action. Trying again is of no use.
+    /// This node's ticket does not allow the action. Retrying will not help.
     #[error("{what} needs {needs}, and this node has {has}")]
     NotAllowed {
         /// The action.
         what: &'static str,
-        /// The least access that allows it.
+        /// The minimum access that allows it.
         needs: Access,
         /// This node's access.
         has: Access,
@@ -149,7 +149,7 @@ pub enum MeshError {
         "this secret was rotated: copy the new one from another node, or remove {path} to admit the old one's holders again"
     )]
     ReplacedSecret {
-        /// The file that says so.
+        /// The file that records the rotation.
         path: PathBuf,
     },
     /// There was no answer in time.
@@ -165,7 +165,7 @@ pub enum MeshError {
     NoRoute {
         /// The node.
         node: NodeId,
-        /// The obstacle.
+        /// The reason.
         why: String,
     },
     /// The connection to the node broke during the operation, part of which may have been done.
@@ -184,7 +184,7 @@ pub enum MeshError {
         /// The mistake in the message.
         why: String,
     },
-    /// The node did not take the block.
+    /// The node rejected the block.
     #[error("node {node} did not take the block of task {task}: {why}")]
     PutRefused {
         /// The node.

@@ -1,7 +1,7 @@
-//! Reports members that came and went, and links, to the owner of the mesh, in one bounded queue.
+//! Delivers membership changes and inbound links to the mesh's owner through one bounded queue.
 //!
-//! The news is the difference between the reported members and the current ones. So a slow owner costs no memory and
-//! misses no member; it may miss that a member went and came back in between.
+//! Membership events are computed as the diff between the last reported view and the current one. A slow consumer thus
+//! costs no memory and misses no member, though it may miss that a member left and rejoined in between.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::shared::MembersView;
 use super::{DownReason, Member, MeshEvent};
 
-/// Reports events until nobody listens. This node, `me`, is no news.
+/// Sends events until the receiver is dropped. No events are sent about this node, `me`.
 pub(crate) async fn pump(
     mut view: watch::Receiver<Arc<MembersView>>,
     mut arrivals: mpsc::Receiver<MeshEvent>,

@@ -1,4 +1,4 @@
-//! The decoders of the mesh, under any bytes of a peer.
+//! Fuzz targets for the mesh's decoders.
 
 use std::io::{self, Cursor};
 use std::sync::LazyLock;
@@ -55,7 +55,7 @@ fn handshake(bytes: &[u8]) {
     answers_to(bytes);
 }
 
-/// All that dialers and listeners say when they hear these bytes. Nonces are random, so no bytes are ever admitted.
+/// The output of dialers and listeners that receive these bytes. Nonces are random, so no input is ever admitted.
 fn answers_to(heard: &[u8]) -> Vec<Vec<u8>> {
     let answers = KEYRINGS.iter().flat_map(|keyring| {
         let parties = Parties { keyring, me: node(0), peer: node(1) };

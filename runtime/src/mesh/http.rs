@@ -1,6 +1,6 @@
-//! Tells a browser or `curl` that has come to the cluster's port where the dashboard is.
+//! Answers HTTP requests on the cluster port with a pointer to the dashboard.
 //!
-//! The answer has nothing of the request, and nothing that a stranger may not know.
+//! The response echoes nothing from the request, and reveals nothing confidential.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -28,8 +28,8 @@ impl HttpHint {
         self.dashboard_port.get_or_init(|| port);
     }
 
-    /// Answers a new connection if it is inbound and begins like an HTTP method, which is an error for the transport.
-    /// Returns any other one with all its bytes. No connection of a node begins with a capital letter.
+    /// Answers an inbound connection that starts like an HTTP method, which libp2p's transport sees as an error. Returns
+    /// any other connection unread. Node traffic never starts with a capital letter.
     pub(crate) async fn intercept(
         self,
         mut connected: tcp::tokio::TcpStream,

@@ -1,13 +1,11 @@
-//! Huge pages for large buffers.
+//! Transparent huge pages for large receive buffers.
 //!
-//! The system supplies memory page by page when it is first written. With pages of 4 KiB, that takes longer than to
-//! receive the bytes.
+//! The kernel faults in each page on its first write. With 4 KiB pages, that takes longer than receiving the data.
 
-/// The size in bytes of a huge page, with the processors and systems that most clusters have.
+/// The size of a huge page on common platforms, in bytes.
 const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Asks the system for huge pages where the unused capacity of `buffer` has room for whole ones. If there are none, the
-/// buffer gets small ones.
+/// Advises the kernel to use huge pages for the spare capacity of `buffer`. It falls back to small pages.
 #[allow(unsafe_code)]
 pub(super) fn ask_for(buffer: &mut Vec<u8>) {
     let unused = buffer.spare_capacity_mut();
@@ -26,7 +24,7 @@ mod tests {
 
     use super::*;
 
-    /// True if the system was asked for huge pages at this address.
+    /// True if huge pages were requested for this address.
     fn is_asked_for(address: usize) -> bool {
         let number = |text: &str| usize::from_str_radix(text, 16).ok();
         let mut is_there = false;

@@ -1,5 +1,5 @@
-//! Links between the nodes of one process, such as those of a local cluster. Their frames need neither a socket nor
-//! encryption. The nodes still connect, and admit each other, like all others.
+//! In-memory links between nodes in one process, as in a local cluster. They bypass sockets and encryption. The nodes
+//! still connect and authenticate as usual.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::shared::MeshShared;
 use super::usage::ConnUsage;
 use super::{Link, LinkTerms, MeshEvent, PeerAccount};
 
-/// The number of bytes that are on their way in each direction.
+/// The buffer size in each direction, in bytes.
 const PIPE_BYTES: usize = 64 * 1024;
 /// The longest time that a link waits for the peer to learn of a node that has just connected.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ fn meshes() -> MutexGuard<'static, Meshes> {
     MESHES.lock()
 }
 
-/// Has the links between all nodes that this process starts from now on bypass the network.
+/// Makes links between all nodes that this process starts from now on bypass the network.
 pub fn link_in_memory() {
     meshes().get_or_insert_default();
 }

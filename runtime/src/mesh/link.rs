@@ -1,14 +1,14 @@
-//! A link: one long-lived stream between two nodes that carries frames both ways, in order.
+//! Links: long-lived, ordered, bidirectional streams of length-prefixed frames between two nodes.
 //!
-//! A frame is its length (4 bytes, little endian) and its bytes. Reading and writing run in tasks of their own, so that
-//! two nodes that both write never wait for each other. Frames that wait together leave in one write, and arrive in one
-//! batch. Both directions are bounded, in frames and in bytes. A link does not interpret its frames.
+//! A frame is a 4-byte little-endian length and an opaque payload. Reading and writing run in separate tasks, so two
+//! nodes that both write cannot deadlock. Queued frames are coalesced into one write and delivered as one batch. Both
+//! directions are bounded, in frames and in bytes.
 //!
-//! A large frame is read only when there is memory for it: that of one frame of the largest size on each link, and a
-//! further bound for all links of a peer. It counts until the receiver takes it.
+//! A large frame is read only after memory is reserved for it, both from the link's quota (one frame of the maximum
+//! size) and from the peer's. The reservation lasts until the receiver takes the frame.
 //!
-//! A link closes as a whole: when either side drops its receiver or all its senders, both ends write their queued
-//! frames, and then neither can send any more.
+//! There is no half-close: when either side drops its receiver or all its senders, both ends flush their queued frames
+//! and stop sending.
 
 use std::collections::VecDeque;
 use std::io;
@@ -45,7 +45,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// The size in bytes above which a frame is large. Such a frame is also read in pieces of this size.
 const LARGE_BYTES: usize = 128 * 1024;
 
-/// The number of steps in which the stall timeout runs out. A stall of this node, however long, is only one of them.
+/// The stall timeout is counted in this many steps, so that a local pause of any length consumes only one.
 const STALL_STEPS: u32 = 8;
 
 /// The largest number of batches that wait for the receiver. A batch has the frames of one read, or one large frame.
@@ -112,7 +112,7 @@ pub(crate) struct LinkLimits {
     pub(crate) frame_bytes_max: usize,
     pub(crate) queue_frames: usize,
     pub(crate) queue_bytes: usize,
-    /// The time in which each piece of a large frame has to come.
+    /// The timeout for each chunk of a large frame.
     pub(crate) stall_timeout: Duration,
     /// True if large frames count for the peer's account.
     pub(crate) shares_memory: bool,
@@ -139,7 +139,7 @@ impl LinkSender {
         self.queue.send((frame, permit)).await.map_err(|_| LinkError::Closed)
     }
 
-    /// Queues a frame if there is room for it.
+    /// Queues a frame unless the queue is full.
     pub fn try_send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
         let permit = self.room.clone().try_acquire_many_owned(permits).map_err(|error| match error {
@@ -167,7 +167,7 @@ impl LinkSender {
         if size > max {
             return Err(LinkError::TooLarge { size, max });
         }
-        // A frame larger than the whole queue passes alone.
+        // A frame larger than the queue's capacity takes all permits.
         Ok(u32::try_from(size / 1024 + 1).unwrap_or(u32::MAX).min(self.room_max))
     }
 }
@@ -219,13 +219,13 @@ impl LinkReceiver {
         self.batch.pop_front()
     }
 
-    /// The account of the node at the other end, for its offences and for the work that it causes.
+    /// The peer's account, for reporting its offences and charging the work that it causes.
     #[doc(hidden)]
     pub fn account(&self) -> &PeerAccount {
         &self.account
     }
 
-    /// The link's first frame. It will wait in further queues, so a large one counts until it is dropped.
+    /// The link's first frame. It passes through further queues, so a large one is charged until it is dropped.
     pub(crate) async fn recv_hello(&mut self) -> Option<Bytes> {
         let batch = self.batches.recv().await?;
         self.batch = batch.frames.into();
@@ -237,8 +237,8 @@ impl LinkReceiver {
     }
 }
 
-/// Starts the two tasks of a link over a stream. They end with the stream, when the halves are dropped, or on `cancel`,
-/// after they have written the queued frames.
+/// Spawns a link's reader and writer. They exit when the stream closes, when the halves are dropped, or on `cancel`,
+/// after flushing the queued frames.
 pub(crate) fn spawn(
     io: impl Io,
     peer: NodeId,
@@ -253,7 +253,7 @@ pub(crate) fn spawn(
     let (batches_tx, batches) = mpsc::channel(BATCHES_WAITING);
     let room_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
     let room = Arc::new(Semaphore::new(room_max as usize));
-    // The end of the reader ends the writer, too, whatever caused it: nobody listens at one of the two ends.
+    // However the reader exits, stop the writer too: one of the two ends no longer receives.
     let ended = cancel.child_token();
     on.spawn(write_task(write, queued, room.clone(), ended.clone()));
     let rx = LinkReceiver {
@@ -285,8 +285,7 @@ async fn read_frames(
     account: &PeerAccount,
     limits: LinkLimits,
 ) -> io::Result<()> {
-    // The scratch buffer is zeroed once. Small reads go through it, so that the buffer of the frames is never zeroed in
-    // vain.
+    // Small reads go through a scratch buffer that is zeroed once, which avoids zeroing the frame buffer repeatedly.
     let mut scratch = vec![0; READ_BYTES];
     let mut buffer = BytesMut::new();
     let max = limits.frame_bytes_max;
@@ -313,7 +312,7 @@ async fn read_frames(
         if next_length > LARGE_BYTES {
             let of_link = memory.clone().acquire_many_owned(frame_permits(next_length)).await.ok();
             let of_peer = if limits.shares_memory { account.reserve_frame(next_length).await } else { None };
-            // The buffer has less than one read of this frame, so it has nothing of the next.
+            // The buffer holds only part of this frame, and nothing of the next.
             let read = read_large(&mut io, &buffer[4..], next_length, account, limits.stall_timeout);
             let frames = vec![read.await?];
             buffer.clear();

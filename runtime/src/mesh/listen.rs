@@ -1,4 +1,4 @@
-//! Opens the listening sockets, with errors that name the obstacle.
+//! Binds the listening sockets, and reports failures with their cause.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -75,8 +75,8 @@ pub(crate) async fn listen(
     Ok((listening, early))
 }
 
-/// Fails if the port is in use. libp2p listens with SO_REUSEPORT, with which a second node of the same user would get
-/// the port too, and every other connection with it. This socket has no such option.
+/// Fails if the port is in use. libp2p sets SO_REUSEPORT, so a second node of the same user would bind successfully and
+/// steal half of the connections. This probe binds without that option.
 fn probe(addr: &Multiaddr, at: SocketAddr) -> Result<(), MeshError> {
     TcpListener::bind(at).map(drop).map_err(|source| listen_error(addr, source))
 }
@@ -89,8 +89,8 @@ fn listen_error(addr: &Multiaddr, source: io::Error) -> MeshError {
     }
 }
 
-/// A number that is higher than in any earlier run under the same key, unless the clock went back. In that case peers
-/// report the earlier number on meeting.
+/// An incarnation number higher than in any earlier run with the same key, unless the clock went backwards. In that
+/// case, peers report the earlier number when they connect.
 pub(crate) fn incarnation() -> u64 {
     unix_time::now_ms()
 }

@@ -1,4 +1,4 @@
-//! Bounds the lines of the log that strangers can cause.
+//! Rate-limits log lines that unauthenticated peers can trigger.
 
 use std::time::{Duration, Instant};
 

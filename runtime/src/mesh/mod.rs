@@ -1,16 +1,16 @@
-//! The mesh: nodes that know each other, and send each other frames and blocks.
+//! The peer-to-peer network layer: authentication, membership, control messages and data transfer between nodes.
 //!
-//! libp2p gives identity, encryption and streams. The mesh adds admission (`admission`), the list of members
-//! (`starling_membership`), ordered frames between two nodes ([`Link`]), and blocks that go from store to store
-//! ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing of tasks beyond their ids and decides nothing about them; its
-//! owner decides what follows when a member is down.
+//! libp2p provides identity, encryption and streams. The mesh adds authentication (`admission`), gossip-based membership
+//! (`starling_membership`), ordered message streams ([`Link`]), and transfers of encoded values, called blocks, between
+//! stores ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing about tasks but their ids, and its owner decides how to
+//! react when a member is down.
 //!
-//! A node stays connected with a few members, and connects with any other for as long as it has streams to it.
+//! A node keeps permanent connections to a few members, and connects to the others on demand.
 //!
-//! Two nodes are joined by up to two connections, control and bulk, each admitted by the proof of the cluster's secret
-//! or of a ticket (`access`). Both are under the node's one identity: the admission handshake names the plane, and binds the connection to it. If
-//! one side cannot dial the other, it asks to be dialed back, and if neither can dial, a third node relays. Blocks mostly
-//! leave their connection for something faster, which it arranges: see `bulk`.
+//! A pair of nodes has up to two connections, one per *plane*: control and bulk. Both use the node's one identity and
+//! are authenticated with the cluster's secret or a ticket (`access`); the handshake binds each to its plane. A node
+//! that cannot dial a peer asks to be dialed back, and if neither can dial, a third node relays. Most blocks travel
+//! over a faster side channel that the bulk connection negotiates: see `bulk`.
 //!
 //! ```text
 //! Mesh (handle) --commands--> driver: swarm + membership      one task, never waits for another
@@ -91,12 +91,12 @@ use shared::{Cmd, MeshShared};
 use crate::secret::ClusterSecret;
 use crate::value::Encoded;
 
-/// The purpose of a member.
+/// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Places tasks, and goes before members that could be elected to.
+    /// Schedules tasks, and takes precedence over `Auto` members as leader.
     Scheduler,
-    /// Runs tasks, and places them when it is elected to.
+    /// Runs tasks, and schedules them if elected leader.
     Auto,
     /// Runs tasks.
     Worker,
@@ -109,13 +109,13 @@ pub enum Role {
 /// The data that a member announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// A name for people, of at most 128 bytes.
+    /// A display name of at most 128 bytes.
     pub name: String,
-    /// The purpose of the member.
+    /// The member's role.
     pub role: Role,
-    /// The memory that the member may use, in megabytes.
+    /// The member's memory limit, in megabytes.
     pub room: u64,
-    /// True if the member comes back as the same node when it is started again.
+    /// True if the member keeps its node id across restarts.
     pub keeps: bool,
 }
 
@@ -128,7 +128,7 @@ pub struct Member {
     pub info: MemberInfo,
     /// The addresses at which the member can be dialed; empty if there are none.
     pub addrs: Vec<Multiaddr>,
-    /// A number that grows whenever the node starts anew, or learns that others took it for down.
+    /// Increases whenever the node restarts, or refutes a report that it is down.
     pub incarnation: u64,
 }
 
@@ -138,7 +138,7 @@ pub struct Member {
 pub enum DownReason {
     /// The member announced that it leaves.
     Left,
-    /// The member answers neither this node nor others, or its process is gone.
+    /// The member responds to neither direct nor indirect probes, or its process has exited.
     Silent,
     /// The member is a client whose idle connection with this node was closed. It may still use the cluster.
     Disconnected,
@@ -157,32 +157,31 @@ pub struct MeshLimits {
     pub link_queue_bytes: usize,
     /// The largest number of events that wait for the mesh's owner.
     pub event_queue: usize,
-    /// The largest number of inbound connections that are not admitted yet. More are refused until some are admitted or
-    /// closed.
+    /// The maximum number of inbound connections pending admission. Further connections are refused.
     pub strangers_max: usize,
-    /// The time in which a TCP connection has to be made, and its dialer has to begin the handshake. Between overloaded
-    /// nodes, the handshake may take twelve times as long.
+    /// The timeout for connecting and for the dialer to start the handshake. The handshake itself may take twelve times
+    /// as long, to allow for overloaded nodes.
     pub handshake_timeout: Duration,
-    /// The time that [`Mesh::join`] waits, for each address. A handshake goes on after it, for the next call.
+    /// The timeout of [`Mesh::join`] per address. A handshake continues afterwards, and the next call reuses it.
     pub join_timeout: Duration,
-    /// The largest number of connected nodes. Beyond it, this node dials nobody and admits nobody.
+    /// The maximum number of connected nodes. At the limit, this node neither dials nor admits new peers.
     pub peers_max: usize,
     /// The smallest buffer in bytes that two nodes of one host share instead of copying it over a connection.
     /// `u64::MAX` to share none.
     pub shared_bytes_min: u64,
     /// The largest number of bulk streams to one node.
     pub bulk_streams_per_node: usize,
-    /// The time for which a transfer may stand still before it fails, and for which an unneeded connection stays open.
+    /// The timeout for a stalled transfer, and for an idle connection.
     pub stall_timeout: Duration,
-    /// The time for which a node is not dialed again for bulk after a failed dial.
+    /// The backoff after a failed bulk dial.
     pub redial_after: Duration,
     /// The largest number of streams that are relayed for others at a time.
     pub relays_max: usize,
 }
 
 impl MeshLimits {
-    /// The time in which a handshake that has begun has to end. A node that hundreds join at once serves them in turns,
-    /// so each takes long. Were they given up and repeated, none would ever end.
+    /// The timeout for a handshake in progress. When hundreds of nodes join at once, every handshake is slow, and none
+    /// would finish if they were aborted and retried.
     fn slow_handshake_timeout(&self) -> Duration {
         self.handshake_timeout.saturating_mul(12)
     }
@@ -212,7 +211,7 @@ impl Default for MeshLimits {
 /// The configuration of a mesh.
 #[derive(Debug)]
 pub struct MeshConfig {
-    /// The node's identity, an ed25519 key; `None` to have one made.
+    /// The node's identity, an ed25519 key; `None` to generate one.
     pub keypair: Option<Keypair>,
     /// The addresses to listen on; empty for a node that only dials out.
     pub listen: Vec<Multiaddr>,
@@ -297,8 +296,8 @@ const COMMANDS_WAITING: usize = 256;
 const SHUTDOWN_STEP: Duration = Duration::from_millis(1500);
 
 impl Mesh {
-    /// Starts a node on the current tokio runtime. The node listens when this returns. The owner has to receive the
-    /// events, since links and news of members wait for room in their queue.
+    /// Starts a node on the current tokio runtime, and returns once it is listening. The owner must drain the events,
+    /// since inbound links and membership changes wait while the queue is full.
     pub async fn start(
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
@@ -352,25 +351,25 @@ impl Mesh {
         self.shared().listening.clone()
     }
 
-    /// Names this port of the dashboard to browsers that come to the mesh's port. The first one counts.
+    /// Sets the dashboard port that is shown to HTTP clients on the mesh's port. Only the first call has an effect.
     #[doc(hidden)]
     pub fn announce_dashboard(&self, port: u16) {
         self.handle.http.set_dashboard_port(port);
     }
 
-    /// Connects with the node at an address, and learns of the others from it. The address is remembered even if that
-    /// fails: for as long as this mesh runs, it is dialed again whenever none of the members is there.
+    /// Connects to the node at an address, and discovers the other members through it. The address is kept as a seed
+    /// even on failure, and is redialed whenever no member is known there.
     pub async fn join(&self, addr: &Multiaddr) -> Result<NodeId, MeshError> {
         self.joining(addr).await
     }
 
-    /// Remembers an address as [`join`](Self::join) does, and does not wait for a node there.
+    /// Adds a seed address like [`join`](Self::join), without waiting for a connection.
     pub async fn join_later(&self, addr: &Multiaddr) -> Result<(), MeshError> {
         seeds::join_later(self.shared(), addr).await
     }
 
-    /// Dials these nodes whenever they are not connected, for as long as this mesh runs, even if they have left or
-    /// gossip has forgotten them. They replace the nodes of the call before.
+    /// Redials these nodes whenever they are disconnected, even if they have left or gossip has forgotten them. Replaces
+    /// the list from the previous call.
     pub fn keep_dialing(&self, nodes: Vec<(NodeId, Vec<Multiaddr>)>) {
         self.shared().always_dialed.send_if_modified(|always_dialed| {
             let is_news = *always_dialed != nodes;
@@ -423,8 +422,8 @@ impl Mesh {
         self.shared().table().neighbours().map(|(node, _)| node).collect()
     }
 
-    /// A few peers with which this node stays connected. What every node passes on to these, in both directions,
-    /// reaches all members but clients.
+    /// This node's permanent neighbours in the overlay. A message that every node forwards along these edges, in both
+    /// directions, reaches all members except clients.
     pub fn gossip_peers(&self) -> Vec<NodeId> {
         let shared = self.shared();
         let mut peers = shared.overlay.borrow().gossip_peers.clone();
@@ -438,14 +437,14 @@ impl Mesh {
         peers
     }
 
-    /// True if a node that is not a member is known to be gone: it has left, or its process has ended in some way, so
-    /// that its connections were closed. A node behind a cut network is only silent, and may come back.
+    /// True if a former member is known to be gone: it left, or its process exited and its connections were closed. A
+    /// node behind a network partition is only unresponsive, and may return.
     pub fn has_ended(&self, node: NodeId) -> bool {
         let view = self.shared().view.borrow();
         !view.members.contains_key(&node) && view.down.get(&node).is_some_and(|down| down.has_ended)
     }
 
-    /// True if a node that is not a member has said that it leaves, to this node or to another one.
+    /// True if a former member announced that it was leaving, to this node or to another.
     pub fn has_left(&self, node: NodeId) -> bool {
         let view = self.shared().view.borrow();
         !view.members.contains_key(&node) && view.down.get(&node).is_some_and(|down| down.reason == DownReason::Left)
@@ -457,8 +456,8 @@ impl Mesh {
         self.opening(node, hello, LinkTerms::ANY).await
     }
 
-    /// As [`open_link`](Mesh::open_link), for a purpose that not every node may serve. A node that does not meet the
-    /// terms gets no `hello`.
+    /// Like [`open_link`](Mesh::open_link), with access and protocol requirements. `hello` is not sent to a node that
+    /// does not meet them.
     pub async fn open_link_on(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
         self.opening(node, hello, terms).await
     }
@@ -487,9 +486,8 @@ impl Mesh {
         Ok(link)
     }
 
-    /// Fetches blocks from a node's store, in this order. `on_block` gets each as it comes, and `None` for a block that
-    /// the node does not have or that arrived damaged. After an error, nothing is known of the blocks that were not
-    /// reported.
+    /// Fetches blocks from a node's store, in order. `on_block` is called as each arrives, with `None` for a missing or
+    /// corrupt block. After an error, the status of the remaining blocks is unknown.
     pub async fn fetch(
         &self,
         node: NodeId,
@@ -519,18 +517,17 @@ impl Mesh {
         self.shared().traffic.sent()
     }
 
-    /// Ends the mesh at once, without telling the others: links close, and the port is free. For a node that is
-    /// dropped.
+    /// Stops the mesh immediately without notifying peers: closes all links and frees the port. For a dropped node.
     pub fn close(&self) {
         self.handle.shared.cancel.cancel();
     }
 
-    /// True if this node's part of the mesh has ended, or is about to.
+    /// True if this node's mesh has stopped or is stopping.
     pub fn is_closed(&self) -> bool {
         self.shared().cancel.is_cancelled()
     }
 
-    /// Leaves the mesh: tells the others, writes the queued frames of all links, and closes the connections. Takes a
+    /// Leaves gracefully: notifies the peers, flushes all links, and closes the connections. Takes a
     /// few seconds at most. Every later operation fails, with [`MeshError::Closed`] or a similar error.
     pub async fn shutdown(&self) {
         let shared = self.shared();
@@ -564,7 +561,7 @@ fn require_role(access: Access, role: Role) -> Result<(), MeshError> {
     access.require(Access::needed_for(role), what)
 }
 
-/// The work of the public methods, so that the crates that await them need not compile it.
+/// Boxed implementations of the public methods, so that downstream crates do not compile their futures again.
 impl Mesh {
     #[inline(never)]
     fn starting(

@@ -1,8 +1,8 @@
-//! yamux with large frames.
+//! A yamux stream multiplexer with large frames.
 //!
-//! libp2p's own wrapper of yamux hides the size at which frames are split, 16 KiB, and at that size bulk data moves at
-//! half the speed. This is the same small adapter around the same crate, with the same protocol name and a larger size.
-//! It also bounds the bytes of a stranger, and the rate of inbound streams.
+//! libp2p's yamux wrapper fixes the frame size at 16 KiB, which halves bulk throughput. This is an equivalent adapter
+//! around the same crate, with the same protocol name and a larger frame size. It also limits the bytes that an
+//! unauthenticated peer may send, and the rate of inbound streams.
 
 use std::collections::VecDeque;
 use std::future::{Ready, ready};
@@ -22,15 +22,14 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::accounts::{RateLimit, STREAMS_PER_SECOND};
 
-/// The largest payload of one frame in bytes. yamux lets a stream begin with 256 KiB of credit, so more would be of no
-/// use.
+/// The maximum frame payload in bytes. It equals yamux's initial receive window, so a larger one would not help.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
 /// The largest number of streams of one connection. A peer that opens more loses the connection.
 const STREAMS_MAX: usize = 512;
 
-/// The largest number of streams that wait for the swarm to take them. yamux makes an opener wait at this number of
-/// unanswered streams. One more is dropped, which its opener sees as a reset.
+/// The maximum number of inbound streams waiting for the swarm, which equals yamux's limit on unacknowledged streams.
+/// Further streams are reset.
 const INBOUND_WAITING_MAX: usize = 256;
 
 /// The largest number of bytes that a peer may send before it is admitted. The handshake takes less than a KiB of it.
@@ -66,7 +65,7 @@ impl Upgrade {
     }
 }
 
-/// A connection that breaks when a peer that is not admitted sends more than a handshake needs.
+/// A connection that fails if an unauthenticated peer sends more than a handshake needs.
 pub(crate) struct Metered<C> {
     io: C,
     admitted: Arc<AtomicBool>,
@@ -229,8 +228,8 @@ pub(crate) struct Substream {
 }
 
 impl Substream {
-    /// The outcome of an operation on the stream. If it is pending and the connection is closed, there will never be
-    /// one, and `ended` takes its place.
+    /// Returns the result of polling the stream, or `ended` if it is pending on a closed connection and so would never
+    /// complete.
     fn or_ended<T>(
         end: &mut Pin<Box<WaitForCancellationFutureOwned>>,
         cx: &mut Context<'_>,

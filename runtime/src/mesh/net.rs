@@ -1,10 +1,9 @@
-//! The libp2p side: the transport, and a behaviour that opens and accepts streams of single connections.
+//! The libp2p transport, and a `NetworkBehaviour` that opens and accepts streams on a specific connection.
 //!
-//! Two connections join a pair of nodes, one for control and one for bulk, under the same two identities. So whoever
-//! opens a stream has to name the *connection*, which `libp2p-stream` does not allow: it picks one of a peer's
-//! connections at random, and drops inbound streams that are not taken at once. Until a connection is admitted it
-//! serves the admission protocol and nothing else, so that a stranger learns of no other. Other modules decide which
-//! connections to make, admit or close.
+//! A pair of nodes has a control and a bulk connection under the same identities, so opening a stream must select the
+//! *connection*. `libp2p-stream` cannot: it picks one at random, and also drops inbound streams that are not accepted
+//! immediately. Until a connection is admitted, it offers only the admission protocol. Other modules decide which
+//! connections to open, admit or close.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
@@ -51,10 +50,10 @@ const OPENS_WAITING: usize = 16;
 /// The time in which a peer has to accept a stream. Gossip notices sooner that a control connection is dead.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same for a stream that may be on a bulk connection, which nothing else watches.
+/// The timeout for a stream that may be on a bulk connection, which has no other failure detection.
 const BULK_NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A swarm that does not listen yet. It leaves `awaited` connections to those who wait for them.
+/// Builds a swarm that is not listening yet. Dedicated block connections are handed to `awaited`.
 pub(crate) fn swarm(
     keypair: &Keypair,
     limits: &MeshLimits,
@@ -73,8 +72,7 @@ pub(crate) fn swarm(
         .authenticate(noise)
         .multiplex_ext(move |_, point| match point {
             ConnectedPoint::Listener { send_back_addr, .. } => muxer::Upgrade::new(gates.open(send_back_addr)),
-            // This node has chosen whom it dials, and does not wait for long, so the bytes of that peer are not
-            // limited.
+            // Outbound connections have no byte limit: this node chose the peer, and the handshake has a timeout.
             ConnectedPoint::Dialer { .. } => muxer::Upgrade::new(Arc::new(AtomicBool::new(true))),
         })
         .timeout(limits.slow_handshake_timeout())
@@ -99,7 +97,7 @@ pub(crate) enum OpenError {
 }
 
 impl OpenError {
-    /// True if the connection has ended, or if nothing came from the other end.
+    /// True if the connection has closed, or the peer did not respond.
     pub(crate) fn is_silence(&self) -> bool {
         match self {
             OpenError::Closed => true,
@@ -178,7 +176,7 @@ impl std::fmt::Debug for Conn {
     }
 }
 
-/// The error for one more connection than may wait for admission.
+/// The error when too many connections are pending admission.
 #[derive(Debug, thiserror::Error)]
 #[error("too many connections wait for admission")]
 struct TooManyStrangers;
@@ -194,9 +192,8 @@ pub(crate) struct Behaviour {
     strangers_max: usize,
 }
 
-/// For each inbound connection, a flag that is true once it is admitted. The transport needs it, since it accepts few
-/// bytes from a stranger. The flag is found by the other end's address, from the set-up of the transport until the
-/// swarm reports that the connection is up, or has failed.
+/// The "admitted" flag of each inbound connection, by remote address. The transport reads it to limit unauthenticated
+/// peers. An entry exists from the start of the transport upgrade until the swarm reports success or failure.
 #[derive(Clone, Default)]
 struct Arrivals(Arc<Mutex<HashMap<Multiaddr, Arc<AtomicBool>>>>);
 
@@ -332,7 +329,7 @@ impl NetworkBehaviour for Behaviour {
 
 type Inbound = (StreamProtocol, Stream);
 
-/// The behaviour's part in one connection's task.
+/// The per-connection handler of [`Behaviour`].
 pub(crate) struct Handler {
     admitted: Arc<AtomicBool>,
     requests: mpsc::Receiver<OpenRequest>,
@@ -382,7 +379,7 @@ impl ConnectionHandler for Handler {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol, info: () }) => {
                 self.waiting.push_back(protocol);
             }
-            // The task that asked for the stream may have given up. Then the stream is dropped, which resets it.
+            // The requester may have gone away. The stream is then dropped, which resets it.
             ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol: (_, stream), info }) => {
                 drop(info.reply.send(Ok(stream)));
             }

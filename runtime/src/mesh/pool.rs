@@ -1,4 +1,4 @@
-//! The unused bulk streams to each node, and the limits of their numbers.
+//! A per-node pool of bulk streams, with limits on idle and concurrent streams.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,12 +24,11 @@ const IDLE_MAX: usize = 4;
 /// The time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The largest number of sockets and connections that streams have arranged, for this node and for its peers together.
-/// Each needs an open file, and a connection up to half a megabyte for its frames. Beyond it, blocks go over the streams
-/// themselves.
+/// The maximum number of side channels, inbound and outbound together. Each needs a file descriptor, and a TCP one up to
+/// 512 KiB of buffers. Beyond the limit, blocks use mesh streams.
 const ARRANGED_MAX: usize = 256;
 
-/// The time after which a stream tries again to arrange something faster with a node, if that has failed.
+/// The retry interval after a side channel to a node could not be negotiated.
 const PROPOSAL_PERIOD: Duration = Duration::from_secs(60);
 
 /// The time at which dialing a node last failed, if it did. Locked while the node is being dialed.
@@ -39,7 +38,7 @@ pub(crate) type DialGate = Arc<tokio::sync::Mutex<Option<Instant>>>;
 pub(crate) struct StreamPool {
     nodes: Mutex<HashMap<NodeId, NodePool>>,
     streams_max: usize,
-    /// Permits for what streams arrange.
+    /// Permits for side channels.
     arranged: Arc<Semaphore>,
 }
 
@@ -48,10 +47,10 @@ struct NodePool {
     permits: Arc<Semaphore>,
     control_gate: DialGate,
     bulk_gate: DialGate,
-    /// The time until which no socket within this host is asked for, since the last request has led to none.
+    /// No Unix socket is requested before this time, because the last request failed.
     #[cfg(target_os = "linux")]
     far_until: Option<Instant>,
-    /// The time until which no connection for blocks alone is proposed, since the last proposal has led to none.
+    /// No dedicated connection is proposed before this time, because the last proposal failed.
     shares_connection_until: Option<Instant>,
 }
 
@@ -62,19 +61,19 @@ struct IdleStream {
 
 struct OpenStream {
     blocks: Blocks,
-    /// The connection of the stream, or of the one that has arranged it.
+    /// The connection of the mesh stream: `blocks` itself, or the stream that negotiated it.
     conn: Conn,
-    /// `None` if `blocks` is a stream of the mesh.
+    /// `None` if `blocks` is a mesh stream.
     arranged_by: Option<Arranger>,
 }
 
-/// The stream of the mesh that has arranged another one, whose end ends that, too.
+/// The mesh stream that negotiated a side channel. Closing it closes the side channel.
 struct Arranger {
     _mesh: Blocks,
     _permit: OwnedSemaphorePermit,
 }
 
-/// A stream that was taken from the pool. It is given back only after a complete exchange.
+/// A stream leased from the pool. It is returned only after a complete request and response.
 pub(crate) struct LeasedStream {
     stream: OpenStream,
     /// True if the stream was used before, and so may have died unnoticed.
@@ -91,7 +90,7 @@ impl LeasedStream {
         &self.stream.conn
     }
 
-    /// True for a socket or connection that a stream of the mesh has arranged.
+    /// True for a side channel.
     pub(crate) fn is_arranged(&self) -> bool {
         self.stream.arranged_by.is_some()
     }
@@ -132,7 +131,7 @@ impl StreamPool {
         act(pool)
     }
 
-    /// Takes a stream to a node, or opens one. Waits while as many as allowed are in use.
+    /// Leases an idle stream to a node, or opens one. Waits while the per-node limit is reached.
     pub(crate) async fn lease(&self, shared: &MeshShared, node: NodeId) -> Result<LeasedStream, MeshError> {
         let permits = self.with(node, |pool| pool.permits.clone());
         let permit = permits.acquire_owned().await.map_err(|_| MeshError::Closed)?;
@@ -148,7 +147,7 @@ impl StreamPool {
         Ok(LeasedStream { stream, used, _permit: permit })
     }
 
-    /// Opens a stream to a node, or something faster that the stream arranges.
+    /// Opens a stream to a node, and upgrades it to a side channel if possible.
     async fn open(&self, shared: &MeshShared, node: NodeId) -> Result<OpenStream, MeshError> {
         shared.keyring().own().access().require(bulk::TERMS.opener, bulk::TERMS.what)?;
         let relay::Opened { stream, conn, peer } = relay::open(shared, node, StreamService::Bulk).await?;
@@ -164,7 +163,7 @@ impl StreamPool {
         })
     }
 
-    /// A permit for another socket or connection that a stream arranges. `None` if there are as many as allowed.
+    /// A permit for another side channel. `None` at the limit.
     pub(crate) fn permit_arranged(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.arranged).try_acquire_owned().ok()
     }
@@ -186,7 +185,7 @@ impl StreamPool {
                 return Ok(blocks);
             }
         }
-        // A relay could read the keys of a connection that is arranged through it.
+        // A relay could read the keys of a connection negotiated through it.
         let is_relayed = node_of(&conn.peer) != Some(node);
         if is_relayed || self.with(node, |pool| is_ahead(pool.shares_connection_until)) {
             return Ok(None);
@@ -196,7 +195,7 @@ impl StreamPool {
         Ok(blocks)
     }
 
-    /// True if the last unused stream to a node is a connection for blocks alone.
+    /// True if the last idle stream to a node is a dedicated TCP connection.
     #[cfg(test)]
     pub(crate) fn is_direct(&self, node: NodeId) -> bool {
         self.with(node, |pool| {
@@ -204,7 +203,7 @@ impl StreamPool {
         })
     }
 
-    /// Closes what streams to a node have arranged and nobody uses, and lets them arrange nothing for a while.
+    /// Closes the idle side channels to a node, and negotiates no new ones for a while.
     pub(crate) fn stop_arranging(&self, node: NodeId) {
         let until = Some(Instant::now() + PROPOSAL_PERIOD);
         self.with(node, |pool| {
@@ -217,7 +216,7 @@ impl StreamPool {
         });
     }
 
-    /// Closes the streams that nobody has used for a while, for as long as this is polled.
+    /// Periodically closes idle streams, for as long as the future is polled.
     pub(crate) async fn keep_closing_unused(&self) {
         loop {
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
@@ -225,7 +224,7 @@ impl StreamPool {
         }
     }
 
-    /// Closes the streams that nobody has used for this time.
+    /// Closes the streams that have been idle for `time`.
     pub(super) fn close_unused(&self, time: Duration) {
         for pool in self.lock().values_mut() {
             pool.idle.retain(|idle| idle.since.elapsed() < time);

@@ -1,4 +1,4 @@
-//! Lets the tests of other crates play a faulty member, which writes any bytes where the mesh would write its own.
+//! Test hooks that let other crates simulate a faulty peer by writing arbitrary bytes to mesh streams.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use super::{Mesh, MeshError};
 
 #[doc(hidden)]
 impl Mesh {
-    /// Opens the stream of a link, or else one for blocks, and writes nothing on it.
+    /// Opens a link stream or a bulk stream, without writing to it.
     pub async fn open_raw(
         &self,
         node: NodeId,
@@ -21,7 +21,7 @@ impl Mesh {
         Ok(relay::open(self.shared(), node, service).await?.stream)
     }
 
-    /// Sends a frame among the gossip for a connected node.
+    /// Sends a raw frame on the gossip stream to a connected node.
     pub async fn send_raw_gossip(&self, node: NodeId, frame: Bytes) -> io::Result<()> {
         let sender = self.shared().table().sender_to(node).cloned().ok_or(io::ErrorKind::NotConnected)?;
         sender.send(frame).await.map_err(io::Error::other)

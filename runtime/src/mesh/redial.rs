@@ -1,8 +1,7 @@
-//! Decides which unconnected nodes are dialed when. Times come in; nothing is dialed here.
+//! Dial scheduling with exponential backoff. A pure state machine: it takes the time as input and performs no I/O.
 //!
-//! Of two nodes that can dial each other, the one with the lower id goes first and the other waits a little, so that
-//! they seldom make two connections. A node that does not answer is dialed ever less often, for as long as it is
-//! wanted.
+//! If two nodes can dial each other, the one with the lower id dials first and the other waits briefly, which avoids
+//! most duplicate connections. An unresponsive node is retried with backoff for as long as it is wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,14 +18,14 @@ const BACKOFF_MIN: Duration = Duration::from_millis(400);
 /// The longest wait between two dials.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// The time after which a dial without an outcome is taken for failed.
+/// The time after which a dial without a result counts as failed.
 const UNHEARD_MAX: Duration = Duration::from_secs(60);
 
-/// The time over which first dials are spread, for each member. While hundreds join, a node's nearest members change
-/// many times, and those that it drops meanwhile need no connection.
+/// The jitter of first dials, per member. While hundreds of nodes join, a node's neighbours change many times, and the
+/// delay avoids connecting to those that are replaced.
 const SPREAD_PER_MEMBER: Duration = Duration::from_millis(10);
 
-/// The longest such time.
+/// The maximum jitter.
 const SPREAD_MAX: Duration = Duration::from_secs(3);
 
 struct Redial {
@@ -74,7 +73,7 @@ impl Redials {
         self.nodes = nodes;
     }
 
-    /// The time for which the other side may dial first.
+    /// The delay that lets the other side dial first.
     fn courtesy(&self, node: NodeId, spread: Duration) -> Duration {
         let jitter = spread.mul_f64(rand::random_range(0.0..1.0));
         if self.dialable && node < self.me { Duration::from_millis(400) + 2 * spread + jitter } else { jitter }
@@ -91,7 +90,7 @@ impl Redials {
         }
     }
 
-    /// Puts off dialing a node that has left: it cannot come back before it has ended.
+    /// Delays dialing a node that has left, since it cannot restart before it has exited.
     pub(crate) fn postpone(&mut self, node: NodeId, until: Instant) {
         if let Some(redial) = self.nodes.get_mut(&node) {
             redial.at = redial.at.max(until);
@@ -108,7 +107,7 @@ impl Redials {
 
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let room = self.under_way() < UNDER_WAY_MAX;
-        // A dial in progress is looked at again when it is overdue.
+        // A dial in progress is checked again when it times out.
         self.nodes.values().filter(|redial| redial.under_way || room).map(|redial| redial.at).min()
     }
 
@@ -124,8 +123,7 @@ impl Redials {
         let free = UNDER_WAY_MAX.saturating_sub(self.under_way());
         let is_ready = |redial: &Redial| !redial.under_way && redial.at <= now;
         let mut ready: Vec<_> = self.nodes.iter_mut().filter(|(_, redial)| is_ready(redial)).collect();
-        // The node that has waited longest is first: many silent nodes would otherwise keep others from ever having
-        // their turn.
+        // Oldest first, so that many unresponsive nodes cannot starve the others.
         ready.sort_by_key(|(_, redial)| redial.at);
         let mut due = Vec::new();
         for (node, redial) in ready {
@@ -134,8 +132,8 @@ impl Redials {
                 redial.at = now + UNHEARD_MAX;
                 due.push((*node, redial.addrs.clone()));
             } else if room < free {
-                // The node is looked at again after a while, and not in a busy loop. In the other case the end of a
-                // dial is the next occasion.
+                // Check again after a delay, to avoid a busy loop. In the other case, the next finished dial triggers
+                // the check.
                 redial.at = now + BACKOFF_MIN;
             }
         }
@@ -143,7 +141,7 @@ impl Redials {
     }
 }
 
-/// The time to wait after a failure that `failures` others have preceded.
+/// The backoff after a failure, given the number of earlier `failures`.
 pub(crate) fn backoff(failures: u32) -> Duration {
     let base = BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX);
     base.mul_f64(rand::random_range(0.8..1.2))

@@ -1,7 +1,7 @@
-//! Streams to a node: direct, or through a third node when neither end can dial the other.
+//! Opens streams to a node, directly or through a relay when neither end can dial the other.
 //!
-//! The relay copies bytes with bounded buffers and does not interpret them. A relay is believed when it says for
-//! whom it relays, up to its own access. A stream is relayed once, never further.
+//! The relay copies opaque bytes with bounded buffers. Its claim about a stream's origin is trusted up to the relay's
+//! own access level. A stream passes through at most one relay.
 
 use std::io;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ impl StreamService {
 /// The first message on a relay stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RelayHeader {
-    /// Asks the relay to pass the stream on to `target`. The relay answers with one byte. [`THROUGH`] is followed by the
-    /// target as the relay has admitted it.
+    /// Asks the relay to forward the stream to `target`. The relay replies with one byte; [`THROUGH`] is followed by the
+    /// target's credentials as the relay admitted them.
     To { target: NodeId, service: StreamService },
     /// Never sent. It keeps the indices of the following variants.
     Reserved,
@@ -61,9 +61,9 @@ pub(crate) struct Opened {
     pub(crate) peer: Admitted,
 }
 
-/// The relay's answer if the stream goes on to the target.
+/// The relay's reply if it forwards the stream.
 const THROUGH: u8 = 0;
-/// The relay's answer if it has no connection with the target either.
+/// The relay's reply if it cannot reach the target either.
 const NO_WAY: u8 = 1;
 
 /// The number of bytes that the relay holds in each direction.
@@ -72,7 +72,7 @@ const COPY_BYTES: usize = 256 * 1024;
 /// The largest number of relays that are tried for one stream.
 const TRIES_MAX: usize = 3;
 
-/// The time that the opener of a stream has to say what the stream is for.
+/// The timeout for receiving a new stream's header.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a stream to a node for a service.
@@ -82,8 +82,7 @@ pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamServi
         StreamService::Link => LINK,
         StreamService::Bulk => BULK,
     };
-    // Gossip watches the control plane. A bulk connection may be idle for hours, and only its next use shows that it is
-    // dead.
+    // Gossip detects dead control connections. A bulk connection may be idle for hours, and is found dead only on use.
     let mut may_be_dead = service == StreamService::Bulk;
     let failure = loop {
         let conn = match shared.connection(node, service.plane()).await {
@@ -139,7 +138,7 @@ async fn through(
     }
 }
 
-/// Serves a relay stream that `peer` opened: passes it on, or serves it if it ends here.
+/// Serves a relay stream that `peer` opened: forwards it, or handles it if this node is the target.
 pub(crate) async fn serve(
     shared: Arc<MeshShared>,
     peer: NodeId,

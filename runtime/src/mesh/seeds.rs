@@ -1,8 +1,8 @@
-//! The addresses that a person gave to join at. They are dialed for as long as the mesh runs. Times come in, and
-//! [`SeedAddresses`] dials nothing itself.
+//! Seed addresses: the user's join addresses, which are redialed for as long as the mesh runs. [`SeedAddresses`] only
+//! schedules the dials and performs no I/O.
 //!
-//! Gossip forgets a node that left at once, and every other one after a while. These addresses are not forgotten, so
-//! that a node is found again there, even if it is another node by then.
+//! Gossip forgets a node immediately when it leaves, and eventually when it fails. Seeds are never forgotten, so a node
+//! that restarts at a seed address is found again, even with a new identity.
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use super::redial::backoff;
 use super::shared::{Cmd, MeshShared};
 use super::{MeshError, addr, peer_of};
 
-/// The number of addresses that are remembered. The latest ones count.
+/// The maximum number of seeds. The most recent ones are kept.
 const SEEDS_MAX: usize = 16;
 
 /// The outcome of a join at an address.
@@ -23,7 +23,7 @@ const SEEDS_MAX: usize = 16;
 pub(crate) enum JoinOutcome {
     /// This node answered.
     Found(NodeId),
-    /// No node answered that admits this one.
+    /// No node answered and admitted this one.
     Nobody,
     /// There was no attempt yet.
     Untried,
@@ -32,7 +32,7 @@ pub(crate) enum JoinOutcome {
 }
 
 struct Seed {
-    /// The address as the person gave it: a name may come to stand for another machine.
+    /// The unresolved address, since a host name may later resolve to another machine.
     addr: Multiaddr,
     /// The node that answered there last.
     node: Option<NodeId>,
@@ -76,7 +76,7 @@ impl SeedAddresses {
         self.0.push(Seed { addr: addr.clone(), node, state });
     }
 
-    /// Takes in that the members may have changed.
+    /// Updates the seeds' states after a membership change.
     pub(crate) fn update(&mut self, now: Instant, is_there: impl Fn(NodeId) -> bool) {
         for seed in &mut self.0 {
             let is_there = seed.node.is_some_and(&is_there);
@@ -121,8 +121,8 @@ impl SeedAddresses {
 type JoinTarget = (Multiaddr, Option<PeerId>);
 type JoinAnswer = oneshot::Receiver<Result<NodeId, MeshError>>;
 
-/// The joins that have timed out, and whose handshakes go on. The next join waits for the same handshake, since another
-/// one would only add to the load of the node there.
+/// Joins that timed out while their handshake continues. The next join awaits the same handshake, since a new one would
+/// only add load to the remote node.
 #[derive(Default)]
 pub(crate) struct LateJoins(Mutex<Vec<(JoinTarget, JoinAnswer)>>);
 
@@ -167,14 +167,14 @@ pub(crate) async fn join_later(shared: &MeshShared, addr: &Multiaddr) -> Result<
 fn outcome(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOutcome {
     match joined {
         Ok(node) => JoinOutcome::Found(*node),
-        // A name may stand for several nodes, and the others may come back.
+        // A host name may resolve to several nodes, and the others may come back.
         Err(MeshError::Itself { .. }) if addr::socket(addr).is_none() => JoinOutcome::Nobody,
         Err(MeshError::Itself { .. } | MeshError::BadAddress { .. }) => JoinOutcome::Nonsense,
         Err(_) => JoinOutcome::Nobody,
     }
 }
 
-/// Joins at the first IP address behind `addr` where a node answers.
+/// Resolves `addr`, and joins at the first IP address where a node answers.
 async fn try_all(shared: &MeshShared, addr: &Multiaddr, only: Option<PeerId>) -> Result<NodeId, MeshError> {
     let mut failure = None;
     for ip in addr::resolve(addr).await? {
@@ -199,7 +199,7 @@ async fn try_all(shared: &MeshShared, addr: &Multiaddr, only: Option<PeerId>) ->
             }
         };
     }
-    // The error of the first address tells a person most.
+    // The first address's error is the most useful one.
     Err(failure.unwrap_or(MeshError::Closed))
 }
 

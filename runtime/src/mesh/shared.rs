@@ -1,5 +1,5 @@
-//! The state that the handle, the driver and the serving tasks of one mesh share: identity, limits, connections and
-//! members. It decides nothing but which of several connections is used.
+//! The state shared by a mesh's handle, driver and serving tasks: identity, limits, the connection table and the
+//! membership view. It also selects or dials the connection to a node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -29,10 +29,10 @@ use super::wire::PeerMsg;
 use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal, node_of};
 use crate::secret::Authority;
 
-/// The time that a node has to dial back, if it was asked through a relay.
+/// The timeout for a dial-back that was requested through a relay.
 const ARRIVAL_WAIT: Duration = Duration::from_millis(500);
 
-/// The time that a dial has before the node is asked to dial back as well.
+/// How long a dial may be pending before a dial-back is requested as well.
 const DIAL_BACK_AFTER: Duration = Duration::from_millis(500);
 
 /// The number of relays that pass on a request to dial back.
@@ -60,11 +60,11 @@ pub(crate) enum Cmd {
     Admitted { conn: Conn, plane: Plane, authority: Authority, stream: Stream, reply: Option<DialReply> },
     /// The node at the other end of a control connection has sent a message.
     Message { conn: ConnectionId, node: NodeId, access: Access, msg: PeerMsg },
-    /// Close a connection that is of no further use.
+    /// Close a connection.
     Close { conn: ConnectionId },
     /// Change the data that this node announces about itself.
     Introduce { info: MemberInfo, done: oneshot::Sender<()> },
-    /// Tell everybody that this node leaves.
+    /// Announce that this node is leaving.
     Leave { done: oneshot::Sender<()> },
 }
 
@@ -179,21 +179,21 @@ impl MembersView {
     }
 }
 
-/// The end of a member.
+/// Why a member is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Down {
     pub(crate) reason: DownReason,
-    /// True if the member is known to be gone, and not only silent.
+    /// True if the member is known to be gone, rather than merely unresponsive.
     pub(crate) has_ended: bool,
 }
 
 pub(crate) struct MeshShared {
     pub(crate) node: NodeId,
     pub(crate) keyring: watch::Sender<Arc<Keyring>>,
-    /// The latest keyring whose saving has ended.
+    /// The report of the latest keyring that this node has tried to save.
     pub(crate) access_report: watch::Sender<AccessReport>,
     pub(crate) access_file: OnceLock<PathBuf>,
-    /// Set when a peer with the secret says that this node's ticket has ended.
+    /// Set when a peer with the secret reports that this node's ticket has expired or was revoked.
     pub(crate) dismissal: watch::Sender<Option<Refusal>>,
     pub(crate) limits: MeshLimits,
     pub(crate) store: Arc<dyn BlockStore>,
@@ -214,16 +214,16 @@ pub(crate) struct MeshShared {
     pub(crate) accounts: PeerAccounts,
     pub(crate) pool: StreamPool,
     pub(crate) traffic: BlockTraffic,
-    /// The connections for blocks that peers are about to make.
+    /// The dedicated block connections that peers are about to dial.
     pub(crate) awaited: AwaitedConnections,
     /// Permits for streams that are relayed for others.
     pub(crate) relays: Arc<Semaphore>,
-    /// Ends the links with one node, once they have written their queued frames. Has an entry for each node with which
-    /// there were links since it was last down.
+    /// Per node, a token that flushes and closes its links. Has an entry for each node that has had links since it was
+    /// last down.
     node_drains: Mutex<HashMap<NodeId, CancellationToken>>,
-    /// Ends all links, once they have written their queued frames.
+    /// Flushes and closes all links.
     pub(crate) drain: CancellationToken,
-    /// Ends everything at once.
+    /// Stops everything immediately.
     pub(crate) cancel: CancellationToken,
     pub(crate) links: TaskTracker,
     pub(crate) tasks: TaskTracker,
@@ -343,7 +343,7 @@ impl MeshShared {
             return Ok(conn);
         }
         let no_route = |why: &str| MeshError::NoRoute { node, why: why.to_owned() };
-        // Bulk streams to one node start together. The first to come dials for all.
+        // Bulk streams to one node start concurrently. The first dials on behalf of all.
         let gate = self.pool.gate(node, plane);
         let mut failed_at = gate.lock().await;
         if let Some(conn) = self.table().conn(node, plane) {
@@ -385,7 +385,7 @@ impl MeshShared {
         conn.ok_or_else(|| refused.unwrap_or_else(|| no_route(why)))
     }
 
-    /// Asks the node to make the connection, and waits for it.
+    /// Requests a dial-back, and waits for the connection.
     async fn arrival(&self, node: NodeId, plane: Plane, at_once: bool) -> Option<Conn> {
         // A node that can be dialed answers before that.
         if !at_once && let Some(conn) = self.wait_for_conn(node, plane, DIAL_BACK_AFTER).await {
@@ -432,7 +432,7 @@ impl MeshShared {
     pub(crate) async fn dial(&self, node: NodeId, addrs: Vec<Multiaddr>, plane: Plane) -> Result<Conn, MeshError> {
         let (reply, answer) = oneshot::channel();
         self.cmds.send(Cmd::Dial { node, addrs, plane, reply }).await.map_err(|_| MeshError::Closed)?;
-        // A member that is slow is waited for, and one that is silent is soon no member any more.
+        // Keep waiting while the node is a member: failure detection soon removes an unresponsive one.
         let given_up = async {
             tokio::time::sleep(self.limits.handshake_timeout).await;
             drop(self.view.subscribe().wait_for(|view| !view.members.contains_key(&node)).await);
@@ -445,8 +445,8 @@ impl MeshShared {
         self.table().conn(node, plane).ok_or_else(lost)
     }
 
-    /// Gives up a connection on which a transfer stands still, unless the node answers on it: then it is only slow.
-    /// Returns true if the connection was given up.
+    /// After a stalled transfer, closes the connection unless the node still responds on it. Returns true if it was
+    /// closed.
     pub(crate) async fn give_up_if_dead(&self, conn: &Conn) -> bool {
         if conn.is_open() {
             let answer = tokio::time::timeout(self.limits.handshake_timeout, conn.open(net::BULK)).await;
@@ -458,10 +458,10 @@ impl MeshShared {
         true
     }
 
-    /// Gives up a connection on which nothing comes. The next use dials anew.
+    /// Closes a dead connection. The next use redials.
     pub(crate) async fn give_up(&self, conn: &Conn) {
         tracing::info!(addr = %conn.remote, "a connection has died silently; the next use dials again");
-        // Closing the connection in order may take long.
+        // A graceful close may take long.
         conn.closed.cancel();
         drop(self.cmds.send(Cmd::Close { conn: conn.id }).await);
     }

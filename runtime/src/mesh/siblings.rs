@@ -1,7 +1,7 @@
-//! The nodes that run on one tokio runtime, such as those of a local cluster.
+//! Tracks the nodes that share a tokio runtime, as in a local cluster, to exempt them from failure detection.
 //!
-//! None of them can freeze or be cut off without the others. If one seems silent, the runtime is overloaded, and
-//! declaring the node down would only add to the load.
+//! They cannot hang or be partitioned independently. If one seems unresponsive, the runtime is overloaded, and declaring
+//! the node down would only add load.
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
@@ -9,7 +9,7 @@ use tokio::runtime::{Handle, Id};
 
 static RUNNING: Mutex<Vec<(Id, NodeId)>> = Mutex::new(Vec::new());
 
-/// A node's entry among the running ones, until this is dropped.
+/// A node's registration, which is removed on drop.
 pub(super) struct Siblings {
     runtime: Id,
     node: NodeId,

@@ -1,8 +1,8 @@
-//! Sets up TCP connections so that one that has died silently is noticed.
+//! TCP keep-alive settings that detect dead connections.
 //!
-//! A firewall or an address translator forgets a connection that is idle for minutes, and then drops its packets. So
-//! every connection sends a probe now and then, and one on which nothing is acknowledged closes within seconds instead
-//! of the quarter of an hour that systems give it.
+//! Firewalls and NATs forget a connection that is idle for minutes, and then drop its packets. Every connection
+//! therefore sends keep-alive probes, and closes after some seconds without an acknowledgement instead of the default
+//! 15 minutes.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Counts the bytes of the blocks that this node fetches from others, and of those that others fetch from it.
+//! Transfer metrics: the bytes of blocks fetched from each peer, and sent to peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ const NODES_MAX: usize = 4096;
 pub(crate) struct BlockTraffic {
     fetched: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
     sent: AtomicU64,
-    /// Has a further reference for each block that is being sent.
+    /// Cloned for each block that is being sent.
     sending: Arc<()>,
 }
 
 impl BlockTraffic {
-    /// The count of the bytes that come from a node. Whoever fetches adds to it.
+    /// The counter of bytes received from a node. The caller increments it.
     pub(crate) fn fetched_from(&self, node: NodeId) -> Arc<AtomicU64> {
         let mut fetched = self.fetched();
         if fetched.len() >= NODES_MAX && !fetched.contains_key(&node) {
@@ -46,14 +46,14 @@ impl BlockTraffic {
         self.sent.fetch_add(nbytes, Ordering::Relaxed);
     }
 
-    /// The bytes that have come from each node, without those that gave none.
+    /// The bytes received from each node, omitting zeros.
     pub(crate) fn all_fetched(&self) -> Vec<(NodeId, u64)> {
         let fetched = self.fetched();
         let counts = fetched.iter().map(|(node, nbytes)| (*node, nbytes.load(Ordering::Relaxed)));
         counts.filter(|(_, nbytes)| *nbytes > 0).collect()
     }
 
-    /// The bytes that other nodes have got.
+    /// The bytes sent to other nodes.
     pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }

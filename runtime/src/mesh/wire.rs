@@ -13,8 +13,8 @@ use super::link::LinkLimits;
 use super::profile::MemberProfile;
 use crate::secret::TicketId;
 
-/// The limits of the stream of these messages. Gossip that finds the queue full is dropped, which gossip can bear. It
-/// never waits for the memory of other links.
+/// The limits of the gossip stream. Gossip tolerates loss, so a full queue drops messages. This stream is exempt from the
+/// peer's memory quota.
 pub(crate) const LIMITS: LinkLimits = LinkLimits {
     frame_bytes_max: 1024 * 1024,
     queue_frames: 512,
@@ -28,7 +28,7 @@ pub(crate) const LIMITS: LinkLimits = LinkLimits {
 pub(crate) enum PeerMsg {
     /// A message of the membership machine.
     Gossip(Message<MemberProfile>),
-    /// Asks `to` to make a connection, since `from` cannot dial it. A peer of both passes it on.
+    /// Asks `to` to dial `from`, which cannot dial it. A common peer forwards the request.
     DialBack { from: NodeId, to: NodeId, plane: Plane },
     /// Asks whether this idle connection may be closed.
     Release,
@@ -36,16 +36,16 @@ pub(crate) enum PeerMsg {
     Released,
     /// The only message of a node that has reached its limit of peers.
     Full,
-    /// All revoked tickets that the sender knows. This and the following messages count only from
-    /// a node with the secret.
+    /// All revoked tickets that the sender knows. This and the following messages are accepted only from a node with
+    /// the secret.
     Revoked(Vec<TicketId>),
     /// The secret was replaced.
     Rotated(Rotation),
-    /// The receiver's ticket has ended, and the sender closes the connection.
+    /// The receiver's ticket is no longer valid, and the sender is closing the connection.
     Dismissed(Dismissal),
 }
 
-/// The way in which a ticket has ended.
+/// Why a ticket is no longer valid.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Dismissal {
     Expired,

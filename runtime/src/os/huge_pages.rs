@@ -1,7 +1,7 @@
-//! Huge pages for shared memory, which take a third of the time of small ones to write, map and free.
+//! Transparent huge pages for shared memory, which is then three times as fast to write, map and free.
 //!
-//! Most systems give a file in memory none by themselves. From Linux 6.1 on, `MADV_COLLAPSE` does. Python's side is
-//! `_protocol/memfd.py`.
+//! Most systems do not back a memfd with huge pages by default. Since Linux 6.1, `MADV_COLLAPSE` forces it. The Python
+//! counterpart is `_protocol/memfd.py`.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap};
 const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// The crate `libc` has this number only for glibc.
 const MADV_COLLAPSE: i32 = 25;
-/// The number of memories that get small pages after a failure. A search of fragmented memory takes time.
+/// The number of allocations that skip huge pages after a failure, since compacting fragmented memory is slow.
 const SKIPPED_AFTER_FAILURE: u32 = 64;
 
 static TO_SKIP: AtomicU32 = AtomicU32::new(0);
@@ -27,7 +27,7 @@ static IS_ENABLED: LazyLock<bool> = LazyLock::new(|| {
         && setting("hpage_pmd_size").is_ok_and(|size| size.trim().parse() == Ok(HUGE_PAGE_BYTES))
 });
 
-/// Gives an empty file the huge pages that `nbytes` bytes fill completely, if the system has them.
+/// Backs an empty file with as many huge pages as `nbytes` bytes fill completely, if they are available.
 pub(super) fn allocate(file: &File, nbytes: usize) {
     let nbytes = nbytes / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
     let skip = || TO_SKIP.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok();
@@ -42,7 +42,7 @@ pub(super) fn allocate(file: &File, nbytes: usize) {
 
 #[allow(unsafe_code)]
 fn collapse(file: &File, nbytes: usize) -> io::Result<()> {
-    // The system collapses only ranges that have a page.
+    // The kernel collapses only ranges that contain at least one page.
     for end in (HUGE_PAGE_BYTES..=nbytes).step_by(HUGE_PAGE_BYTES) {
         file.write_all_at(&[0], end as u64 - 1)?;
     }

@@ -1,7 +1,7 @@
-//! The system calls of shared memory on Linux.
+//! Shared memory on Linux: `memfd_create`, file seals and `mmap`.
 //!
-//! A mapped file is sound to read only if nobody can change or shorten it, and the system's seals guarantee
-//! that. For a segment, its pool does.
+//! Reading a mapped file is sound only if no process can modify or truncate it. File seals guarantee that; for a
+//! reusable segment, its pool does.
 
 use std::fs::File;
 use std::io;
@@ -12,21 +12,21 @@ use memmap2::{Mmap, MmapOptions};
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, fcntl_get_seals, memfd_create};
 use rustix::io::retry_on_intr;
 
-/// The name that the system shows for the memory.
+/// The name of the memfd in `/proc`.
 const NAME: &str = "starling";
 
 /// The size in bytes of the blocks in which the system reports the size of a file.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Creates an empty file in memory that can be sealed and has no name in any directory.
+/// Creates an empty, sealable memfd.
 pub(super) fn create() -> io::Result<File> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    // Older systems do not know the second flag, and strict ones demand it.
+    // Older kernels do not know the second flag, and hardened ones require it.
     let file = memfd_create(NAME, flags | MemfdFlags::NOEXEC_SEAL).or_else(|_| memfd_create(NAME, flags))?;
     Ok(File::from(file))
 }
 
-/// Makes the file unchangeable for ever.
+/// Makes the file permanently immutable.
 pub(super) fn seal(file: &File) -> io::Result<()> {
     Ok(fcntl_add_seals(file, SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?)
 }
@@ -39,7 +39,7 @@ pub(super) fn map(file: &File) -> io::Result<Mmap> {
         return invalid("the shared memory is not sealed");
     }
     let metadata = file.metadata()?;
-    // Reading a hole takes memory, and ends the process if there is none.
+    // Reading a hole allocates a page, which kills the process if memory is exhausted.
     if metadata.blocks().saturating_mul(STAT_BLOCK_BYTES) < metadata.len() {
         return invalid("the shared memory has holes");
     }
@@ -53,7 +53,7 @@ pub(super) fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|seals| seals.contains(SealFlags::WRITE))
 }
 
-/// Gives a file of `present` bytes the pages for `nbytes` bytes, which it then keeps for ever.
+/// Grows a file from `present` to `nbytes` bytes and allocates the pages. The file can never shrink again.
 pub(super) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
     if present == 0 {
         super::huge_pages::allocate(file, nbytes as usize);
@@ -76,7 +76,7 @@ pub(super) fn reopen_locked(file: &File, is_writable: bool) -> io::Result<File> 
 /// Maps the file of a segment that has been written.
 #[allow(unsafe_code)]
 pub(super) fn map_segment(file: &File) -> io::Result<Mmap> {
-    // SAFETY: a seal keeps the file from shrinking. Its only writer, this process or one that it has started, has given
-    // up its access, and the pool chooses the next one only after this mapping is gone.
+    // SAFETY: a seal keeps the file from shrinking. Its only writer, this process or a child, has released its access,
+    // and the pool leases the segment again only after this mapping is dropped.
     unsafe { MmapOptions::new().map_copy_read_only(file) }
 }

@@ -1,10 +1,10 @@
-//! What only Linux has, and the portable forms that other systems take instead.
+//! Linux-specific system calls, and their portable fallbacks.
 //!
-//! With `STARLING_PORTABLE=1`, Linux takes the portable forms too, so that tests reach them. Code elsewhere that is
-//! only an optimization for Linux asks [`is_portable`] first, or reads [`proc`]. `docs/platforms.md` lists the
-//! differences, and Python's side is `python/starling/_os.py`.
+//! `STARLING_PORTABLE=1` selects the fallbacks on Linux too, so that tests cover them. Linux-only optimizations
+//! elsewhere check [`is_portable`] first, or read [`proc`]. `docs/platforms.md` lists the differences. The Python
+//! counterpart is `python/starling/_os.py`.
 
-/// Returns this from the function, unless the process takes the portable forms. Only Linux compiles it.
+/// Returns this expression from the function, unless the portable fallbacks are selected. Compiled only on Linux.
 macro_rules! return_on_linux {
     ($result:expr) => {
         #[cfg(target_os = "linux")]
@@ -29,7 +29,7 @@ use std::sync::LazyLock;
 
 use self::proc::ProcFs;
 
-/// True if this process does without what only Linux has.
+/// True if this process uses the portable fallbacks.
 pub fn is_portable() -> bool {
     static IS_REQUESTED: LazyLock<bool> =
         LazyLock::new(|| std::env::var_os("STARLING_PORTABLE").is_some_and(|value| !value.is_empty() && value != "0"));
@@ -41,7 +41,7 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The resident bytes of this process that no file backs. The portable form counts all resident bytes.
+/// The anonymous resident bytes of this process. The portable fallback counts all resident bytes.
 pub fn heap_bytes() -> Option<u64> {
     if is_portable() { usage::own_bytes() } else { ProcFs::system().status()?.anonymous_bytes() }
 }
@@ -59,8 +59,8 @@ pub fn open_files_max(hard_limit: u64) -> u64 {
     if is_portable() { hard_limit.min(OPEN_MAX) } else { hard_limit }
 }
 
-/// Has glibc's allocator keep to two arenas if `ulimit` limits the address space. It would reserve 64 MiB for each
-/// thread, up to eight times for each core.
+/// Limits glibc's allocator to two arenas if `ulimit` limits the address space. By default it reserves 64 MiB per
+/// thread, for up to eight threads per core.
 pub fn limit_malloc_arenas() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if crate::memory::address_space_left().is_some() {
@@ -72,7 +72,7 @@ pub fn limit_malloc_arenas() {
     }
 }
 
-/// `PIPE_BUF`: a pipe takes up to so many bytes whole or not at all.
+/// `PIPE_BUF`: the largest write to a pipe that is atomic.
 pub fn atomic_pipe_bytes() -> usize {
     if is_portable() { 512 } else { 4096 }
 }

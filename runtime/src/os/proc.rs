@@ -1,7 +1,7 @@
-//! Everything that is read from Linux's `/proc`. The portable forms have no `/proc`, and get `None` or nothing.
+//! Readers for Linux's `/proc`. In portable mode they return `None` or an empty collection.
 //!
-//! `procfs-core` parses the files, except for those with lines like `RssAnon: 8 kB`. Its parser of these costs as much as
-//! reading the file, which each sample of memory does, and fails if any of dozens of other fields is missing.
+//! `procfs-core` parses the files, except those with lines like `RssAnon: 8 kB`, which every memory sample reads. Its
+//! parser for them costs as much as the read itself, and fails if any of dozens of unrelated fields is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,14 +25,14 @@ pub(super) const OWN_FILES: &str = "/proc/self/fd";
 /// The unit of CPU time in `/proc`, in milliseconds.
 const TICK_MS: u64 = 10;
 
-/// The files of this process and of the machine, below a root directory that tests can replace.
+/// A `/proc` file system, under a root directory that tests can replace.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcFs<'a> {
     root: &'a Path,
 }
 
 impl<'a> ProcFs<'a> {
-    /// The system's files.
+    /// The real `/proc`.
     pub fn system() -> ProcFs<'a> {
         ProcFs::below(Path::new("/"))
     }
@@ -88,7 +88,7 @@ impl<'a> ProcFs<'a> {
 
     /// The type of the file system that has this canonical path, such as `tmpfs`.
     pub fn file_system_of(self, path: &Path) -> Option<String> {
-        // The deepest mount on the way to the path counts, and the last of several in one place.
+        // The longest matching mount point wins, and among equal ones the last.
         let above = self.mounts().into_iter().filter(|mount| path.starts_with(&mount.mount_point));
         above.max_by_key(|mount| mount.mount_point.as_os_str().len()).map(|mount| mount.fs_type)
     }
@@ -226,7 +226,7 @@ fn mapped_code_in(maps: &str) -> BTreeMap<PathBuf, Range<u64>> {
     files.into_iter().filter_map(|(path, (range, has_code))| has_code.then_some((path, range))).collect()
 }
 
-/// A text that changes with each start of the machine.
+/// An id that changes on every boot.
 pub fn boot_id() -> Option<String> {
     read_text("/proc/sys/kernel/random/boot_id")
 }

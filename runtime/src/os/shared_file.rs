@@ -1,8 +1,8 @@
-//! Files that carry large values between the processes of one host.
+//! Shared memory for passing large values between processes on one host.
 //!
-//! On Linux they are sealed memory, and `memfd` describes each call. The portable form is a temporary file without a
-//! name, since the POSIX shared memory of macOS can neither grow nor be written by `write`. Such a file has no seals,
-//! so a node never maps it: it copies the bytes and closes the file.
+//! On Linux this is a sealed memfd, and `memfd` documents each call. The portable fallback is an unlinked temporary
+//! file, since POSIX shared memory on macOS supports neither growing nor `write`. Such a file cannot be sealed, so a
+//! node never maps it: it copies the bytes and closes the file.
 #![cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 
 use std::fs::File;

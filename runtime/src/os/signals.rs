@@ -1,4 +1,4 @@
-//! The dispositions of signals.
+//! Signal dispositions.
 
 use std::sync::Once;
 use std::{mem, ptr};
@@ -6,8 +6,8 @@ use std::{mem, ptr};
 use libc::c_int;
 use rustix::process::Signal;
 
-/// Keeps a signal from ending this process, unless the program handles it. The signal is caught and not ignored, so
-/// that child processes start with its default action.
+/// Keeps a signal from terminating this process, unless it already has a handler. The signal is caught rather than
+/// ignored, so that child processes start with its default action.
 #[allow(unsafe_code)]
 pub fn survive(signal: Signal) {
     extern "C" fn do_nothing(_: c_int) {}
@@ -23,8 +23,8 @@ pub fn survive(signal: Signal) {
     }
 }
 
-/// Has writes beyond `ulimit -f` fail with an error, instead of ending the process. The limit applies to shared memory,
-/// too.
+/// Makes writes beyond `ulimit -f` return an error instead of raising a fatal SIGXFSZ. The limit also applies to shared
+/// memory.
 pub fn survive_file_size_limit() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| survive(Signal::XFSZ));

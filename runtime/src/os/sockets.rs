@@ -1,4 +1,4 @@
-//! Unix sockets to child processes. They are made in pairs, so they need neither a path nor an abstract name.
+//! Unix socket pairs for child processes, and file descriptor passing.
 
 use std::io::{self, IoSlice, IoSliceMut, Write};
 use std::mem::MaybeUninit;
@@ -23,8 +23,8 @@ pub fn stream_pair() -> io::Result<(UnixStream, UnixStream)> {
     Ok((with_large_buffers(one)?, with_large_buffers(other)?))
 }
 
-/// Two connected sockets that keep the boundaries of messages, and do not block. In the portable form, which has
-/// datagrams instead of `SOCK_SEQPACKET`, a reader need not learn that the other end was closed.
+/// A non-blocking socket pair that preserves message boundaries. The portable fallback uses datagrams instead of
+/// `SOCK_SEQPACKET`, so a reader may not notice that the other end was closed.
 pub fn packet_pair() -> io::Result<(OwnedFd, OwnedFd)> {
     return_on_linux!({
         let flags = net::SocketFlags::CLOEXEC | net::SocketFlags::NONBLOCK;
@@ -42,13 +42,13 @@ fn with_large_buffers<S: AsFd>(socket: S) -> io::Result<S> {
     Ok(socket)
 }
 
-/// Writes what a blocking socket takes at once, and returns the number of bytes. The portable form writes nothing,
-/// since macOS may wait for room in spite of `MSG_DONTWAIT`.
+/// Writes to a blocking socket without blocking, and returns the number of bytes written. The portable fallback writes
+/// nothing, since macOS may block despite `MSG_DONTWAIT`.
 pub fn try_send(socket: &UnixStream, bytes: &[u8]) -> usize {
     if is_portable() { 0 } else { net::send(socket, bytes, SendFlags::DONTWAIT | send_flags()).unwrap_or(0) }
 }
 
-/// Writes bytes, the first of which brings a copy of the descriptor.
+/// Writes bytes, and passes a file descriptor with the first one.
 pub fn send_with_descriptor(mut socket: &UnixStream, bytes: &[u8], descriptor: &OwnedFd) -> io::Result<()> {
     let descriptors = [descriptor.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -57,7 +57,7 @@ pub fn send_with_descriptor(mut socket: &UnixStream, bytes: &[u8], descriptor: &
     let sent = loop {
         match net::sendmsg(socket, &[IoSlice::new(bytes)], &mut control, send_flags()) {
             Err(Errno::INTR) => {}
-            // Linux limits the descriptors that a user has in flight, and macOS does not wait for room for one.
+            // Linux limits a user's in-flight descriptors, and macOS fails instead of waiting for buffer space.
             Err(Errno::TOOMANYREFS | Errno::MSGSIZE) => std::thread::sleep(Duration::from_millis(1)),
             sent => break sent?,
         }

@@ -1,4 +1,4 @@
-//! The portable form of what `/proc` says about memory and CPU time.
+//! Memory and CPU usage of processes, for systems without `/proc`.
 //!
 //! Memory is the whole resident set (RSS), so a page counts for each process that maps it.
 

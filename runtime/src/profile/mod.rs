@@ -1,21 +1,20 @@
-//! A sampled profile of the tasks that run on a node, taken only while somebody asks for one.
+//! An on-demand sampling profiler for the tasks running on a node.
 //!
-//! A thread looks at each running task a hundred times a second. Tasks of this process are sampled by their threads'
-//! stacks, and tasks whose code runs in other processes by [`ForeignTasks`].
+//! A thread samples each running task at 100 Hz. In-process tasks are sampled from their threads' stacks, and tasks
+//! that run in other processes through [`ForeignTasks`].
 //!
-//! **Copies, not walks.** A profiler that walks the stack in a signal handler crashes or locks up if it interrupts the
-//! wrong code, such as the allocator, or code with wrong unwind tables. A profile must never endanger a worker. So the
-//! handler only copies registers and the used part of the stack. The sampler walks the copy on its own thread, where
-//! every read is checked, and names the functions after the last sample.
+//! **Deferred unwinding.** Unwinding inside a signal handler can crash or deadlock if it interrupts the allocator or
+//! code with bad unwind tables, and profiling must never endanger a worker. So the handler only copies the registers and
+//! the used part of the stack. The sampler unwinds the copy on its own thread, with bounds-checked reads, and
+//! symbolizes the addresses after the last sample.
 //!
-//! **Only threads that compute.** A signal interrupts system calls, and some of them, such as `poll`, then fail in the
-//! user's code. So a thread that waits gets no signal, and its sample says only that it waits. A thread that begins to
-//! wait just before the signal comes may still be interrupted. The system resumes most calls then (`SA_RESTART`). A
-//! timer for the whole process would also interrupt the threads of tokio and actix, and would never see a task that
-//! waits.
+//! **Only running threads are signalled.** A signal makes some system calls, such as `poll`, fail with `EINTR` in user
+//! code. A blocked thread therefore gets no signal, and its sample records only that it is waiting. A thread that blocks
+//! just before the signal arrives may still be interrupted, but most calls then restart (`SA_RESTART`). A process-wide
+//! timer would also interrupt the threads of tokio and actix, and would never see blocked tasks.
 //!
-//! **The signal** is SIGURG, which nothing here uses and which the system ignores by default. So a late one ends no
-//! process. If the program handles it itself, the profile says so and has no stacks.
+//! **The signal** is SIGURG, which is otherwise unused and ignored by default, so a late one is harmless. If the program
+//! has its own handler for it, the profile reports that and has no stacks.
 
 mod names;
 mod report;
@@ -40,10 +39,10 @@ use crate::task::{TaskDef, Tasks};
 pub const DURATION_MAX: Duration = Duration::from_secs(30);
 /// The largest number of frames of a stack. Of a deeper one, the innermost are kept.
 pub const FRAMES_MAX: usize = 64;
-/// The largest number of different stacks in a profile. The samples of others are counted without their frames.
+/// The maximum number of distinct stacks in a profile. Further samples are counted without their frames.
 pub const STACKS_MAX: usize = 10_000;
 
-/// The time between two samples of a task.
+/// The sampling interval.
 const EVERY: Duration = Duration::from_millis(10);
 /// The frame of a task that waits, for example for a disk or for other tasks.
 const WAITS: &str = "(waits)";
@@ -52,16 +51,16 @@ const NO_SAMPLER: &str = "stacks are sampled on x86-64 Linux only";
 
 /// A kind of task whose code runs in other processes. The crate that has such tasks submits this to `inventory`.
 pub struct ForeignTasks {
-    /// The task, which only waits for its process. It is not sampled here.
+    /// The proxy task, which only waits for its process and is not sampled here.
     pub task: &'static TaskDef,
-    /// Samples the tasks of a node for a time, and waits for that.
+    /// Samples a node's tasks for a duration. Blocks until done.
     pub sample: fn(NodeId, Duration) -> Vec<ProfileStack>,
 }
 
 inventory::collect!(ForeignTasks);
 
-/// Samples the tasks of a node for this time, but no longer than [`DURATION_MAX`], and waits for that. `threads` are
-/// those of its executor.
+/// Samples a node's tasks for `duration`, capped at [`DURATION_MAX`], and blocks until done. `threads` are the threads
+/// of its executor.
 pub fn sample(node: NodeId, threads: Option<&TaskThreads>, duration: Duration) -> Profile {
     let duration = duration.min(DURATION_MAX);
     let foreign: Vec<&'static ForeignTasks> = inventory::iter::<ForeignTasks>().collect();

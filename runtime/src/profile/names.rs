@@ -1,4 +1,4 @@
-//! Names functions by the addresses of their code.
+//! Symbolization: resolves code addresses to function names.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,12 @@ use super::FRAMES_MAX;
 const NAME_BYTES_MAX: usize = 256;
 /// The name of a function that has none.
 const NAMELESS: &str = "(nameless)";
-/// The beginnings of the names of functions between the executor and a task's own function.
+/// The name prefixes of the runtime's frames between the executor and a task's function.
 const OUTER: [&str; 3] = ["core::ops::function::", "starling_runtime::task::", "starling_runtime::executor::run::"];
-/// A part of the names of the functions that `#[task]` writes around the user's one.
+/// A substring of the names of the wrappers that `#[task]` generates.
 const WRITTEN_BY_MACRO: &str = "::_::DEF::";
 
-/// The names of the functions at the addresses that were looked up.
+/// A cache of function names by address.
 #[derive(Default)]
 pub(super) struct Names(HashMap<u64, Vec<String>>);
 
@@ -36,7 +36,7 @@ impl Drop for Names {
     }
 }
 
-/// True for a function around the task's own one.
+/// True for a runtime frame above the task's function.
 fn is_outer(name: &str) -> bool {
     OUTER.iter().any(|start| name.starts_with(start)) || name.contains(WRITTEN_BY_MACRO)
 }
@@ -50,7 +50,7 @@ pub(super) fn has_symbols() -> bool {
 /// The names of the function at this address and of those that are inlined there, the outermost first.
 fn names_at(address: u64) -> Vec<String> {
     let mut names = Vec::new();
-    // The crate expects the address behind a call, and looks one byte before it.
+    // The crate expects a return address, and looks up the byte before it.
     backtrace::resolve(std::ptr::without_provenance_mut(address as usize + 1), |symbol| {
         names.extend(symbol.name().map(|name| shortened(format!("{name:#}"))));
     });

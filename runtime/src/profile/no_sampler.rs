@@ -1,4 +1,4 @@
-//! Systems on which stacks cannot be sampled. Profiles have the tasks' functions there.
+//! The stub for platforms without stack sampling, where profiles show only each task's function.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! A profile, and the form in which it is sent.
+//! Profile results, and their compact wire format.
 
 use std::collections::HashMap;
 
@@ -39,8 +39,7 @@ pub struct ProfileStack {
 }
 
 impl Profile {
-    /// The profile with these stacks. Equal ones are added up. The rarest are counted together if there are more than
-    /// [`STACKS_MAX`].
+    /// Builds a profile, merging identical stacks. Beyond [`STACKS_MAX`], the rarest stacks are merged into one entry.
     pub fn of(stacks: impl IntoIterator<Item = ProfileStack>) -> Profile {
         Profile::counted(&mut stacks.into_iter())
     }
@@ -74,11 +73,11 @@ fn total(stacks: &[ProfileStack]) -> u64 {
     stacks.iter().fold(0, |sum, stack| sum.saturating_add(stack.samples))
 }
 
-/// A profile in which each name occurs once, which takes less room than a [`Profile`].
+/// A [`Profile`] with interned names, which is smaller to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProfileTable {
     names: Vec<String>,
-    /// For each stack the numbers of its function's name and of those of its frames, and its samples.
+    /// For each stack: the name indices of its function and of its frames, and its sample count.
     stacks: Vec<(u32, Vec<u32>, u64)>,
 }
 
@@ -96,7 +95,7 @@ impl From<&Profile> for ProfileTable {
     }
 }
 
-/// The number of a name in the list, to which it is added if it is new and there is room.
+/// Interns a name, unless the table is full, and returns its index.
 fn number_of<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
     let has_room = names.len() < NAMES_MAX || numbers.contains_key(name);
     let name = if has_room { name } else { OTHER_FUNCTIONS };

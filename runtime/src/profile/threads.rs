@@ -1,4 +1,4 @@
-//! The threads that run tasks, as the sampler sees them.
+//! The registry of executor threads that the profiler samples.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -23,7 +23,7 @@ impl std::panic::UnwindSafe for TaskThreads {}
 
 /// A thread that runs tasks.
 pub(super) struct TaskThread {
-    /// The system's number of the thread.
+    /// The kernel's thread id.
     id: i32,
     /// The lowest address of the thread's stack, which grows downwards.
     stack_end: usize,
@@ -41,7 +41,7 @@ thread_local! {
 }
 
 impl TaskThreads {
-    /// Counts the calling thread among these until the returned value is dropped.
+    /// Registers the calling thread until the returned guard is dropped.
     pub(crate) fn enter(self: &Arc<Self>) -> Entered {
         let thread = Arc::new(TaskThread::own());
         self.threads.lock().push(Arc::clone(&thread));
@@ -54,7 +54,7 @@ impl TaskThreads {
     }
 }
 
-/// Keeps a thread among those of its executor.
+/// Unregisters a thread when dropped.
 pub(crate) struct Entered(Arc<TaskThreads>);
 
 impl Drop for Entered {
@@ -88,7 +88,7 @@ impl TaskThread {
         self.id
     }
 
-    /// Keeps the thread from ending while this is locked. False if it may have ended.
+    /// The thread cannot exit while this is locked. False if it may already have exited.
     pub(super) fn lock(&self) -> MutexGuard<'_, bool> {
         self.is_there.lock()
     }
@@ -122,7 +122,7 @@ pub(crate) fn in_task<R>(kind: KindId, run: impl FnOnce() -> R) -> R {
     run()
 }
 
-/// Notes that the task's function has ended when this is dropped, also by a panic.
+/// Marks the task as finished when dropped, including during a panic.
 struct Running;
 
 impl Drop for Running {

@@ -1,5 +1,5 @@
-//! The ed25519 key that a secret stands for. It signs tickets, and the proofs of the nodes that have the secret. Its
-//! public half, the [`Authority`], lets the holder of a ticket check both without being able to make either.
+//! The ed25519 signing key derived from the cluster's secret. It signs tickets and admission proofs. Its public key, the
+//! [`Authority`], lets a ticket holder verify both without being able to forge them.
 
 use hmac::{Hmac, KeyInit, Mac};
 use libp2p::identity::ed25519;
@@ -12,11 +12,11 @@ use super::ClusterSecret;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Authority(pub(crate) PublicKey);
 
-/// An ed25519 public key, which may be no point of the curve.
+/// An ed25519 public key, not necessarily a valid curve point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PublicKey(pub(crate) [u8; 32]);
 
-/// An ed25519 signature, in two halves because serde has no longer arrays.
+/// An ed25519 signature, in two halves because serde supports arrays of at most 32 elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Signature([[u8; 32]; 2]);
 

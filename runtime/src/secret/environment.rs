@@ -1,7 +1,6 @@
-//! The secret in the environment of this process.
+//! Reads the secret from the environment, and removes it from there.
 //!
-//! Processes inherit the environment. So a node takes the secret out of its own one before it runs tasks, whose programs
-//! must not learn it.
+//! Child processes inherit the environment, so a node removes the secret before it runs tasks that could spawn any.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::env;
@@ -20,9 +19,9 @@ pub fn in_environment() -> Option<String> {
     env::var(SECRET_ENV).ok().or_else(|| taken().clone()).filter(|text| !text.is_empty())
 }
 
-/// Takes the secret out of the environment, so that processes that this one starts do not inherit it. It is still found
-/// in this process. Call this first in `main`: it has no effect once there are other threads, since they may read the
-/// environment at the same time.
+/// Removes the secret from the environment, so that child processes do not inherit it. It remains available in this
+/// process. Call this first in `main`: it does nothing once other threads exist, since they may be reading the
+/// environment.
 #[allow(unsafe_code)]
 pub fn take_from_environment() {
     let Ok(text) = env::var(SECRET_ENV) else { return };

@@ -1,10 +1,11 @@
-//! The cluster's secret: how it is made, where it is found, and what to do when it is not.
+//! The cluster's shared secret: generation, lookup, and file permission checks.
 //!
-//! Whoever knows the secret can join the cluster and run code on it. So it lies in a file that only its owner can read,
-//! is never logged, and is sent only when it is rotated. Docker and Kubernetes mount secret files so that everybody in the container can
-//! read them and nobody can change that; such files are accepted. So are files of root that a group can read, by which a
-//! machine's services share a secret with chosen users. `mesh::admission` lets two nodes prove to each other that they
-//! know the secret. A [`Ticket`] can stand in its place, and lets its holder do less.
+//! Anyone who knows the secret can join the cluster and run code on it. It is therefore stored in a file that only its
+//! owner can read, is never logged, and is transmitted only during rotation. Two other kinds of file are accepted: the
+//! read-only, world-readable mounts of Docker and Kubernetes, and root-owned, group-readable files, through which a
+//! machine's services share a secret with selected users.
+//!
+//! `mesh::admission` authenticates nodes with the secret. A [`Ticket`] can be used instead, and grants less access.
 
 mod authority;
 mod environment;
@@ -65,7 +66,7 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// Errors of finding, reading and making a secret. Nothing was written.
+/// Errors of finding, reading and creating a secret. Nothing was written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
@@ -108,7 +109,7 @@ pub enum SecretError {
          the scheduler's ~/.config/starling/secret"
     )]
     TooShort {
-        /// The place where the text was found.
+        /// Where the secret came from.
         from: SecretSource,
         /// The number of characters of the text.
         chars: usize,
@@ -118,15 +119,15 @@ pub enum SecretError {
         "the secret in {from} is cut short or mistyped: copy the whole line from the scheduler's ~/.config/starling/secret"
     )]
     Damaged {
-        /// The place where the text was found.
+        /// Where the secret came from.
         from: SecretSource,
     },
     /// The text begins like a ticket, and cannot be read as one.
     #[error("{from} holds no usable ticket: {source}")]
     Ticket {
-        /// The place where the text was found.
+        /// Where the ticket came from.
         from: SecretSource,
-        /// The mistake in the text.
+        /// The parse error.
         source: TicketError,
     },
     /// The input has more than one line or is not text.
@@ -134,10 +135,10 @@ pub enum SecretError {
         "the secret in {from} is not one line of text: copy the file from the scheduler's ~/.config/starling/secret"
     )]
     NotText {
-        /// The place where the input was found.
+        /// Where the input came from.
         from: SecretSource,
     },
-    /// No place holds a secret.
+    /// No secret was found in any location.
     #[error(
         "no cluster secret was found (checked --secret-file, {SECRET_ENV}, the configuration, {} and {MACHINE_PATH}): copy \
          it from the scheduler's machine with `mkdir -p ~/.config/starling && scp user@scheduler:~/.config/starling/secret \
@@ -145,10 +146,10 @@ pub enum SecretError {
         .path.as_ref().map_or("no default path, as HOME is not set".to_owned(), |path| path.display().to_string())
     )]
     Missing {
-        /// The file in the user's default place; `None` if there is no such place.
+        /// The user's default path; `None` if there is none.
         path: Option<PathBuf>,
     },
-    /// Neither `XDG_CONFIG_HOME` nor `HOME` is set, so there is no default place.
+    /// Neither `XDG_CONFIG_HOME` nor `HOME` is set, so there is no default path.
     #[error("there is no default path for the secret as HOME is not set: give --secret-file PATH")]
     NoHome,
 }
@@ -157,7 +158,7 @@ fn done_by_others(mode: &u32) -> &'static str {
     if mode & 0o022 == 0 { "read" } else { "written" }
 }
 
-/// The place where a secret was found.
+/// Where a secret was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretSource {
     /// The file that `--secret-file` names.
@@ -166,7 +167,7 @@ pub enum SecretSource {
     Environment,
     /// The configuration.
     Configuration,
-    /// The file in the user's default place, or that of the machine.
+    /// The user's default file, or the machine's.
     Default(PathBuf),
 }
 
@@ -230,7 +231,7 @@ impl ClusterSecret {
         self.file.as_deref()
     }
 
-    /// This secret, for the file of another.
+    /// This secret, associated with the file of `other`.
     pub(crate) fn in_place_of(self, other: &ClusterSecret) -> ClusterSecret {
         ClusterSecret { file: other.file.clone(), ..self }
     }
@@ -257,10 +258,10 @@ impl ClusterSecret {
         }
     }
 
-    /// Finds the secret. The first of these places counts: the named file, `STARLING_SECRET`, the configuration's
-    /// value, the user's default place, the machine's secret.
+    /// Finds the secret. In order of precedence: the given file, `STARLING_SECRET`, the configuration, the user's
+    /// default file, the machine's file.
     ///
-    /// A secret that is there and cannot be used is an error; the next place is not tried.
+    /// A secret that is present but unusable is an error; later locations are not tried.
     pub fn find(
         explicit_file: Option<&Path>,
         config_value: Option<&str>,
@@ -274,15 +275,15 @@ impl ClusterSecret {
         )
     }
 
-    /// Reads the secret in the default place, or makes one there. Returns its path, too, and true if it was made.
+    /// Reads the secret at the default path, or generates one there. Also returns the path, and true if it is new.
     pub fn create_default() -> Result<(ClusterSecret, PathBuf, bool), SecretError> {
         let path = default_path().ok_or(SecretError::NoHome)?;
         let (secret, made) = ClusterSecret::create(&path)?;
         Ok((secret, path, made))
     }
 
-    /// Reads the secret in this file, or makes the file with mode 0600. Returns true with a secret that was made. If
-    /// several processes do this at once, all get the same secret, and none reads half of one.
+    /// Reads the secret in this file, or generates one in a new file with mode 0600. Also returns true if it is new.
+    /// Concurrent callers all get the same secret, and none reads a partial file.
     pub fn create(path: &Path) -> Result<(ClusterSecret, bool), SecretError> {
         let failed = |source| SecretError::Io { path: path.to_owned(), source };
         let existing = || ClusterSecret::read_as(path, SecretSource::Default(path.to_owned()));
@@ -292,8 +293,7 @@ impl ClusterSecret {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         make_folder(folder).map_err(failed)?;
         let secret = ClusterSecret::generate();
-        // The file is written under a name of its own and then linked to its place. Linking fails if there is a file,
-        // and replaces none.
+        // Write a temporary file and hard-link it into place. Unlike a rename, linking never replaces an existing file.
         let draft = folder.join(format!(".secret-{:016x}", rand::random::<u64>()));
         let linked = write_private(&draft, secret.to_text()).and_then(|()| fs::hard_link(&draft, path));
         drop(fs::remove_file(&draft));
@@ -305,8 +305,8 @@ impl ClusterSecret {
     }
 }
 
-/// The user's default place of the secret: `$XDG_CONFIG_HOME/starling/secret`, or `~/.config/starling/secret`. `None` without
-/// a home directory.
+/// The user's default secret path: `$XDG_CONFIG_HOME/starling/secret`, or `~/.config/starling/secret`. `None` without a
+/// home directory.
 pub fn default_path() -> Option<PathBuf> {
     let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let config = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")))?;

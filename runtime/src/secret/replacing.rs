@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::{Authority, ClusterSecret, SecretError, write_private};
 use crate::whole_file::put_in_place;
 
-/// The reasons why a new secret is only in a node's memory.
+/// Why a rotated secret could not be saved.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotSaved {
     #[error("its secret does not come from a file")]

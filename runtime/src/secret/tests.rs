@@ -1,4 +1,4 @@
-//! The places of a secret, refused secrets and the messages of their errors, and the making of a private file.
+//! Secret lookup order, validation errors, file creation and permission checks.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn folder() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// The place of a machine's secret on a machine without one.
+/// A machine-wide secret path that does not exist.
 const NO_MACHINE: &str = "/nonexistent/secret";
 
 fn private(path: &Path, text: &str) {

@@ -1,8 +1,8 @@
-//! Tickets: credentials with a role and an expiry, which the holders of a cluster's secret issue.
+//! Tickets: expiring, role-scoped credentials, issued by holders of the cluster's secret.
 //!
-//! A ticket has a private key of its own, and a [`Grant`]: its public key, role and id, signed with the secret's key. The
-//! holder shows the grant and proves that it has the private key. So a peer learns nothing with which it could use the
-//! ticket, and the holder nothing with which it could issue another.
+//! A ticket consists of a private key and a [`Grant`], a certificate with its public key, role and id that is signed
+//! with the secret's key. The holder presents the grant and proves possession of the private key. A peer thus cannot
+//! reuse the ticket, and the holder cannot issue others.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ use super::authority::{Authority, PublicKey, Signature, Signer};
 use crate::command::command_name;
 use crate::mesh::{ADDRS_MAX, host_and_port, parse_addr};
 
-/// The beginning of every ticket.
+/// The URL scheme of a ticket.
 const SCHEME: &str = "starling://";
 
 /// The version of the encoded credential.
@@ -59,8 +59,8 @@ pub enum TicketRole {
     Worker,
 }
 
-/// The name by which a ticket is revoked. It is no secret. It begins with the ticket's expiry, so that a revocation can
-/// be forgotten in time.
+/// The public id by which a ticket is revoked. It starts with the ticket's expiry time, so that revocations of expired
+/// tickets can be pruned.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TicketId([u8; 12]);
 
@@ -68,7 +68,7 @@ pub struct TicketId([u8; 12]);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketError {
-    /// The text is not a whole ticket.
+    /// The ticket is truncated or corrupt.
     #[error(
         "the ticket is cut short or mistyped: copy the whole line that `{command} ticket` has printed",
         command = command_name()
@@ -144,7 +144,7 @@ impl Ticket {
         Ok(Ticket { credential: Credential { format: FORMAT, id, seed, authority, signature, role }, addrs })
     }
 
-    /// True if the text is meant as a ticket, whole or not. Such a string must not be logged.
+    /// True if the string looks like a ticket, even an invalid one. Such a string must not be logged.
     pub fn is_meant(text: &str) -> bool {
         text.contains(SCHEME)
     }
@@ -221,7 +221,7 @@ impl FromStr for Ticket {
 }
 
 fn parse_addrs(text: &str) -> Result<Vec<Multiaddr>, TicketError> {
-    // The port is always written, so that a line that is cut in its last address seldom passes.
+    // The port is mandatory, so that a truncated last address is usually detected.
     let parse = |addr: &str| parse_addr(addr).ok().filter(|parsed| host_and_port(parsed).as_deref() == Some(addr));
     let addrs: Option<Vec<_>> = text.split(',').take(ADDRS_MAX + 1).map(parse).collect();
     addrs.filter(|addrs| addrs.len() <= ADDRS_MAX).ok_or(TicketError::BadAddresses)

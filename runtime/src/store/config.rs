@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use crate::memory::SystemLimits;
 
 /// A worker's memory limit, and Dask's four thresholds as fractions of it: `distributed.worker.memory.target`, `spill`,
-/// `pause` and `terminate`. Where Dask terminates the worker, this one refuses outputs (`refuse`), and ends the
-/// process of a Python task if that is the cause. The worker itself is never killed.
+/// `pause` and `terminate`. Where Dask terminates the worker, Starling rejects outputs (`refuse`), and kills a Python
+/// task's process if that is the cause. The worker itself is never killed.
 ///
-/// Two figures are compared with them. The *managed* bytes are the outputs that the store holds in memory, each with
-/// the size of its encoding. They leave out the data that running tasks work on, and memory that the allocator keeps.
+/// Two metrics are compared with the thresholds. *Managed* memory is the encoded size of the outputs that the store
+/// holds in memory. It excludes the working data of running tasks, and memory that the allocator retains.
 /// *Process memory* is what the system reports as resident for the processes of Python tasks, and for the node's own if
 /// [`MemoryConfig::counts_process`] is set.
 ///
@@ -23,16 +23,16 @@ pub struct MemoryConfig {
     pub target: f64,
     /// While process memory is above this, outputs are written to disk even if the managed bytes are below `target`.
     pub spill: f64,
-    /// While either figure is above this, the worker begins no task, for as long as waiting helps: if nothing improves
-    /// for two seconds, it goes on, and pauses again once memory has grown by another twentieth of the limit.
+    /// While either metric is above this, the worker starts no tasks. If nothing improves for two seconds, it resumes,
+    /// and pauses again once memory has grown by another 5% of the limit.
     pub pause: f64,
-    /// Above this, no output is kept in memory: it is written straight to disk, and refused if that is impossible. If
-    /// process memory counts, the process's other memory counts here, too. Outputs that are too small to be spilled may
-    /// use the rest, up to the limit. Where nothing can be spilled, the process's other memory keeps out no output of
-    /// up to 1 MiB, and with a `spill_limit` of 0 a larger one may wait some seconds for that memory to shrink.
+    /// Above this, new outputs are written straight to disk, or rejected if that is impossible. If process memory is
+    /// monitored, unmanaged memory counts too. Outputs that are too small to spill may use the rest, up to the limit.
+    /// If spilling is impossible, unmanaged memory never causes an output of up to 1 MiB to be rejected, and with a
+    /// `spill_limit` of 0 a larger output may wait a few seconds for unmanaged memory to shrink.
     pub refuse: f64,
-    /// The folder in which the directory of spilled outputs is made. `None` for the system's temporary directory, or
-    /// for `/var/tmp` if that one is in memory.
+    /// The parent of the spill directory. `None` for the system's temporary directory, or for `/var/tmp` if that is a
+    /// tmpfs.
     pub spill_directory: Option<PathBuf>,
     /// The largest number of bytes on disk, for outputs and the temporary data of queries together. `None` for as many
     /// as the disk holds; 0 for no spilling.
@@ -101,9 +101,8 @@ impl MemoryConfig {
         MemoryConfig { limit, ..MemoryConfig::default() }
     }
 
-    /// The configuration of each of `workers` workers in this process: an equal share of what the system lets the
-    /// process have, which is the least of the machine's memory, the limits of its cgroups, and its own limit
-    /// (`ulimit`).
+    /// The configuration for each of `workers` workers in this process: an equal share of the lowest of physical
+    /// memory, the cgroup limits and `ulimit`.
     pub fn of_each(workers: usize) -> MemoryConfig {
         MemoryConfig::limited(SystemLimits::read().of_each(workers).map_or(0, |(bytes, _)| bytes))
     }

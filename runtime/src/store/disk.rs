@@ -1,13 +1,13 @@
-//! Spilled values on disk: one node's directory, its files, and blocks with checksums in them.
+//! The spill directory and the format of spill files.
 //!
-//! A block is an encoded value as it streams out of its encoder, so that writing needs no second copy of it:
+//! Each spilled value is a checksummed block, streamed from its encoder so that writing needs no second copy:
 //!
 //! ```text
 //! head | buffers | table: length and CRC-32 of the head and of each buffer (postcard) | length of the table, u32 |
 //! CRC-32 of the table and its length, u32
 //! ```
 //!
-//! With the table, one part of a value in parts is read and checked without the others.
+//! The table allows one part of a partitioned value to be read and verified on its own.
 //!
 //! A large value has a file to itself, small ones share one. A file is deleted when the last of its values is dropped
 //! from disk; until then its dead bytes, at most 1 MiB, count as used. Nothing is read after a restart, so nothing is
@@ -33,19 +33,19 @@ use crate::value::{CodecError, Encoded, Value};
 /// The number of bytes that are checked, written or read at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The beginning of the name of every node's directory. A random number follows.
+/// The prefix of a spill directory's name. A random number follows.
 const PREFIX: &str = "starling-spill-";
 
-/// The name of the file in the directory that is locked for as long as its node lives.
+/// The name of the lock file, which the node holds for its lifetime.
 const LOCK: &str = "lock";
 
-/// The size of the two numbers at a block's end.
+/// The size of a block's footer: the table's length and checksum.
 const TAIL_BYTES: u64 = 8;
 
 /// A node's directory of spilled values. Dropping it, or closing it, removes it with all files.
 pub(super) struct SpillDirectory {
     directory: PathBuf,
-    /// The locked file, which tells other nodes that this directory is in use.
+    /// The lock file, which shows other nodes that this directory is in use.
     lock: Mutex<File>,
     /// The largest size of one file, in bytes.
     extent_bytes: u64,
@@ -54,12 +54,11 @@ pub(super) struct SpillDirectory {
     /// The number of bytes in files, those in the trash included.
     used: AtomicU64,
     next_number: AtomicU64,
-    /// Files that nothing refers to, each with its size. Removing them may take time, so a thread that can wait does
-    /// it.
+    /// Unreferenced files, as number and size. Deletion can be slow, so it is deferred to a thread that may block.
     trash: Mutex<Vec<(u64, u64)>>,
-    /// Locked while files are removed, so that a thread that needs their room can wait for it.
+    /// Held while files are deleted, so that a thread that needs the disk space can wait for it.
     emptying: Mutex<()>,
-    /// Called when a file has come into the trash.
+    /// Called when a file is added to the trash.
     trashed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     closed: AtomicBool,
     /// The memory into which shared buffers are read.
@@ -71,11 +70,11 @@ struct SpillFile {
     disk: Arc<SpillDirectory>,
     number: u64,
     nbytes: u64,
-    /// True if buffers came from shared memory. They return there, or each process that takes them would need a copy.
+    /// True if the buffers came from shared memory. They are read back into it, to avoid a copy per consumer process.
     was_shared: bool,
 }
 
-/// The place of a spilled value. Clones are the same place; dropping the last one gives it up.
+/// The location of a spilled value. Dropping the last clone releases it.
 #[derive(Clone)]
 pub(super) struct OnDisk {
     file: Arc<SpillFile>,
@@ -104,8 +103,8 @@ pub(super) enum SpillReadError {
 }
 
 impl SpillDirectory {
-    /// Makes a directory in `parent` for files of up to `limit` bytes together, and removes the directories that ended
-    /// nodes of the same user have left there.
+    /// Creates a directory in `parent` for up to `limit` bytes, and removes stale directories left there by dead nodes
+    /// of the same user.
     pub(super) fn create(parent: &Path, limit: u64, segments: &Arc<SegmentPool>) -> io::Result<Arc<SpillDirectory>> {
         crate::os::signals::survive_file_size_limit();
         let named = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
@@ -182,11 +181,11 @@ impl SpillDirectory {
         let mut writer = self.writer()?;
         let place = writer.append(value)?;
         let mut placed = writer.finish([place])?;
-        // One value went in, so one place comes out.
+        // One value was appended, so there is one location.
         placed.pop().ok_or_else(|| SpillWriteError::Disk(io::Error::other("nothing was written")))
     }
 
-    /// Has `trashed` called, on any thread, whenever [`SpillDirectory::empty_trash`] has something to do.
+    /// Registers a callback that is called, on any thread, whenever [`SpillDirectory::empty_trash`] has work to do.
     pub(super) fn on_trash(&self, trashed: impl Fn() + Send + Sync + 'static) {
         // A directory has one store, which calls this once.
         let _ = self.trashed.set(Box::new(trashed));
@@ -240,12 +239,12 @@ impl SpillDirectory {
         }
     }
 
-    /// Takes back the count of reserved bytes that are not on disk.
+    /// Releases reserved bytes that were not written.
     pub(super) fn give_back(&self, nbytes: u64) {
         self.used.fetch_sub(nbytes, Ordering::Relaxed);
     }
 
-    /// Puts a file into the trash that nothing refers to. A thread that can wait removes it.
+    /// Queues an unreferenced file for deletion.
     pub(super) fn throw_away(&self, number: u64, nbytes: u64) {
         self.trash.lock().push((number, nbytes));
         if let Some(trashed) = self.trashed.get() {
@@ -256,7 +255,7 @@ impl SpillDirectory {
 
 /// Creates a directory and its parents. Returns its locked file.
 fn create_locked(directory: &Path) -> io::Result<File> {
-    // The directory gets its name once it is locked, so that no other node takes it for a left-over.
+    // Rename the directory only after locking it, so that no other node mistakes it for a stale one.
     let unnamed = directory.with_file_name(format!(".{PREFIX}{:016x}", rand::random::<u64>()));
     directory.parent().map(fs::create_dir_all).transpose()?;
     DirBuilder::new().mode(0o700).create(&unnamed)?;
@@ -270,8 +269,8 @@ fn create_locked(directory: &Path) -> io::Result<File> {
         .inspect_err(|_| drop(fs::remove_dir_all(&unnamed)))
 }
 
-/// The default folder for spilled values: the system's temporary directory, unless that is in memory, where spilling
-/// frees nothing, and `/var/tmp` is not.
+/// The default parent of the spill directory: the system's temporary directory, or `/var/tmp` if only the former is a
+/// tmpfs, where spilling frees no memory.
 pub(super) fn default_parent() -> PathBuf {
     let usual = std::env::temp_dir();
     let lasting = Path::new("/var/tmp");
@@ -290,14 +289,14 @@ impl Drop for SpillFile {
     }
 }
 
-/// True if the system says that files here are in memory.
+/// True if the directory is on a tmpfs or ramfs.
 fn is_in_memory(directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return false };
     matches!(crate::os::proc::ProcFs::system().file_system_of(&directory).as_deref(), Some("tmpfs" | "ramfs"))
 }
 
-/// Removes directories like `own` beside it that ended nodes of the same user have left. The system drops a lock with
-/// its process, which works also between containers, where process ids mean nothing.
+/// Removes stale siblings of `own`, left by dead nodes of the same user. Liveness is detected by the file lock, which
+/// the kernel releases on exit. Unlike a pid, that also works across containers.
 fn remove_leftovers(parent: &Path, own: &Path) {
     let Ok(user) = fs::symlink_metadata(own).map(|metadata| metadata.uid()) else { return };
     let Ok(entries) = fs::read_dir(parent) else { return };
@@ -334,28 +333,27 @@ pub(super) struct Writer {
     file: SplitFile,
     /// The file on disk, whose size is the number of reserved bytes.
     target: SpillFile,
-    /// Bytes that are not written yet.
+    /// The write buffer.
     gathered: Vec<u8>,
-    /// The checksum of the bytes since the last piece of a block.
+    /// The running checksum of the current section of the block.
     crc: Hasher,
-    /// The first error while an encoder was writing. The encoder can only say that there was one.
+    /// The first I/O error during encoding. The encoder itself reports only that writing failed.
     error: Option<io::Error>,
 }
 
-/// The place of a block in an unfinished file: offset and length.
+/// The offset and length of a block in an unfinished file.
 pub(super) type BlockPlace = (u64, u64);
 
 /// A head or a buffer of a block: length and checksum.
 type BlockPiece = (u64, u32);
 
 impl Writer {
-    /// The number of bytes, written or gathered.
+    /// The number of bytes written or buffered.
     pub(super) fn nbytes(&self) -> u64 {
         self.target.nbytes + self.gathered.len() as u64
     }
 
-    /// Adds a value. If it cannot be encoded, the file stays unchanged; if it cannot be written, the file is of no
-    /// further use.
+    /// Appends a value. An encoding error leaves the file unchanged; after an I/O error, the file must be discarded.
     pub(super) fn append(&mut self, value: &Value) -> Result<BlockPlace, SpillWriteError> {
         let offset = self.nbytes();
         match self.write_block(value) {
@@ -368,7 +366,7 @@ impl Writer {
         }
     }
 
-    /// Writes the gathered bytes, and returns the place of each of the file's blocks.
+    /// Flushes the buffer, and returns the location of each block.
     pub(super) fn finish(mut self, places: impl IntoIterator<Item = BlockPlace>) -> io::Result<Vec<OnDisk>> {
         self.write_out()?;
         let file = Arc::new(self.target);
@@ -409,7 +407,7 @@ impl Writer {
         std::mem::take(&mut self.crc).finalize()
     }
 
-    /// Cuts off everything behind the first `nbytes` bytes.
+    /// Truncates the file to `nbytes` bytes.
     fn cut(&mut self, nbytes: u64) -> io::Result<()> {
         if let Some(gathered) = nbytes.checked_sub(self.target.nbytes) {
             self.gathered.truncate(gathered as usize);
@@ -485,8 +483,7 @@ impl OnDisk {
         Ok(Encoded { head: block.read(0)?, buffers: block.read_buffers(&buffers)? })
     }
 
-    /// Reads a value in parts with only this part present, and checks what it reads. A value that is not in parts is
-    /// read whole.
+    /// Reads and verifies one part of a partitioned value. Any other value is read in full.
     pub(super) fn read_part(&self, number: u32) -> Result<Encoded, SpillReadError> {
         let block = self.open()?;
         let Some(layout) = PartsLayout::of(&block.read(0)?) else { return self.read() };
@@ -534,7 +531,7 @@ struct Block {
 }
 
 impl Block {
-    /// Reads these pieces into the kind of memory that they came from.
+    /// Reads these sections into the kind of memory that they came from.
     fn read_buffers(&self, numbers: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
         let pieces = numbers.iter().filter_map(|&number| self.pieces.get(number));
         let nbytes = pieces.map(|piece| piece.1.next_multiple_of(ALIGNMENT)).sum();
@@ -548,7 +545,7 @@ impl Block {
         numbers.iter().map(|&number| self.read(number)).collect()
     }
 
-    /// Reads pieces of `nbytes` bytes together into one shared memory.
+    /// Reads sections totalling `nbytes` bytes into one shared memory segment.
     fn read_shared(
         &self,
         numbers: &[usize],
@@ -577,14 +574,14 @@ impl Block {
         Ok(ranges.into_iter().map(|range| memory.slice(range)).collect())
     }
 
-    /// Reads a piece. Number 0 is the head, and the buffers follow.
+    /// Reads a section. Index 0 is the head, and the buffers follow.
     fn read(&self, number: usize) -> Result<Bytes, SpillReadError> {
         let &(mut at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
         let mut crc = Hasher::new();
         let mut piece = shared::try_zeroed(length)?;
         for chunk in piece.chunks_mut(CHUNK_BYTES) {
             self.file.read_exact_at(chunk, at)?;
-            // A chunk is checked just after it is read, while it is in the processor's cache.
+            // Checksum each chunk right after reading it, while it is in the CPU cache.
             crc.update(chunk);
             at += chunk.len() as u64;
         }

@@ -1,4 +1,4 @@
-//! Spill files that were damaged on disk.
+//! A fuzz target for corrupt spill files.
 
 use std::os::unix::fs::FileExt;
 
@@ -8,7 +8,7 @@ use super::disk::{OnDisk, SpillDirectory, default_parent};
 use crate::fuzzing::values;
 use crate::value::shared::SegmentPool;
 
-/// Spills a value in parts, and gives its place to `read`.
+/// Spills a partitioned value, and passes its location to `read`.
 fn with_spilled<T>(read: impl FnOnce(&OnDisk) -> T) -> T {
     let directory = SpillDirectory::create(&default_parent(), u64::MAX, &SegmentPool::new(0));
     let directory = directory.expect("there is a temporary directory");

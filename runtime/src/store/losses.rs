@@ -1,9 +1,9 @@
-//! Counts how often the spilled outputs of tasks were lost, so that a disk that keeps nothing causes no endless loop.
+//! Counts failed reads of spilled outputs, so that a faulty disk does not cause endless recomputation.
 
 use starling_core::fixed::FixedMap;
 use starling_core::ids::TaskId;
 
-/// The number of times in a row that an output is computed again.
+/// The maximum number of consecutive recomputations of an output.
 const LOSSES_MAX: u8 = 3;
 /// The number of outputs at which all counts are forgotten.
 const OUTPUTS_MAX: usize = 1 << 20;

@@ -1,31 +1,27 @@
-//! The values that this node holds, in memory or on disk: the outputs of its tasks, and those that it fetched from
-//! others.
+//! The worker's data store: task outputs and fetched replicas, in memory or spilled to disk.
 //!
-//! The store counts bytes, and keeps them within the limits of [`MemoryConfig`] by writing values to disk. The worker
-//! machine decides which values there are.
+//! The store tracks managed memory, and spills to keep it within the thresholds of [`MemoryConfig`]. The worker state
+//! machine decides which values to keep.
 //!
 //! ```text
 //!  insert --> memory --(least recently used, over the target)--> disk
 //!    |          ^                                                 |
-//!    |          +---------(read, and there is room below spill)---+   its copy on disk stays
-//!    +--> straight to disk, if nothing else can make room below refuse
+//!    |          +---------(read, if it fits below spill)----------+   the copy on disk is kept
+//!    +--> straight to disk, if it cannot fit below refuse
 //! ```
 //!
-//! **Counted bytes.** `nbytes` is the sum over the values in memory. Each counts once, with the size of its encoding,
-//! whoever else shares it. A value that a running task uses is not spilled while there are others, since its memory
-//! would stay. A value that is read from disk when there is no room for it is given to the reader, and neither kept nor
-//! counted: so a task gets all its inputs, even if they exceed the limit together. Data that a value has put on disk
-//! itself (`scratch`) counts as spilled from the beginning.
+//! **Accounting.** `nbytes` is the total encoded size of the values in memory, each counted once even if it is shared.
+//! Values in use by a running task are spilled last, since spilling them frees no memory. A spilled value that does
+//! not fit in memory is returned to the reader without being cached or counted, so a task gets all its inputs even if
+//! together they exceed the limit. Data that a value keeps in scratch files counts as spilled from the start.
 //!
-//! **Threads.** Inserting and getting below the thresholds touches neither the disk nor any lock but that of one shard
-//! of the map. One thread of the store writes values to disk (`spill`). Above `refuse`, the inserting thread waits
-//! while that makes progress, and then writes its value to disk itself. So only threads that may block insert and get;
-//! [`Store::admit`] and [`Store::place`] are the two halves of inserting for callers that have an actor in between.
-//! [`Store::remove`] never waits for the disk.
+//! **Threads.** Below the thresholds, an insert or get does no disk I/O and locks only one shard of the map. A
+//! background thread spills. Above `refuse`, the inserting thread waits while spilling makes progress, and then writes
+//! its value to disk itself, so call insert and get only from threads that may block. For actors, [`Store::admit`] and
+//! [`Store::place`] split an insert into a blocking and a non-blocking half. [`Store::remove`] never blocks on the disk.
 //!
-//! The module `config` has the thresholds, `spill` chooses the values that go to disk, `disk` has the files and their
-//! checksums, `split_file` keeps them within `ulimit -f`, `losses` counts those that could not be read, and `scratch`
-//! has the temporary files of tasks.
+//! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files within
+//! `ulimit -f`, `losses` counts failed reads, and `scratch` provides temporary files for tasks.
 
 mod config;
 mod disk;
@@ -62,16 +58,15 @@ use crate::parts::encode_part;
 use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
 
-/// The size in bytes up to which a value that cannot go to disk is kept in memory even if the process's other memory
-/// leaves no room for it.
+/// The size in bytes up to which an unspillable value is admitted even if unmanaged memory exceeds the threshold.
 const TAKEN_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The size from which an output is admitted only after a check of the address space, if that is limited.
 const ADDRESS_SPACE_CHECK_BYTES: u64 = 1 << 20;
 
-/// The divisor of the memory limit that gives the most bytes of spare segments.
+/// Spare segments may use at most the memory limit divided by this.
 const SPARE_PART: u64 = 16;
-/// The most bytes of spare segments without a memory limit.
+/// The maximum bytes of spare segments without a memory limit.
 const SPARE_BYTES_UNLIMITED: u64 = 512 * 1024 * 1024;
 
 /// The values of a node, by task. The executor's threads, the mesh and the worker actor share it.
@@ -95,9 +90,9 @@ struct StoredValue {
     disk: Option<Box<OnDisk>>,
     /// The size of the whole value in bytes.
     nbytes: u64,
-    /// The bytes in memory, which are fewer than all if the value has put some on disk itself.
+    /// The bytes in memory. Less than `nbytes` if the value keeps some data in scratch files.
     in_memory: u64,
-    /// The number of the insertion; 0 without a limit.
+    /// The sequence number of the insertion; 0 without a limit.
     serial: u64,
     /// The last use, by the clock of [`Spill`].
     used: AtomicU64,
@@ -201,7 +196,7 @@ pub enum StoreStartError {
     Thread(#[source] io::Error),
 }
 
-/// A value that has its place, in memory or on disk, but belongs to no task yet. Dropping it gives the place up.
+/// A value with reserved space, in memory or on disk, that is not yet assigned to a task. Dropping it frees the space.
 pub struct Admitted {
     store: Arc<Store>,
     sizes: Sizes,
@@ -230,8 +225,8 @@ impl Removed {
 }
 
 impl Store {
-    /// Starts a store with the limits of `config`. With a memory limit it makes a directory for spilled values, and
-    /// removes those that ended nodes have left there.
+    /// Starts a store with the limits of `config`. With a memory limit, creates a spill directory and removes stale
+    /// ones left by dead nodes.
     pub fn start(config: &MemoryConfig) -> Result<Arc<Store>, StoreStartError> {
         config.check()?;
         if config.limit == 0 {
@@ -290,7 +285,7 @@ impl Store {
         }
     }
 
-    /// The shared memory that this node uses again.
+    /// The node's pool of reusable shared memory segments.
     #[doc(hidden)]
     pub fn segments(&self) -> &Arc<SegmentPool> {
         &self.segments
@@ -310,14 +305,14 @@ impl Store {
         Ok(())
     }
 
-    /// Finds a place for `value`, in memory or on disk. May wait for the disk if memory is short.
+    /// Reserves space for `value`, in memory or on disk. May block on the disk if memory is low.
     pub fn admit(self: &Arc<Store>, value: Value) -> Result<Admitted, StoreError> {
         let sizes = value.sizes()?;
         let room = self.find_room(value, sizes.in_memory)?;
         Ok(Admitted { store: Arc::clone(self), sizes, room: Some(room) })
     }
 
-    /// Finds a place in memory for `value` without waiting. Returns the value if that is impossible.
+    /// Reserves memory for `value` without blocking. Returns the value if it does not fit.
     pub fn admit_now(self: &Arc<Store>, value: Value) -> Result<Result<Admitted, Value>, StoreError> {
         let sizes = value.sizes()?;
         if !self.reserve(sizes.in_memory) {
@@ -367,8 +362,8 @@ impl Store {
         }
     }
 
-    /// The output of `task`, shared. If it is on disk it is read, and kept in memory if there is room. `None` if the
-    /// store does not have it.
+    /// The output of `task`. A spilled output is read back, and cached in memory if it fits. `None` if the store does
+    /// not have it.
     pub fn get(&self, task: TaskId) -> Result<Option<Value>, StoreError> {
         let (place, serial) = match self.use_now(task) {
             None => return Ok(None),
@@ -376,14 +371,14 @@ impl Store {
             Some(Err(on_disk)) => on_disk,
         };
         let value = Value::Encoded(self.count_read(task, serial, read(task, &place))?);
-        // This handle must not keep the file of a copy that is being given up.
+        // This handle must not keep alive the file of a disk copy that is being deleted.
         drop(place);
         self.keep_read(task, serial, &value);
         Ok(Some(value.lend()))
     }
 
-    /// The output of `task` for a task that takes only part `number` of it: all of it if it is in memory, otherwise
-    /// only the part, which is read from disk and not kept. `None` if the store does not have it.
+    /// The output of `task` for a consumer of part `number`: the entire value if it is in memory, otherwise only that
+    /// part, read from disk and not cached. `None` if the store does not have it.
     pub fn get_part(&self, task: TaskId, number: u32) -> Result<Option<Value>, StoreError> {
         match self.use_now(task) {
             None => Ok(None),
@@ -414,7 +409,7 @@ impl Store {
         serial.is_some_and(|serial| self.losses.lock().should_recompute(task, serial))
     }
 
-    /// The output if it is in memory, otherwise its place on disk and the number of its insertion. Counts as a use.
+    /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock.
     fn use_now(&self, task: TaskId) -> Option<Result<Value, (OnDisk, u64)>> {
         let stored = self.values.get(&task)?;
         if let Some(spill) = &self.spill {
@@ -427,9 +422,9 @@ impl Store {
         }
     }
 
-    /// The output of `task`, encoded, for another node. An output on disk stays there. If `task` names a part that is
-    /// not stored by itself, it is cut out of the whole output, and no other part is read or encoded; an output that is
-    /// not in parts is given whole. `None` if the store does not have it.
+    /// The encoded output of `task`, for a transfer. A spilled output stays on disk. If `task` names a part that is not
+    /// stored separately, only that part is read or encoded; an unpartitioned output is returned in full. `None` if the
+    /// store does not have it.
     pub fn get_encoded(&self, task: TaskId) -> Result<Option<Encoded>, StoreError> {
         let Some((found, number)) = self.find(task) else { return Ok(None) };
         let encoded = match (found, number) {
@@ -441,8 +436,7 @@ impl Store {
         Ok(Some(encoded))
     }
 
-    /// The output in memory or its place on disk, and the number of the part that has to be cut out of it, if one has
-    /// to.
+    /// The output in memory or its disk location, and the part to extract from it, if any.
     fn find(&self, task: TaskId) -> Option<(Result<Value, OnDisk>, Option<u32>)> {
         let (stored, number) = match self.values.get(&task) {
             Some(stored) => (stored, None),
@@ -460,7 +454,7 @@ impl Store {
         self.values.get(&task).map_or(0, |stored| stored.nbytes)
     }
 
-    /// Removes the output of `task`, and returns it to be dropped by a thread that has the time.
+    /// Removes the output of `task`, and returns it so that it can be dropped on a thread that may block.
     pub fn remove(&self, task: TaskId) -> Option<Removed> {
         let (_, old) = self.values.remove(&task)?;
         self.count_out(&old);
@@ -482,7 +476,7 @@ impl Store {
         self.spill.as_ref().map_or(0, |spill| spill.freed())
     }
 
-    /// The size in bytes of the files of spilled values, second copies and dead parts of shared files included.
+    /// The size in bytes of the spill files, including copies of in-memory values and dead bytes in shared files.
     pub fn disk_bytes(&self) -> u64 {
         self.spill.as_ref().and_then(|spill| spill.disk.as_ref()).map_or(0, |disk| disk.used())
     }
@@ -515,7 +509,7 @@ impl Store {
         self.values.is_empty()
     }
 
-    /// Removes the files on disk, since the node ends. Threads that wait for room get an error.
+    /// Deletes the spill files at shutdown. Threads that are waiting for memory get an error.
     pub fn close(&self) {
         if let Some(spill) = &self.spill {
             spill.close();
@@ -529,8 +523,8 @@ impl Store {
         self.spill.as_ref().map(|spill| spill.thresholds)
     }
 
-    /// Has `excess` bytes spilled because the process uses too much memory. Until the next call, all new outputs go
-    /// straight to disk if `is_short` is true.
+    /// Requests spilling of `excess` bytes because process memory is too high. If `is_short` is true, all new outputs
+    /// go straight to disk until the next call.
     pub(crate) fn relieve(&self, excess: u64, is_short: bool) {
         if let Some(spill) = &self.spill {
             spill.is_short.store(is_short || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -545,15 +539,15 @@ impl Store {
         self.spill.as_ref()?.address_space
     }
 
-    /// Has all new outputs go straight to disk from the next [`relieve`](Store::relieve) on, or ends that.
+    /// Sets whether address space is low. If so, new outputs bypass memory from the next [`relieve`](Store::relieve).
     pub(crate) fn set_lacks_address_space(&self, lacks: bool) {
         if let Some(spill) = &self.spill {
             spill.lacks_address_space.store(lacks, Ordering::Relaxed);
         }
     }
 
-    /// Sets the number of bytes that the process uses besides the values. Spare segments get only the room that both
-    /// leave below the pause threshold, so they need not count.
+    /// Sets the process's unmanaged memory. Spare segments are limited to what managed and unmanaged memory leave below
+    /// the pause threshold, so they need not be counted.
     pub(crate) fn set_other_bytes(&self, nbytes: u64) {
         if let Some(spill) = &self.spill {
             spill.other_bytes.store(nbytes, Ordering::Relaxed);
@@ -562,7 +556,7 @@ impl Store {
         }
     }
 
-    /// Counts the bytes of a value that is about to be in memory, if there is room for it.
+    /// Reserves memory for a value, if it fits.
     fn reserve(&self, nbytes: u64) -> bool {
         let before = self.nbytes.fetch_add(nbytes, Ordering::Relaxed);
         let Some(spill) = &self.spill else { return true };
@@ -582,7 +576,7 @@ impl Store {
         false
     }
 
-    /// Counts the bytes of a value if those in memory stay within `max`. They never exceed it, not even for a moment.
+    /// Atomically reserves memory for a value, if the total stays within `max`.
     fn reserve_below(&self, nbytes: u64, max: u64) -> bool {
         let add = |used: u64| used.checked_add(nbytes).filter(|used| *used <= max);
         self.nbytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
@@ -637,9 +631,9 @@ impl Store {
         }
     }
 
-    /// Counts the bytes of a value that cannot go to disk, if only the process's other memory leaves no room for it.
-    /// The allocator keeps freed memory for a while. So a small value is taken at once while the outputs have less than
-    /// half of the room, and others may wait.
+    /// Reserves memory for an unspillable value that would fit but for unmanaged memory. Allocators retain freed memory
+    /// for a while, so a small value is admitted immediately while outputs use less than half of the budget, and a
+    /// larger one may wait.
     fn reserve_despite_process(&self, spill: &Spill, nbytes: u64) -> bool {
         let refuse = spill.thresholds.refuse;
         if nbytes <= TAKEN_BYTES_MAX && self.reserve_below(nbytes, refuse / 2) {
@@ -649,8 +643,8 @@ impl Store {
         spill.wait_for_process(nbytes, fits, || self.reserve_below(nbytes, spill.room_max(nbytes)))
     }
 
-    /// Keeps a value that was read from disk in memory, if it is still stored and there is room below the spill
-    /// threshold. Above the target, the least recently used value makes room for it.
+    /// Caches a value that was read from disk, if it is still stored and fits below the spill threshold. Above the
+    /// target, this evicts the least recently used value.
     fn keep_read(&self, task: TaskId, serial: u64, value: &Value) {
         let Some(spill) = &self.spill else { return };
         let nbytes = self.nbytes_of(task);

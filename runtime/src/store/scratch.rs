@@ -1,5 +1,5 @@
-//! Files for the temporary data of tasks, such as the runs of a sort that is larger than memory. They lie among the
-//! spilled values and within the same limit, and are removed with them if the node crashes.
+//! Scratch files for tasks, such as the runs of an external sort. They live in the spill directory, count toward the
+//! spill limit, and are cleaned up with it after a crash.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use super::Store;
 use super::disk::SpillDirectory;
 use super::split_file::SplitFile;
 
-/// A file that is written from its beginning to its end, by one thread at a time. It is deleted when it is dropped.
+/// An append-only temporary file, written by one thread at a time. It is deleted when dropped.
 pub struct ScratchFile {
     /// Weak, since a value in the store may own the file.
     store: Weak<Store>,
@@ -19,7 +19,7 @@ pub struct ScratchFile {
     nbytes: AtomicU64,
 }
 
-/// The place of a block in its file.
+/// The location and checksum of a block in a scratch file.
 #[derive(Clone, Copy, Debug)]
 pub struct ScratchBlock {
     at: u64,
@@ -56,7 +56,7 @@ impl ScratchFile {
         let at = self.nbytes.load(Ordering::Relaxed);
         self.disk.reserve(bytes.len() as u64)?;
         if let Err(error) = self.file.write_all_at(bytes, at) {
-            // Nobody reads the bytes of a failed write, and the next ones take their place.
+            // The bytes of a failed write are never read, and the next append overwrites them.
             self.disk.give_back(bytes.len() as u64);
             return Err(error);
         }
@@ -64,7 +64,7 @@ impl ScratchFile {
         Ok(())
     }
 
-    /// Appends `bytes` as a block, which is read by itself and checked.
+    /// Appends `bytes` as a checksummed block that can be read on its own.
     ///
     /// # Errors
     /// Those of [`append`](ScratchFile::append).

@@ -1,10 +1,8 @@
-//! Chooses the values that go to disk, writes them, and lets threads wait for the room.
+//! The spill thread: evicts least recently used values to disk, and wakes threads that are waiting for memory.
 //!
-//! One thread of the store does this. It is woken when the managed bytes exceed the target, and sleeps otherwise.
-//! Values stand in a queue in the order in which they came, and the thread takes them from its front. A value goes to
-//! the back instead if it was used since it was queued, or if somebody else holds it, so that spilling it would free no
-//! memory. So a use costs one write to a field of the value, and values leave in the order of their last use, to within
-//! a turn of the queue.
+//! The thread sleeps until managed memory exceeds the target. Eviction approximates LRU with a second-chance queue:
+//! values are queued in insertion order, and the value at the front is requeued if it was accessed since it was queued,
+//! or if it is still referenced, so that spilling it would free no memory. An access thus costs one write to a field.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,8 +18,7 @@ use super::{Store, StoredValue};
 use crate::memory::AddressSpace;
 use crate::value::Value;
 
-/// The smallest value that is spilled, in bytes. For a smaller one the store would keep as much data about the copy on
-/// disk.
+/// The smallest value that is spilled, in bytes. For a smaller one, the metadata would use as much memory as the value.
 pub(super) const SPILL_BYTES_MIN: u64 = 256;
 
 /// The largest value that shares a file with others, in bytes.
@@ -30,54 +27,53 @@ const SMALL_BYTES: u64 = 64 * 1024;
 /// The size in bytes at which a shared file is full.
 const SHARED_FILE_BYTES: u64 = 1024 * 1024;
 
-/// The divisor of the target that gives how much the thread frees beyond it, so that it is not woken for each value.
+/// Spilling overshoots by the target divided by this, so that the thread is not woken for every value.
 const SLACK_PART: u64 = 16;
 
-/// The first pause after a round that could spill too little, unless a thread waits for room. Values that were in use
-/// may be free by then. The pause doubles up to [`PAUSE_MAX`].
+/// The initial backoff after a round that spilled too little, unless a thread is waiting for memory. Values that were
+/// in use may be released by then. The backoff doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The number of rounds in which a waiting thread sees others take the freed room before it writes its value straight
-/// to disk.
+/// The number of rounds that a waiting thread may lose the freed memory to other threads before it writes its value
+/// straight to disk.
 const ROUNDS_MAX: u32 = 8;
 
-/// The longest time that a value waits for the allocator to give memory back to the system, and the time between two
-/// looks.
+/// The timeout and the poll interval of waiting for the allocator to return memory to the system.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 const RETURN_PERIOD: Duration = Duration::from_millis(50);
 
-/// The time after a wait in vain in which no further value waits. The values of one fetch are stored one after the
-/// other, and would otherwise all wait in turn.
+/// After such a wait times out, no value waits for this long. The values of one fetch are stored sequentially, and
+/// would otherwise each wait in turn.
 const RETURN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The shortest queue that is searched for entries of removed values.
+/// The minimum queue length at which stale entries are compacted.
 const QUEUE_COMPACTED_MIN: usize = 4096;
 
 /// A value in memory that may be spilled.
 #[derive(Clone, Copy)]
 struct SpillCandidate {
     task: TaskId,
-    /// The number of the task's insertion.
+    /// The sequence number of the insertion.
     serial: u64,
     /// The value's last use when it was queued.
     used: u64,
 }
 
-/// The part of a store that exists only with a limit. The store and its thread share it.
+/// The spill state, shared by the store and the spill thread. It exists only with a memory limit.
 pub(super) struct Spill {
     pub(super) thresholds: Thresholds,
     /// `None` if nothing may be spilled.
     pub(super) disk: Option<Arc<SpillDirectory>>,
-    /// The number of insertions, by which uses are ordered in time.
+    /// The logical clock for LRU ordering: the number of insertions.
     pub(super) clock: AtomicU64,
     /// True if the system is so short of memory that everything has to go straight to disk.
     pub(super) is_short: AtomicBool,
     /// `None` without a `ulimit` on memory, or if nothing may be spilled.
     pub(super) address_space: Option<AddressSpace>,
-    /// True if the process is that short of address space. It implies `is_short`.
+    /// True if address space is nearly exhausted. Implies `is_short`.
     pub(super) lacks_address_space: AtomicBool,
-    /// The bytes that the process uses besides the values, if they count. They leave less room for values.
+    /// The process's unmanaged memory, if it is monitored. It reduces the budget for values.
     pub(super) other_bytes: AtomicU64,
     /// True if a round is requested and has not begun.
     is_requested: AtomicBool,
@@ -85,15 +81,15 @@ pub(super) struct Spill {
     state: Mutex<SpillState>,
     /// Wakes the thread.
     wake: Condvar,
-    /// Wakes those who wait for room.
+    /// Wakes threads that are waiting for memory.
     progress: Condvar,
 }
 
 #[derive(Default)]
 struct SpillQueue {
-    /// The entry of each value in memory is here, or in the hands of the thread.
+    /// One entry per value in memory, except those that the spill thread is processing.
     entries: VecDeque<SpillCandidate>,
-    /// The length at which the queue is searched for entries of removed values.
+    /// The length that triggers the next compaction.
     compact_at: usize,
 }
 
@@ -103,9 +99,9 @@ struct SpillState {
     is_closed: bool,
     /// Bytes to spill because of the process's memory, whatever the managed bytes are.
     excess: u64,
-    /// Bytes that threads wait to have room for.
+    /// The bytes that waiting threads need.
     waiting: u64,
-    /// The time until which no value waits for the process's memory, since one has waited in vain.
+    /// No value waits for unmanaged memory to shrink before this time, because a recent wait timed out.
     no_wait_until: Option<Instant>,
     /// The numbers of rounds that have begun, and that have ended.
     begun: u64,
@@ -164,7 +160,7 @@ impl Spill {
         self.queue.lock()
     }
 
-    /// The largest number of bytes in memory with a value of `nbytes` bytes among them.
+    /// The limit on managed bytes for admitting a value of `nbytes` bytes.
     pub(super) fn room_max(&self, nbytes: u64) -> u64 {
         match nbytes {
             ..SPILL_BYTES_MIN => self.thresholds.limit,
@@ -173,7 +169,7 @@ impl Spill {
         }
     }
 
-    /// The largest number of bytes of values in memory, given what else the process uses.
+    /// The limit on managed bytes, after subtracting unmanaged memory.
     pub(super) fn refuse_above(&self) -> u64 {
         self.thresholds.refuse.saturating_sub(self.other_bytes.load(Ordering::Relaxed))
     }
@@ -186,7 +182,7 @@ impl Spill {
         }
     }
 
-    /// Has `nbytes` bytes spilled, whatever the managed bytes are.
+    /// Requests spilling of `nbytes` bytes, regardless of the target.
     pub(super) fn request_excess(&self, nbytes: u64) {
         self.state().excess = nbytes;
         self.request_round();
@@ -214,7 +210,7 @@ impl Spill {
         }
     }
 
-    /// Waits, while spilling makes progress, until `try_reserve` succeeds. Returns false if waiting is of no use.
+    /// Waits until `try_reserve` succeeds. Returns false if spilling stops making progress.
     pub(super) fn wait_for_room(&self, nbytes: u64, try_reserve: impl Fn() -> bool) -> bool {
         if self.disk.is_none() {
             return false;
@@ -223,7 +219,7 @@ impl Spill {
         state.waiting += nbytes;
         let mut is_reserved = false;
         for _ in 0..ROUNDS_MAX {
-            // A running round may have passed by a value that has become free since.
+            // A round in progress may have skipped a value that has been released since.
             let (round, freed) = (state.begun + 1, state.freed);
             state.is_wanted = true;
             self.wake.notify_one();
@@ -239,9 +235,8 @@ impl Spill {
         is_reserved
     }
 
-    /// Without a disk: waits until the process uses so much less memory that `try_reserve` succeeds. Returns false if
-    /// that takes too long, if another value has just waited in vain, or if `fits` is false because the values
-    /// themselves leave no room.
+    /// With spilling disabled, waits for unmanaged memory to shrink until `try_reserve` succeeds. Returns false on
+    /// timeout, if another wait has just timed out, or if `fits` is false because managed memory alone is too high.
     pub(super) fn wait_for_process(
         &self,
         nbytes: u64,
@@ -278,7 +273,7 @@ impl Spill {
 
     /// Spills values until the store is dropped or closed. Runs on a thread of its own.
     pub(super) fn run(self: Arc<Spill>, store: Weak<Store>) {
-        // Whatever ends the thread, nobody may go on waiting for it.
+        // Release all waiters however the thread exits.
         let _closing = CloseOnDrop(&self);
         let mut pause = None;
         loop {
@@ -344,7 +339,7 @@ impl Spill {
         }
     }
 
-    /// Spills until at most `floor` bytes are managed, or each entry of the queue was looked at.
+    /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
     fn round(&self, store: &Store, floor: u64) {
         let Some(disk) = &self.disk else { return };
         let mut looks = self.queue().entries.len();
@@ -440,12 +435,12 @@ impl Spill {
         }
     }
 
-    /// Records that a value is on disk, and drops it from memory unless somebody has taken it meanwhile.
+    /// Records that a value is on disk, and drops it from memory unless it was accessed meanwhile.
     fn publish(&self, store: &Store, victim: Victim, place: OnDisk) {
         let Victim { entry, value, .. } = victim;
         // This is the last copy of a value that was removed meanwhile.
         drop_quietly(Some(value));
-        // If the value was removed or replaced meanwhile, returning here drops the place and deletes the file.
+        // If the value was removed or replaced meanwhile, returning drops the location and deletes the file.
         let Some(mut stored) = store.values.get_mut(&entry.task).filter(|stored| stored.serial == entry.serial) else {
             return;
         };
@@ -475,7 +470,7 @@ impl Spill {
     }
 }
 
-/// Writes victims into one file. Returns their places; `None` for a value that cannot be encoded.
+/// Writes victims into one file. Returns their locations; `None` for a value that cannot be encoded.
 fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<OnDisk>>> {
     let mut writer = disk.writer()?;
     let mut places = Vec::with_capacity(victims.len());

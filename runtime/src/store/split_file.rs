@@ -58,12 +58,12 @@ impl SplitFile {
         })
     }
 
-    /// Gives up the bytes behind the first `nbytes`. Those in further extents are overwritten or removed later.
+    /// Truncates the file to `nbytes` bytes. Data in later extents is overwritten or removed afterwards.
     pub(super) fn truncate(&self, nbytes: u64) -> io::Result<()> {
         self.first.set_len(nbytes.min(self.extent_bytes))
     }
 
-    /// The places of `length` bytes from `offset` on: the extent, the offset there, and the range among these bytes.
+    /// Splits `length` bytes at `offset` by extent. Yields the extent, the offset in it, and the range in the buffer.
     fn spans(&self, offset: u64, length: usize) -> impl Iterator<Item = (u64, u64, Range<usize>)> + use<> {
         let (extent_bytes, mut done) = (self.extent_bytes, 0);
         std::iter::from_fn(move || {

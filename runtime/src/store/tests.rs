@@ -82,7 +82,7 @@ impl Spilling {
     }
 }
 
-/// Waits until the store's thread has brought a condition about.
+/// Waits until a condition holds.
 fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
@@ -151,7 +151,7 @@ fn the_least_recently_used_go_first() {
     store.put(5, 20_000);
     eventually("the target", || store.nbytes() == 50_000);
     assert_eq!(store.in_memory(), [0, 2, 4, 5]);
-    // A value that is read comes back, and the one that was used longest ago makes room for it.
+    // Reading a value loads it back and evicts the least recently used one.
     store.read(1, 10_000);
     assert!(store.is_in_memory(1));
     store.put(6, 10_000);
@@ -185,7 +185,7 @@ fn a_copy_on_disk_is_kept_with_what_came_back_and_not_written_again() {
     eventually("the target", || store.nbytes() == 40_000);
     let (files, freed) = (store.files(), store.spilled_bytes_total());
     assert_eq!((files.len(), freed), (1, 30_000));
-    // The value comes back although memory is above the target, and the other one has to make room for it.
+    // The value is loaded although memory is above the target, which evicts the other one.
     store.read(0, 30_000);
     eventually("the other on disk", || store.in_memory() == [0]);
     store.read(1, 40_000);
@@ -493,7 +493,7 @@ fn second_copies_make_room_on_a_full_disk() {
     store.put(0, 40_000);
     store.put(1, 30_000);
     eventually("the target", || store.in_memory() == [1]);
-    // Memory is above the target, so the other value has to go, and the copy of this one takes its room on disk.
+    // Memory is above the target, so the other value is spilled, and replaces this one's disk copy.
     store.read(0, 40_000);
     eventually("the other on disk", || store.in_memory() == [0]);
     store.read(0, 40_000);
@@ -553,7 +553,7 @@ fn on_a_full_disk(mounted: &Path) {
     store.scratch().unwrap().unwrap().append(&[1; 200_000]).unwrap();
 }
 
-/// Fails to be encoded, which shows only beyond the sample for its size.
+/// Fails to encode, but only past the prefix that size estimation samples.
 #[derive(Clone, Deserialize)]
 struct Touchy(u32);
 
@@ -587,7 +587,7 @@ fn what_cannot_be_encoded_stays_in_memory_and_is_refused_when_there_is_no_room()
         let refused = store.insert(task(3), touchy(numbers.start..40_000)).unwrap_err();
         assert!(is_expected(&refused), "{refused}");
         assert_eq!((store.nbytes() + store.spilled_bytes(), store.len()), (held + spilled, 3));
-        // The process's other memory leaves only the disk, even for a small value.
+        // Unmanaged memory is so high that even a small value must go to disk.
         store.set_other_bytes(100_000);
         let refused = store.insert(task(3), touchy(numbers.clone())).unwrap_err();
         assert!(is_expected(&refused), "{refused}");

@@ -1,4 +1,4 @@
-//! Arguments: the values that a caller may pass, their encoding, and the way back to the types of a task's parameters.
+//! Task arguments: conversion and encoding on the caller's side, and typed extraction on the worker's.
 
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -73,8 +73,8 @@ pub struct ArgList {
 }
 
 impl ArgList {
-    /// Adds the value itself, which need not be owned, since it leaves this process encoded. An error is reported when
-    /// the call is submitted, so that a caller need not handle every argument by itself.
+    /// Adds a literal argument. It is encoded immediately, so it can be borrowed. An error is deferred until the call
+    /// is submitted.
     fn value<T: Serialize + ?Sized>(&mut self, value: &T) {
         match Encoded::of(value) {
             Ok(encoded) => self.args.push(Arg::Value(encoded)),
@@ -120,8 +120,8 @@ impl<T: Data, const N: usize> IntoArg<Vec<T>> for &[T; N] {
     }
 }
 
-/// Lets borrowed values be arguments that have the encoding of the task's type. An owned value gives only its own type,
-/// so that [`Call::arg`](super::Call::arg) needs no type for it.
+/// Implements `IntoArg` for borrowed types that encode like the parameter's type. An owned value converts only to its own
+/// type, so that [`Call::arg`](super::Call::arg) can infer it.
 macro_rules! borrowed {
     ($($given:ty => $taken:ty,)*) => {
         $(impl IntoArg<$taken> for $given {
@@ -361,9 +361,9 @@ fn codec(error: CodecError) -> FailureCause {
     FailureCause::Codec { message: explained(&error) }
 }
 
-/// Chooses by the type of a parameter how its argument is taken. The macros call
-/// `(&&&Extract::<T>::new()).extract(..)`: method lookup tries the traits below in their order, so that a list may also
-/// be a list of futures.
+/// Selects how an argument is extracted from its parameter's type, by autoref specialization. The macros call
+/// `(&&&Extract::<T>::new()).extract(..)`, and method lookup tries the traits below in order, so that a list may also be
+/// a list of futures.
 pub struct Extract<T>(PhantomData<fn() -> T>);
 
 impl<T> Extract<T> {

@@ -1,7 +1,7 @@
-//! Many small calls in one task.
+//! Batching: runs many small calls in one task.
 //!
-//! Every task costs the cluster some microseconds and a message there and back. Calls that take less time than that are
-//! run one after the other by one task for each batch, whose output is the list of their outputs.
+//! Each task costs some microseconds of scheduling and a round trip. For calls cheaper than that, one task per batch
+//! runs them in sequence and returns the list of their outputs.
 
 use std::sync::Arc;
 
@@ -36,8 +36,8 @@ inventory::submit! { Linked(&BATCH) }
 /// Calls that each run a batch of calls, and the functions of all these calls.
 pub type Batches<R> = (Vec<Call<Vec<R>>>, Vec<&'static TaskDef>);
 
-/// Puts every `batch_size` calls into one call, in their order, and returns the functions of the calls with them. The
-/// first call of a batch decides how the batch is treated: priority, retries, timeout and requirements.
+/// Groups calls into batches of `batch_size`, in order, and also returns the functions that they call. A batch inherits
+/// the priority, retries, timeout and requirements of its first call.
 ///
 /// # Errors
 /// The error of the first call that cannot be submitted.
@@ -101,7 +101,7 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     Ok(Value::Encoded(Encoded { head: head.into(), buffers }))
 }
 
-/// Adds the number of the call to a failure that has a message.
+/// Adds the call's index to a failure's message, if it has one.
 fn of_call(cause: FailureCause, name: &str, at: usize, count: usize) -> FailureCause {
     let located = |message: String| format!("call {at} of {count}, of {name}: {message}");
     match cause {

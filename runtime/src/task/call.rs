@@ -1,4 +1,4 @@
-//! A task with its arguments, not yet submitted.
+//! [`Call`]: a task function with its arguments and scheduling options, before submission.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -24,7 +24,7 @@ pub struct Call<R> {
     result: PhantomData<fn() -> R>,
 }
 
-/// A call without the type of its output. Its code is compiled once, and not by each program for each of its types.
+/// A type-erased call. Its code is compiled once, instead of once per output type.
 struct Untyped {
     def: &'static TaskDef,
     args: ArgList,
@@ -32,7 +32,7 @@ struct Untyped {
     /// `None` unless the caller has set a priority.
     priority: Option<i32>,
     label: Option<Arc<str>>,
-    /// The problem with the first option that is out of its bounds.
+    /// The error of the first invalid option.
     problem: Option<String>,
 }
 
@@ -87,7 +87,7 @@ pub struct CallParts {
     pub options: TaskOptions,
     /// True if the caller has set the priority that is in the options.
     pub has_priority: bool,
-    /// The name that the task goes by, if it is not that of the function.
+    /// The task's display name, if it differs from the function's name.
     pub label: Option<Arc<str>>,
 }
 
@@ -105,7 +105,7 @@ impl<R> Call<R> {
         self
     }
 
-    /// Tries the task again up to `retries` times if it returns an error or panics.
+    /// Retries the task up to `retries` times if it returns an error or panics.
     pub fn retries(mut self, retries: u16) -> Call<R> {
         self.untyped.options.retries = retries;
         self
@@ -118,10 +118,10 @@ impl<R> Call<R> {
         self
     }
 
-    /// Sets the name by which the cluster shows the task and counts it together with others, in place of its function's.
-    /// It suits functions that do work of every kind. Control characters in it become spaces, and a long text is cut at
-    /// [`LABEL_BYTES_MAX`](starling_core::label::LABEL_BYTES_MAX) bytes. Beyond [`LABELS_MAX`] different labels of a
-    /// client, tasks go by the name of their function.
+    /// Sets the name under which the task is displayed and grouped, instead of its function's name. Useful for generic
+    /// functions. Control characters become spaces, and the label is truncated to
+    /// [`LABEL_BYTES_MAX`](starling_core::label::LABEL_BYTES_MAX) bytes. Once a client has used [`LABELS_MAX`] distinct
+    /// labels, tasks with further ones use their function's name.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -136,10 +136,9 @@ impl<R> Call<R> {
         self
     }
 
-    /// Limits the time of one attempt, in whole milliseconds, rounded up. A task that runs longer fails with
-    /// [`FailureCause::TimedOut`], and its slot on the worker is free again at once; its thread ends only when it
-    /// returns, since user code cannot be stopped from outside. A limit of 0 or of more than 49 days is refused when
-    /// the call is submitted.
+    /// Sets the timeout of one attempt, rounded up to milliseconds. A task that exceeds it fails with
+    /// [`FailureCause::TimedOut`] and frees its slot immediately, but its thread runs until the function returns, since
+    /// user code cannot be interrupted. A timeout of 0 or of more than 49 days is rejected on submission.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -153,11 +152,10 @@ impl<R> Call<R> {
         self
     }
 
-    /// Has the task take only part `index` out of `of` parts of its inputs from number `from` on: where such an input
-    /// is not on the task's own worker, only this part of it is fetched. Inputs are the futures among the arguments,
-    /// those in lists included, numbered from 0 in their order. They should be [`Parts`](crate::parts::Parts) of `of`
-    /// parts each, about equally large: the task gets `Parts` of which at least that part is there. An output that is
-    /// not in parts is taken whole.
+    /// Makes the task read only part `index` of `of` from each input numbered `from` or higher, so that only that part
+    /// of a remote input is fetched. Inputs are the futures among the arguments, including those in lists, numbered from
+    /// 0. They should be [`Parts`](crate::parts::Parts) with `of` parts of similar size; the task receives `Parts` in
+    /// which at least that part is present. Any other input is fetched in full.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -170,9 +168,8 @@ impl<R> Call<R> {
         self
     }
 
-    /// Keeps the output on this number of workers, so that it survives the loss of all but one of them without being
-    /// computed again. If there are fewer workers it is on all of them, and on more as soon as they come. 0 is refused
-    /// when the call is submitted.
+    /// Replicates the output on this many workers, so that it survives the loss of all but one without recomputation.
+    /// With fewer workers it is replicated on all of them, and on new ones as they join. 0 is rejected on submission.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -185,9 +182,8 @@ impl<R> Call<R> {
         self
     }
 
-    /// Has the task take an amount of an abstract resource while it runs. It runs only on workers that were started
-    /// with `--resources` of that name, and no more such tasks run at once than the workers have amounts for. Amounts
-    /// have at most three decimals.
+    /// Requires an amount of an abstract resource while the task runs, like Dask's `resources=`. The task runs only on a
+    /// worker whose `--resources` has enough of it available. Amounts have at most three decimals.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -200,15 +196,15 @@ impl<R> Call<R> {
         self
     }
 
-    /// Begins with these requirements, which many calls share, in place of earlier ones. For the host of Python.
+    /// Replaces the task's requirements with a set that many calls share. For the Python host.
     #[doc(hidden)]
     pub fn requiring(mut self, requirements: Arc<Requirements>) -> Call<R> {
         self.untyped.options.requirements = Some(requirements);
         self
     }
 
-    /// Lets only these workers run the task. Each is given by its name, its host's name, or the beginning of its node's
-    /// id. An empty list is not a restriction.
+    /// Restricts the task to these workers, each given by its name, its host name, or a prefix of its node id. An empty
+    /// list is not a restriction.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -221,7 +217,7 @@ impl<R> Call<R> {
         self
     }
 
-    /// Lets the task run on other workers as long as none of the [`workers`](Call::workers) is there.
+    /// Lets the task run on other workers while none of the [`workers`](Call::workers) is available.
     pub fn allow_other_workers(mut self) -> Call<R> {
         self.untyped.requirements().allow_other_workers = true;
         self
@@ -238,7 +234,7 @@ impl<R> Call<R> {
         self
     }
 
-    /// Takes over the options of these parts.
+    /// Copies the options of `parts`.
     pub(super) fn treated_as(mut self, parts: &CallParts) -> Call<R> {
         self.untyped.options = parts.options.clone();
         self.untyped.priority = parts.has_priority.then_some(parts.options.priority);
@@ -362,10 +358,10 @@ fn name_problem(what: &str, name: &str) -> Option<String> {
 
 /// An amount in whole thousandths; `None` if it is not positive, not finite, too large or finer than that.
 fn amount_of(amount: f64) -> Option<Amount> {
-    /// Up to this number, each whole number of thousandths has a floating-point number of its own.
+    /// Up to this value, an `f64` represents every whole number of thousandths distinctly.
     const MAX: f64 = (1_u64 << 52) as f64;
     let thousandths = (amount * 1000.0).round();
-    // Numbers such as 0.1 are near a whole number of thousandths, and not on it.
+    // Allow for rounding: 0.1 is not exactly representable.
     let is_exact = (amount * 1000.0 - thousandths).abs() <= 4.0 * f64::EPSILON * thousandths.max(1.0);
     (is_exact && (1.0..=MAX).contains(&thousandths)).then_some(Amount(thousandths as u64))
 }

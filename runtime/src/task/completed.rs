@@ -1,4 +1,4 @@
-//! Waiting for many futures: in the order in which they end, or until enough of them have ended.
+//! [`as_completed`] and [`wait`], for waiting on many futures.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -14,8 +14,8 @@ use super::future::{ClientError, Future, FutureStatus};
 use super::progress::Bar;
 use crate::value::{Data, Value};
 
-/// A stream of the futures, each of which comes when its task has ended, well or not. More may be added at any time,
-/// even after all have come.
+/// A stream that yields futures as their tasks finish, successfully or not. More can be added at any time, even after
+/// the stream is exhausted.
 ///
 /// ```no_run
 /// # use futures::StreamExt;
@@ -36,7 +36,7 @@ pub fn as_completed<T: 'static>(futures: impl IntoIterator<Item = Future<T>>) ->
     ended
 }
 
-/// The stream that [`as_completed`] returns. Dropping it releases the futures that have not come.
+/// The stream that [`as_completed`] returns. Dropping it releases the pending futures.
 pub struct AsCompleted<T> {
     waiting: FuturesUnordered<BoxFuture<'static, Future<T>>>,
 }
@@ -45,26 +45,26 @@ impl<T: 'static> AsCompleted<T> {
     /// Adds a future to wait for.
     pub fn add(&mut self, future: Future<T>) {
         let waiting = async move {
-            // The future itself tells how its task has ended.
+            // The caller reads the outcome from the future itself.
             let _ = future.wait().await;
             future
         };
         self.waiting.push(waiting.boxed());
     }
 
-    /// The number of futures that have not come yet.
+    /// The number of futures not yet yielded.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// True if all futures have come.
+    /// True if all futures have been yielded.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 }
 
 impl<T: Data> AsCompleted<T> {
-    /// A stream of the futures, each with its result, which is fetched when it is the future's turn.
+    /// Yields each future with its result, which is fetched when the future is yielded.
     ///
     /// ```no_run
     /// # use futures::StreamExt;
@@ -108,7 +108,7 @@ impl<T> fmt::Debug for AsCompleted<T> {
     }
 }
 
-/// Waits until all these futures have ended, or for less, as the options of [`Wait`] say. Fetches no result.
+/// Waits until all these futures are done, or until the condition set on [`Wait`] holds. Fetches no results.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -129,7 +129,7 @@ enum Until {
     FirstFailure,
 }
 
-/// A wait, which begins when it is awaited. Without options it ends when all futures have ended.
+/// A builder that starts waiting when it is awaited. By default it waits until all futures are done.
 #[must_use = "nothing is waited for until this is awaited"]
 pub struct Wait<T> {
     futures: Vec<Future<T>>,
@@ -139,23 +139,22 @@ pub struct Wait<T> {
 }
 
 impl<T> Wait<T> {
-    /// Waits only until the first future has ended, well or not.
+    /// Returns as soon as any future is done, successfully or not.
     pub fn first_completed(self) -> Wait<T> {
         Wait { until: Until::FirstCompleted, ..self }
     }
 
-    /// Waits only until the first future has failed or was cancelled; until all have ended if none does.
+    /// Returns as soon as any future fails or is cancelled, or else when all are done.
     pub fn first_failure(self) -> Wait<T> {
         Wait { until: Until::FirstFailure, ..self }
     }
 
-    /// Waits no longer than this.
+    /// Sets a timeout.
     pub fn timeout(self, timeout: Duration) -> Wait<T> {
         Wait { timeout: Some(timeout), ..self }
     }
 
-    /// Shows a progress bar meanwhile, with the numbers of ended and failed futures. It is on stderr, and only if that
-    /// is a terminal.
+    /// Shows a progress bar with the numbers of finished and failed futures on stderr, if that is a terminal.
     ///
     /// ```no_run
     /// # use starling_runtime::task::{Future, wait};
@@ -177,11 +176,11 @@ impl<T> fmt::Debug for Wait<T> {
 /// The outcome of a wait. Each list has the order in which the futures were given.
 #[derive(Debug)]
 pub struct Waited<T> {
-    /// The futures that have ended, well or not.
+    /// The futures that are done, successfully or not.
     pub done: Vec<Future<T>>,
-    /// The futures that have not ended.
+    /// The futures that are still pending.
     pub not_done: Vec<Future<T>>,
-    /// True if the time limit ended the wait.
+    /// True if the wait timed out.
     pub timed_out: bool,
 }
 
@@ -201,8 +200,7 @@ impl<T: 'static> IntoFuture for Wait<T> {
     }
 }
 
-/// Waits until enough of the futures have ended. Returns true if the time limit came first. Without types, it is
-/// compiled once for all of them.
+/// Waits until the condition holds, and returns true on timeout. Type-erased, so that it is compiled only once.
 #[inline(never)]
 fn waiting(
     futures: Vec<Future<Value>>,

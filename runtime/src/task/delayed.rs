@@ -1,8 +1,8 @@
-//! Delayed calls: a graph that is built by calling tasks, and computed when its results are asked for.
+//! Lazy task graphs, like `dask.delayed`: calls build a graph, which runs when a result is requested.
 //!
-//! A [`Delayed`] holds its call and, through the call's arguments, all calls that it needs. A call that several others
-//! need is computed once. Since a call can only take calls that were made before it, there are no cycles. Nothing here
-//! recurses, not even dropping: a chain may be as long as a job.
+//! A [`Delayed`] holds its call and, through the arguments, all its dependencies. A shared dependency is computed once.
+//! A call can only depend on earlier calls, so there are no cycles. Nothing here recurses, not even `Drop`, since a
+//! chain may be arbitrarily long.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -88,7 +88,7 @@ impl DelayedNode {
         self.call.as_ref().map_err(|error| (**error).clone())
     }
 
-    /// The title that a person sees: the given name, the label, or the function's name without its path.
+    /// The display name: the given name, the label, or the function's name without its path.
     pub(super) fn title(&self) -> String {
         if let Some(name) = &*self.name.lock() {
             return name.to_string();
@@ -136,14 +136,14 @@ impl<R> Delayed<R> {
         Delayed::new(Ok(parts.into()))
     }
 
-    /// Sets a name for people, which drawings show instead of the function's. Clones have it, too.
+    /// Sets the name that visualizations show instead of the function's. Clones share it.
     pub fn name(self, name: impl Into<String>) -> Delayed<R> {
         *self.node.name.lock() = Some(name.into().into_boxed_str());
         self
     }
 
-    /// Submits the call and all calls that it needs as one graph, and returns a future of its output. Every use of this
-    /// method computes everything again. Neither blocks nor waits.
+    /// Submits the call and its dependencies as one graph, and returns a future of its output. Each use recomputes
+    /// everything. Does not block.
     ///
     /// # Errors
     /// If a call could not be encoded, an option of one is out of its bounds, the cluster does not have its task, or an

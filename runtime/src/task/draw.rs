@@ -1,7 +1,6 @@
-//! Drawings of graphs: Graphviz text, and SVG.
+//! Task graph visualization, as Graphviz DOT or SVG.
 //!
-//! Tasks are boxes, values that exist already are ellipses, and arrows go the way of the data. A file appears under its
-//! name once it is whole.
+//! Tasks are boxes, existing values are ellipses, and edges follow the data flow. Files are written atomically.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
@@ -13,7 +12,7 @@ use super::future::ClientError;
 use super::graph::Graph;
 use crate::whole_file;
 
-/// The largest number of places in a layout: tasks, and the rows that arrows pass. Arranging more takes many seconds.
+/// The maximum size of a layout: the tasks, plus one for each rank that an edge crosses. More would take many seconds.
 #[cfg(feature = "visualize")]
 const LAYOUT_PLACES_MAX: usize = 1_500;
 
@@ -26,7 +25,7 @@ pub enum DrawError {
     /// The file's extension names no known format.
     #[error("{} has no known extension: give .svg, or .dot for Graphviz", .0.display())]
     UnknownFormat(PathBuf),
-    /// The graph is too large to be arranged here.
+    /// The graph is too large for the built-in layout.
     #[error(
         "a graph of {tasks} tasks and {arrows} edges is too large to be drawn here: write a .dot file, for Graphviz's \
          sfdp"
@@ -34,10 +33,10 @@ pub enum DrawError {
     TooLarge {
         /// The number of its tasks.
         tasks: usize,
-        /// The number of its dependences.
+        /// The number of its edges.
         arrows: usize,
     },
-    /// Tasks wait for each other, so that there is no order to draw them in.
+    /// The graph has a cycle, so it has no topological order.
     #[error("the graph has a cycle and cannot be drawn as .svg: write a .dot file to see it")]
     Cyclic,
     /// The library that arranges the graph has failed, which is a fault of the library.
@@ -59,10 +58,10 @@ pub enum DrawError {
     },
 }
 
-/// The nodes and arrows of a drawing.
+/// The nodes and edges of a diagram.
 struct Picture {
     nodes: Vec<PictureNode>,
-    /// The arrows from a node to one that takes its output, each pair once.
+    /// The distinct edges, from dependency to dependent.
     arrows: BTreeSet<(usize, usize)>,
 }
 
@@ -73,11 +72,11 @@ struct PictureNode {
 }
 
 impl Graph {
-    /// Draws the graph into this file: as a picture for `.svg`, as a string that Graphviz draws for `.dot` and `.gv`. A
-    /// graph of some hundred tasks may take a second.
+    /// Writes a diagram of the graph to this file: SVG for `.svg`, and Graphviz DOT for `.dot` and `.gv`. A graph of
+    /// a few hundred tasks may take a second.
     ///
     /// # Errors
-    /// [`DrawError::TooLarge`] for a picture of more than about a thousand tasks, or fewer with very many arrows: write `.dot`.
+    /// [`DrawError::TooLarge`] for an SVG of more than about a thousand tasks, or fewer with many edges: write `.dot`.
     pub fn visualize(&self, path: impl AsRef<Path>) -> Result<(), DrawError> {
         let path = path.as_ref();
         let text = match path.extension().and_then(|extension| extension.to_str()) {
@@ -88,7 +87,7 @@ impl Graph {
         whole_file::write(path, text.as_bytes()).map_err(|source| DrawError::Io { path: path.to_owned(), source })
     }
 
-    /// The graph as a string that Graphviz draws.
+    /// The graph in Graphviz's DOT language.
     pub fn to_dot(&self) -> String {
         let Picture { nodes, arrows } = self.picture();
         let mut dot = "digraph {\n  node [shape=box, style=rounded, fontname=\"sans-serif\"];\n".to_owned();
@@ -152,15 +151,14 @@ impl Graph {
         if picture.nodes.len() + passed > LAYOUT_PLACES_MAX {
             return Err(too_large);
         }
-        // The layout is done by a library, whose assertions should not end a program that only wanted to look at a
-        // graph.
+        // A failed assertion in the layout library must not crash the user's program.
         std::panic::catch_unwind(|| svg::draw(&picture)).map_err(|_| DrawError::Layout)
     }
 }
 
 #[cfg(feature = "visualize")]
 impl Picture {
-    /// The number of arrows on the longest way to each node; `None` if there is a cycle.
+    /// The rank of each node, which is the length of the longest path to it; `None` if there is a cycle.
     fn rows(&self) -> Option<Vec<usize>> {
         let mut arrows_to = vec![0_usize; self.nodes.len()];
         let mut arrows_from = vec![Vec::new(); self.nodes.len()];
@@ -219,7 +217,7 @@ mod svg {
     }
 }
 
-/// The beginning of a name, without characters that a picture cannot show.
+/// Truncates a name, and removes unprintable characters.
 fn shortened(name: &str) -> String {
     let is_shown = |char: &char| !char.is_control() || *char == '\n';
     let mut shown: String = name.chars().filter(is_shown).take(TITLE_CHARS_MAX).collect();

@@ -17,10 +17,10 @@ use crate::value::{CodecError, Data, Value};
 /// Errors of submitting tasks and of getting their results.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The task has failed, or one that it needs. Submitting it again may help.
+    /// The task or one of its dependencies failed. Resubmitting may help.
     #[error(transparent)]
     Failed(#[from] TaskFailure),
-    /// The cluster did not take the task. Nothing of the submission was kept.
+    /// The cluster rejected the submission, and kept nothing of it.
     #[error(transparent)]
     Rejected(#[from] SubmitError),
     /// An argument or result could not be encoded or decoded.
@@ -48,12 +48,12 @@ pub enum ClientError {
         /// The bound, and the remedy.
         problem: String,
     },
-    /// A request could be done only in part.
+    /// A request was only partly completed.
     #[error("the request was done only in part: {problem} ({moved} outputs were copied or moved)")]
     NotDone {
         /// The number of outputs that were copied or moved nevertheless.
         moved: u64,
-        /// The obstacle.
+        /// The reason.
         problem: String,
     },
     /// No worker has this name.
@@ -61,7 +61,7 @@ pub enum ClientError {
     NoSuchWorker {
         /// The name.
         name: String,
-        /// The workers that there are.
+        /// The available workers.
         known: String,
     },
     /// Several workers have this name.
@@ -69,7 +69,7 @@ pub enum ClientError {
     AmbiguousWorker {
         /// The name.
         name: String,
-        /// The workers that the name fits.
+        /// The workers that match.
         matching: String,
     },
     /// The future belongs to another client. Where only futures of this client's own job can be used, it may also
@@ -82,7 +82,7 @@ pub enum ClientError {
          and pass that"
     )]
     FutureInDetached(TaskId),
-    /// The cluster does not keep the output or data set, as far as is known: it goes when this client goes.
+    /// The output or data set is not known to be persisted, so it is released when this client disconnects.
     #[error("it is not kept: {0}")]
     NotKept(String),
     /// The cluster may still keep the data. Forget it again.
@@ -91,7 +91,7 @@ pub enum ClientError {
     /// No detached job has this id: there never was one, or it was forgotten.
     #[error("there is no detached job {}", .0.0)]
     NoSuchJob(JobId),
-    /// No data set has this name: none was published, or it was taken back.
+    /// No data set has this name: it was never published, or was unpublished.
     #[error("there is no data set {0}")]
     NoSuchDataSet(String),
     /// The tasks do not form a graph. Nothing was submitted.
@@ -106,7 +106,7 @@ pub enum ClientError {
     /// A call of a detached job takes a delayed call. Nothing was submitted.
     #[error("the argument is the delayed call of {0}: put both into a graph, by `Graph::add`, and detach that")]
     DelayedOutsideGraph(String),
-    /// No worker took a scattered value.
+    /// No worker accepted a scattered value.
     #[error("no worker took the value: {0}")]
     NotPlaced(String),
     /// The holders of the result cannot be reached, and the result cannot be computed again.
@@ -117,7 +117,7 @@ pub enum ClientError {
 /// The state of a future, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FutureStatus {
-    /// Its task has not ended.
+    /// Its task has not finished.
     Pending,
     /// Its output can be fetched.
     Finished,
@@ -143,7 +143,7 @@ impl FutureStatus {
         }
     }
 
-    /// True if the task has ended, well or not.
+    /// True if the task has finished, failed, or been cancelled or lost.
     pub fn is_done(self) -> bool {
         self != FutureStatus::Pending
     }
@@ -175,7 +175,7 @@ pub trait ResultSource: Send + Sync + 'static {
     fn accepted(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>>;
     /// The state of the task, as far as it is known here.
     fn status(&self, task: TaskId) -> FutureStatus;
-    /// The output, if it came with the news that the task has ended.
+    /// The output, if it was inlined in the completion message.
     fn at_hand(&self, _: TaskId) -> Option<Value> {
         None
     }
@@ -185,7 +185,7 @@ pub trait ResultSource: Send + Sync + 'static {
     }
 }
 
-/// A hold on a task's output: when the last one drops, the cluster may forget the output.
+/// A reference to a task's output. When the last one is dropped, the cluster may release the output.
 pub struct FutureInner {
     task: TaskId,
     source: Arc<dyn ResultSource>,
@@ -220,11 +220,11 @@ impl Drop for FutureInner {
     }
 }
 
-/// The result of a submitted task, to come. It may be an argument of further calls before it is there.
+/// A handle to the result of a submitted task. It can be passed to further calls before the task has finished.
 ///
-/// The cluster keeps the output as long as a clone of the future is held; dropping the last one releases it, and
-/// cancels the task if nothing else needs it. Awaiting the future itself waits until the scheduler has taken the task
-/// and gives the future back; [`result`](Future::result) waits for the output.
+/// The cluster keeps the output while any clone exists. Dropping the last one releases the output, and cancels the task
+/// if nothing else depends on it. Awaiting the future itself waits until the scheduler has accepted the task, and
+/// returns the future; [`result`](Future::result) waits for the output.
 ///
 /// A call that is submitted for its effect needs no future, and would be cancelled when the future is dropped:
 ///
@@ -243,7 +243,7 @@ pub struct Future<T> {
 }
 
 impl<T> Future<T> {
-    /// A hold on the output of `task`, which is a `T`. Called by the client.
+    /// A handle to the output of `task`, which is a `T`. Called by the client.
     pub fn new(task: TaskId, source: Arc<dyn ResultSource>) -> Future<T> {
         Future { inner: Arc::new(FutureInner { task, source }), result: PhantomData }
     }
@@ -263,19 +263,19 @@ impl<T> Future<T> {
         self.inner.is_kept_for(client)
     }
 
-    /// The state of the task, as far as its client has heard. Neither asks nor waits.
+    /// The last state of the task that its client has seen. Sends no request and does not block.
     pub fn status(&self) -> FutureStatus {
         self.inner.source.status(self.inner.task)
     }
 
-    /// True if the task has ended, well or not, as far as its client has heard.
+    /// True if the client has seen the task finish, successfully or not.
     pub fn is_done(&self) -> bool {
         self.status().is_done()
     }
 
-    /// Cancels the task and every task that needs it, however many futures of them are held: each of those without an
-    /// output by then fails with [`FailureCause::Cancelled`](starling_core::failure::FailureCause::Cancelled). Does not
-    /// wait. A running task is told to stop (`starling::is_cancelled`), and its output is dropped.
+    /// Cancels the task and all its dependents, even if other futures refer to them. Those that have no output yet
+    /// fail with [`FailureCause::Cancelled`](starling_core::failure::FailureCause::Cancelled). Does not block. A
+    /// running task is signalled to stop (`starling::is_cancelled`), and its output is dropped.
     pub fn cancel(&self) {
         self.inner.source.cancel(self.inner.task);
     }
@@ -313,7 +313,7 @@ impl<T: Data> Future<T> {
         Ok(Arc::unwrap_or_clone(output))
     }
 
-    /// The output if it was small enough to come with the news that the task has ended. Neither asks nor waits.
+    /// The output, if it was small enough to be inlined in the completion message. Does not fetch or block.
     pub fn at_hand(&self) -> Option<Arc<T>> {
         self.inner.source.at_hand(self.inner.task)?.get().ok()
     }

@@ -1,4 +1,4 @@
-//! A task graph with names: built in any order, checked and submitted as a whole.
+//! Explicit task graphs with string keys, like Dask's dictionaries: built in any order, then validated and submitted.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::marker::PhantomData;
@@ -36,8 +36,8 @@ impl<T> Key<T> {
 
 /// Tasks with names. A task may take the outputs of others by [`key`], whatever the order in which they are added.
 ///
-/// This is for graphs that are made by name, such as those of another program. Where tasks are made in their natural
-/// order, futures or [`Delayed`] calls as arguments do the same with types; a graph's tasks may take these, too.
+/// Use this for graphs that are already keyed by name, such as those of another program. If tasks are created in
+/// dependency order, futures and [`Delayed`] calls are a type-safe alternative; a graph's tasks accept those too.
 #[derive(Debug, Default)]
 pub struct Graph {
     graph: TaskGraph,
@@ -124,8 +124,8 @@ impl Graph {
         }
     }
 
-    /// Adds the delayed calls that these inputs need and the graph does not have. Does not recurse, since a chain may
-    /// be as long as a job. A task may come before its inputs.
+    /// Adds the missing delayed dependencies of these inputs, in no particular order. Iterative, since a chain may be
+    /// arbitrarily long.
     fn add_nodes(&mut self, inputs: &[Input]) -> Result<(), ClientError> {
         let mut seen = HashSet::new();
         let mut new: Vec<Arc<DelayedNode>> = Vec::new();

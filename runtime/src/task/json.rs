@@ -1,8 +1,7 @@
-//! Calls from outside of the program: a task by its name, with its arguments and its result in JSON.
+//! Calls a task by name from outside the program, with its arguments and result in JSON.
 //!
-//! Each parameter and each result of a `#[task]` has a function that knows its type; all other code is the same for all
-//! tasks. A closure has no such functions, since its name is a place in the source, nor has a task that was written
-//! with `json = false`.
+//! `#[task]` generates a JSON conversion function for each parameter and for the result; the remaining code is shared
+//! by all tasks. Closures have no conversions, since their name is a source location, nor do tasks with `json = false`.
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Deserializer;
@@ -55,7 +54,7 @@ pub enum JsonResultError {
     Json {
         /// The Rust type.
         type_name: &'static str,
-        /// The obstacle.
+        /// The serializer's error.
         source: serde_json::Error,
     },
     /// The value is not of the type that the task returns.
@@ -86,7 +85,7 @@ pub enum JsonCallError {
     AmbiguousTask {
         /// The name.
         name: String,
-        /// The tasks that the name fits.
+        /// The tasks that match.
         matching: Vec<&'static str>,
     },
     /// The task has a parameter or a result that cannot be written as JSON.
@@ -120,7 +119,7 @@ pub enum JsonCallError {
         call: String,
         /// The position of the argument, from 1.
         position: usize,
-        /// The argument, cut off if it is long.
+        /// The argument, truncated if it is long.
         given: String,
         /// The parameter's type.
         written: &'static str,
@@ -146,7 +145,7 @@ pub enum ArrayProblem {
     /// The text ends before the array does.
     #[error("it has no ] at its end")]
     Unfinished,
-    /// Something else stands where a comma or the end should be.
+    /// An element is followed by neither a comma nor `]`.
     #[error("after element {0} comes neither a comma nor ]")]
     NoSeparator(usize),
     /// Something follows after the end of the array.
@@ -216,8 +215,8 @@ impl TaskDef {
 }
 
 impl Call<Value> {
-    /// A call of the task with this name, with the arguments in a JSON array. The name is the function's path, or
-    /// enough of its end to fit no other task. The type of the output is not known here: see
+    /// A call of the task with this name, with the arguments in a JSON array. The name is the function's path, or an
+    /// unambiguous suffix of it. The type of the output is not known here: see
     /// [`Future::value`](super::Future::value) and [`TaskDef::show`].
     ///
     /// ```
@@ -241,7 +240,7 @@ impl Call<Value> {
 }
 
 impl Tasks {
-    /// The task with this name: its path, or enough of its end to fit no other task that can be called by name.
+    /// Finds a task by its path, or by a suffix that is unambiguous among the tasks callable by name.
     ///
     /// # Errors
     /// If there is no such task, or more than one.
@@ -270,7 +269,7 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
     }
 }
 
-/// The tasks that may have been meant: those with similar names, or else all.
+/// Suggestions for an unknown name: the tasks with similar names, or else all.
 fn probable(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
     let last = |path: &'static str| path.rsplit("::").next().unwrap_or(path);
     let distance = |def: &TaskDef| {
@@ -313,8 +312,8 @@ fn cut(text: &str) -> String {
     }
 }
 
-/// The strings of an array's elements. Each is read later by code that knows its type: a general JSON value could not
-/// hold every number.
+/// Splits a JSON array into the source text of its elements. Each is parsed later with its own type, since a generic
+/// JSON value cannot hold every number.
 fn elements(text: &str) -> Result<Vec<&str>, ArrayProblem> {
     let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoBeginning)?.trim_ascii_start();
     let mut elements = Vec::new();

@@ -1,8 +1,8 @@
-//! The tasks that this binary holds, and calls of them.
+//! The task registry, and the client-side types for calling tasks.
 //!
-//! `#[task]` and `task!` write a [`TaskDef`] into the binary; [`Tasks::linked`] collects them before anything runs. A
-//! [`Call`] is a task with its arguments, typed by its result; submitted, it becomes a [`Future`], which may be an
-//! argument of further calls.
+//! `#[task]` and `task!` link a [`TaskDef`] into the binary, and [`Tasks::linked`] collects them at startup. A [`Call`]
+//! is a task with its arguments, typed by its result. Submitting it returns a [`Future`], which can be passed to further
+//! calls.
 
 mod args;
 mod batch;
@@ -41,8 +41,7 @@ use starling_core::wire::KindInfo;
 
 use crate::value::{CodecError, Value};
 
-/// Advice for a type whose encoding cannot be read back. The attributes of the type are not known where that is
-/// noticed.
+/// The hint for a type that cannot be decoded from its own encoding. The offending attribute is not known at run time.
 const NOT_READ_BACK: &str = "if the type has serde's `skip_serializing_if`, `flatten`, `tag` or `untagged`, remove \
                              it, since values are sent without the names of their fields";
 
@@ -57,7 +56,7 @@ pub struct TaskDef {
     pub name: &'static str,
     /// The function's signature, as written in the source.
     pub signature: &'static str,
-    /// A version that is counted up by hand when the function's meaning changes but its signature does not.
+    /// A version to increment when the function's behaviour changes but its signature does not.
     pub version: u32,
     /// The functions for calls with arguments in JSON, if the task has them.
     pub json: Option<JsonEntry>,

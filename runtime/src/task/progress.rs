@@ -1,4 +1,4 @@
-//! A bar that shows how many of the awaited futures have ended.
+//! The terminal progress bar for waiting on futures.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Values that tasks take and return, live in memory or encoded.
+//! Task inputs and outputs, either *live* (deserialized Rust objects) or *encoded*, and their codec.
 //!
-//! An output stays a live object in its worker and is encoded only when it is sent or spilled. The structure is encoded
-//! by postcard; the bytes of a [`Buffer`] travel beside it, so that bulk data is never copied into a message.
+//! An output stays live on its worker, and is encoded only when it is transferred or spilled. Postcard encodes the
+//! structure (the *head*). Each [`Buffer`] is carried out of band, as in pickle protocol 5, so bulk data is not copied.
 
 // For the host of Python, whose processes share values in the same way.
 #[doc(hidden)]
@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::deep::{self, TooDeep};
 use crate::size::{self, Refused};
 
-/// The size of the write buffer in bytes. An encoder writes single bytes, which are gathered here.
+/// The size of the write buffer in bytes. Without it, the encoder would write single bytes.
 const WRITE_BYTES: usize = 32 * 1024;
 
 /// A type that can be a task's argument or result: every owned, thread-safe serde type that can be decoded without
@@ -47,7 +47,7 @@ pub enum CodecError {
     NoEncoding {
         /// The Rust type.
         type_name: &'static str,
-        /// The obstacle, such as a sequence of unknown length.
+        /// The cause, such as a sequence of unknown length.
         source: Refused,
     },
     /// The bytes are not an encoding of the type.
@@ -78,7 +78,7 @@ pub enum CodecError {
     },
 }
 
-/// A value in the form in which it crosses the network and lies on disk. The buffers are not copied into the head.
+/// A serialized value, as it is transferred and spilled. The buffers are out of band.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encoded {
     /// The postcard encoding, in which each [`Buffer`] is replaced by its number.
@@ -134,15 +134,15 @@ impl Encoded {
     }
 }
 
-/// The place of a [`Buffer`]'s bytes while a value is encoded or decoded.
+/// How the bytes of a [`Buffer`] are serialized.
 #[derive(Default)]
 enum Buffers {
-    /// The bytes are part of the encoding, as in every format but [`Encoded`].
+    /// In band, as in every format but [`Encoded`].
     #[default]
     Within,
-    /// The bytes are in this list, by the number of the buffer.
+    /// Out of band, in this list, by buffer index.
     Apart(Vec<Bytes>),
-    /// The bytes are left out, and only their count is written.
+    /// Omitted: only their length is written.
     Described,
 }
 
@@ -192,9 +192,9 @@ impl Drop for OutOfBand {
     }
 }
 
-/// Bytes that cross the mesh without being copied into a message. Cloning shares them.
+/// Bytes that are serialized out of band, without copying. Cloning shares them.
 ///
-/// A `Vec<u8>` in a task's argument or result takes about a millisecond for each MiB; a `Buffer` takes no time.
+/// Encoding a `Vec<u8>` in a task's argument or result takes about a millisecond per MiB; a `Buffer` is free.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Buffer(pub Bytes);
 
@@ -385,8 +385,8 @@ impl Value {
         }
     }
 
-    /// The value for a task or for another node. As long as a buffer of it is in use, [`is_shared`](Self::is_shared) is
-    /// true for this one.
+    /// A clone for a task or a transfer. While any of its buffers is in use, [`is_shared`](Self::is_shared) is true for
+    /// the original.
     pub(crate) fn lend(&self) -> Value {
         match self {
             Value::Live(live) => Value::Live(Arc::clone(live)),
@@ -397,14 +397,14 @@ impl Value {
         }
     }
 
-    /// True if somebody else in this process holds the value, too, so that dropping it would free no memory. Buffers
-    /// that a live value shares with others are not noticed.
+    /// True if the value has other references in this process, so that dropping it would free no memory. Buffers shared
+    /// between live values are not detected.
     pub fn is_shared(&self) -> bool {
         match self {
             Value::Live(live) => Arc::strong_count(live) > 1,
             Value::Encoded(encoded) => {
                 let mut parts = std::iter::once(&encoded.head).chain(&encoded.buffers);
-                // Bytes in shared memory never say that they are unique.
+                // `Bytes::is_unique` is always false for shared memory.
                 parts.any(|part| !part.is_empty() && !part.is_unique() && shared::is_lent(part).unwrap_or(true))
             }
         }

@@ -1,11 +1,11 @@
-//! Buffers that are written piece by piece, into memory that other workers of the host can read in place.
+//! Builds a [`Buffer`] incrementally in shared memory, so that other workers on the host can read it without copying.
 
 use std::io::{self, Write};
 
 use super::Buffer;
 use super::shared::SharedWriter;
 
-/// The number of bytes that are gathered before they go to shared memory. A smaller buffer stays in this process.
+/// The number of bytes that are buffered before moving to shared memory. A smaller result stays on the heap.
 const GATHERED_MAX: usize = 256 * 1024;
 
 impl Buffer {
@@ -30,11 +30,11 @@ impl Buffer {
 
 #[derive(Default)]
 struct BufferWriter {
-    /// Filled once the buffer is large, unless the system shares no memory.
+    /// Set once the buffer is large, if shared memory is available.
     memory: Option<SharedWriter>,
-    /// The bytes behind those in `memory`.
+    /// The bytes that follow those in `memory`.
     gathered: Vec<u8>,
-    /// True if the system shares no memory, or has no more of it.
+    /// True if shared memory is unavailable or exhausted.
     is_private: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Admission over real connections. A stranger gets nothing.
+//! Admission over real connections. Unauthenticated peers ("strangers") are served nothing.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Blocks from store to store.
+//! Block transfers between stores: fetch, put, and transfer metrics.
 
 use starling_core::ids::{JobId, NodeId, TaskId};
 use starling_runtime::mesh::{Mesh, MeshError, MeshLimits};

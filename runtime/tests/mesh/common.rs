@@ -1,4 +1,4 @@
-//! Nodes, stores, and functions that wait for a condition.
+//! Test fixtures: nodes, an in-memory store, and polling helpers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

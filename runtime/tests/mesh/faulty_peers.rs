@@ -1,4 +1,4 @@
-//! Who is banned, and who is not. `actors/tests/faulty_member/` has a whole cluster with faulty members.
+//! Which misbehaviour gets a peer banned. `actors/tests/faulty_member/` tests a whole cluster with faulty members.
 
 use std::time::Duration;
 

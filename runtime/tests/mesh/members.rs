@@ -88,7 +88,7 @@ async fn a_node_that_is_dropped_is_known_to_have_ended() {
     }
 }
 
-/// A node in a thread of its own, which can be stopped like a process that gets no processor.
+/// A node on its own thread, which can be suspended like a process that gets no CPU time.
 struct Stoppable {
     id: NodeId,
     /// The first message stops the thread, and the second one lets it go on.

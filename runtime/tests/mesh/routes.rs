@@ -1,4 +1,4 @@
-//! Nodes that nobody can dial: everything works to and from them, and between two of them.
+//! Dial-back and relaying: links and transfers to, from and between nodes that cannot be dialed.
 
 use bytes::Bytes;
 use starling_runtime::mesh::MeshEvent;

@@ -1,4 +1,4 @@
-//! Meshes in which not every node is connected with every other, and the limit of peers.
+//! Partially connected meshes: on-demand connections and the peer limit.
 
 use std::time::Duration;
 

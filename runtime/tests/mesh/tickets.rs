@@ -1,4 +1,4 @@
-//! Tickets in a running mesh: their roles, their end, and rotations of the secret.
+//! Tickets in a running mesh: roles, expiry, revocation, and secret rotation.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Accompanies an admitted connection: closes it when the peer's ticket ends, and tells the peer of revocations and
-//! rotations.
+//! The access monitor of an authenticated connection: closes it when the peer's ticket expires or is revoked, and
+//! notifies the peer of revocations and secret rotations.
 //!
-//! A new secret goes only over connections that were admitted before this node learnt it. So the old secret does not
-//! lead to the new one for anybody who comes later.
+//! A new secret is sent only over connections that were authenticated before this node learned it, so a peer that
+//! connects later cannot exchange the old secret for the new one.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,17 +17,17 @@ use crate::mesh::shared::{Cmd, MeshShared};
 use crate::mesh::wire::{Dismissal, PeerMsg};
 use crate::secret::Authority;
 
-/// The longest time between two looks at the clock, which may be set while a timer runs.
+/// The maximum interval between expiry checks, since the wall clock may be adjusted while a timer runs.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The time that a dismissed peer has to read the reason.
+/// The grace period in which a disconnected peer can read the reason.
 const DISMISSAL_LINGER: Duration = Duration::from_millis(250);
 
-/// Runs until the connection is closed. It was admitted under `authority`, and has a `sender` on the control plane.
+/// Runs until the connection closes. It was admitted under `authority`; `sender` is set for a control connection.
 pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Authority, sender: Option<LinkSender>) {
     let may_tell = shared.keyring().own().access() == Access::Full;
     let sender = sender.filter(|_| may_tell);
-    // A peer that does not read delays the news for itself, and not its own dismissal.
+    // A peer that does not read delays only its own updates, not its disconnection.
     let telling = async {
         if let Some(sender) = &sender {
             tell_changes(&shared, &conn, authority, sender).await;
@@ -66,7 +66,7 @@ async fn ticket_ended(shared: &MeshShared, conn: &Conn) -> Refusal {
     }
 }
 
-/// Sends each change of the keyring, until the link is closed. Unlike gossip, these messages wait for room.
+/// Sends each keyring update until the link closes. Unlike gossip, updates are not dropped when the queue is full.
 async fn tell_changes(shared: &MeshShared, conn: &Conn, mut authority: Authority, sender: &LinkSender) -> Option<()> {
     let mut keyrings = shared.keyring.subscribe();
     let mut revoked = Arc::default();

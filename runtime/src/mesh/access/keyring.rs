@@ -1,5 +1,5 @@
-//! A node's knowledge of who may join: its own secret or ticket, the secrets before it, and the revoked tickets. A
-//! keyring never changes; each method that learns something returns another one.
+//! A node's credentials: its own secret or ticket, the retired secrets, and the revocation list. A keyring is
+//! immutable; each update returns a new one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,10 +16,10 @@ use crate::secret::{Authority, ClusterSecret, Grant, SecretSource, Signature, Si
 /// The largest number of revoked tickets. Their ids fit into one message.
 pub(super) const REVOKED_MAX: usize = 65_536;
 
-/// The time after its expiry for which a ticket stays revoked, since the clocks of nodes differ.
+/// How long a ticket stays on the revocation list after it expires, to allow for clock skew.
 const CLOCK_SKEW_MAX: Duration = Duration::from_hours(24);
 
-/// The number of replaced secrets that are remembered. A stranger's proof is checked against each.
+/// The number of retired secrets that are remembered. A connecting peer's proof is checked against each.
 const RETIRED_MAX: usize = 8;
 
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub(crate) struct Keyring {
     revoked: Arc<BTreeSet<TicketId>>,
 }
 
-/// The news that the secret was replaced, for one peer.
+/// A secret rotation notice for one peer.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Rotation {
     retired: Vec<Authority>,
@@ -73,7 +73,7 @@ impl Keyring {
         self.secret.as_ref()
     }
 
-    /// This node, as its peers admit it.
+    /// This node's credentials, as its peers see them.
     pub(crate) fn own(&self) -> Admitted {
         Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_hearsay: false }
     }
@@ -90,7 +90,7 @@ impl Keyring {
         &self.revoked
     }
 
-    /// The time at which this node has replaced its secret last.
+    /// The time of this node's last secret rotation.
     pub(crate) fn rotated_at(&self) -> Option<Instant> {
         self.rotated_at
     }
@@ -128,7 +128,7 @@ impl Keyring {
         }
     }
 
-    /// The keyring with more revoked tickets, as far as there is room. `None` if none of them is news.
+    /// The keyring with these tickets revoked, up to the limit. `None` if nothing changes.
     pub(crate) fn with_revoked(&self, tickets: &[TicketId], now: SystemTime) -> Option<Keyring> {
         let matters = |ticket: &&TicketId| now < ticket.expires_at() + CLOCK_SKEW_MAX;
         let mut news = tickets.iter().filter(matters).filter(|ticket| !self.revoked.contains(ticket)).peekable();
@@ -148,7 +148,7 @@ impl Keyring {
         self.with_rotation(&Rotation { retired, successor: Successor::Secret(secret.to_text().to_owned()) })
     }
 
-    /// The keyring after a rotation. `None` if it is no news, or is not for this node.
+    /// The keyring after a rotation. `None` if the rotation is already known, or is not for this node.
     pub(crate) fn with_rotation(&self, rotation: &Rotation) -> Option<Keyring> {
         let own = self.secret.as_ref()?;
         let secret = match (&rotation.successor, own.ticket()) {
@@ -163,7 +163,7 @@ impl Keyring {
         };
         let next = Keyring::new(Some(secret.in_place_of(own)));
         let (parent, earlier) = rotation.retired.split_last()?;
-        // Of two rotations at the same time, all nodes take the one with the higher key.
+        // Of two concurrent rotations, all nodes choose the one with the higher key.
         let wins = self.retired.last() == Some(parent) && next.authority > self.authority;
         let is_new = next.authority != self.authority && !self.retired.contains(&next.authority);
         (is_new && (wins || rotation.retired.contains(&self.authority))).then(|| Keyring {
@@ -174,8 +174,7 @@ impl Keyring {
         })
     }
 
-    /// The news of the present secret for a peer that was admitted under an earlier one. `None` if this node has only a
-    /// ticket.
+    /// The rotation notice for a peer that was admitted under an earlier secret. `None` if this node has only a ticket.
     pub(super) fn rotation_for(&self, peer: Option<&Grant>) -> Option<Rotation> {
         let secret = self.secret.as_ref().filter(|_| self.grant.is_none())?;
         let successor = match peer {
@@ -186,7 +185,7 @@ impl Keyring {
     }
 }
 
-/// The last [`RETIRED_MAX`] different ones, each at its last position.
+/// The last [`RETIRED_MAX`] distinct authorities, ordered by last occurrence.
 fn latest<'a>(authorities: impl DoubleEndedIterator<Item = &'a Authority>) -> Vec<Authority> {
     let mut seen = BTreeSet::new();
     let mut latest: Vec<_> = authorities.rev().copied().filter(|it| seen.insert(*it)).take(RETIRED_MAX).collect();

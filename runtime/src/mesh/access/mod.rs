@@ -1,9 +1,8 @@
-//! What each peer may do, and how that changes while the mesh runs: tickets expire or are revoked, and the secret is
-//! rotated.
+//! Authorization: the access level of each peer, ticket expiry and revocation, and secret rotation.
 //!
-//! `keyring` has a node's knowledge, `guard` applies it to a connection and passes it on, and `saving` keeps it for the
-//! next start. Only peers that have the secret are believed about it. They are connected with all others, since the hubs
-//! are among them.
+//! `keyring` holds a node's credentials, `guard` enforces and propagates them on each connection, and `persistence`
+//! saves them across restarts. Updates are accepted only from peers that have the secret. Those reach every node, since
+//! they include the hubs.
 
 pub(super) mod guard;
 mod keyring;
@@ -21,7 +20,7 @@ pub(crate) use self::keyring::{Keyring, Rotation};
 use super::{Mesh, MeshError, Refusal, Role};
 use crate::secret::{Authority, ClusterSecret, Grant, TicketId, TicketRole};
 
-/// What a node may do. Each level includes those before it.
+/// A node's access level. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Access {
@@ -46,7 +45,7 @@ impl Access {
         }
     }
 
-    /// The least access of a member with this role.
+    /// The minimum access for a member with this role.
     pub fn needed_for(role: Role) -> Access {
         match role {
             Role::Scheduler | Role::Auto => Access::Full,
@@ -75,14 +74,14 @@ impl fmt::Display for Access {
     }
 }
 
-/// What the admission has established about the node at the other end of a connection or link.
+/// The result of the admission handshake: the peer's protocol version and credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Admitted {
     /// The protocol that both sides speak.
     pub(crate) protocol: u32,
     /// `None` for a node with the secret.
     pub(crate) grant: Option<Grant>,
-    /// True if only a relay with a ticket says so.
+    /// True if the only evidence is the claim of a relay that itself has just a ticket.
     #[serde(skip)]
     pub(crate) is_hearsay: bool,
 }
@@ -92,23 +91,23 @@ impl Admitted {
         Access::of(self.grant.as_ref())
     }
 
-    /// The node behind a relay, as the relay describes it. A relay can vouch for no more than it may do itself.
+    /// The credentials of a relayed node, as claimed by the relay and capped at the relay's own access.
     pub(crate) fn behind(self, relay: Admitted) -> Admitted {
         let grant = if self.access() <= relay.access() { self.grant } else { relay.grant };
         Admitted { protocol: self.protocol.min(relay.protocol), grant, is_hearsay: relay.grant.is_some() }
     }
 }
 
-/// What the two ends of a link must be for its purpose. The opener checks both, and the other end has to check the
-/// opener's [access](super::Link::access).
+/// The access levels and protocol version that a link requires. The initiator checks both ends, and the responder must
+/// check the initiator's [access](super::Link::access).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkTerms {
     /// The purpose, for errors: "submitting tasks".
     pub what: &'static str,
-    /// The least access of the node that opens the link.
+    /// The minimum access of the initiator.
     pub opener: Access,
-    /// The least access of the node at the other end.
+    /// The minimum access of the responder.
     pub answerer: Access,
     /// The first protocol that has such links.
     pub since: u32,
@@ -138,7 +137,7 @@ impl LinkTerms {
     }
 }
 
-/// A node's secret and revocations, as far as it has tried to store them. It has nothing confidential.
+/// A node's secret and revocations, as of its last attempt to save them. Contains nothing confidential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccessReport {
@@ -146,9 +145,9 @@ pub struct AccessReport {
     pub protocol: u32,
     /// The public key of the secret.
     pub authority: Authority,
-    /// The revoked tickets that have not expired long ago, in order.
+    /// The revoked tickets, sorted. Tickets that expired long ago are omitted.
     pub revoked: Vec<TicketId>,
-    /// The reason why the node's next start will not find the rotated secret or the revocations.
+    /// The error, if the rotated secret or the revocations could not be saved for the next start.
     pub not_saved: Option<String>,
 }
 
@@ -168,8 +167,8 @@ impl Mesh {
         self.shared().keyring().check(ticket, SystemTime::now()).is_ok()
     }
 
-    /// Revokes a ticket: each node that hears of it closes the holder's connections, and admits it no more. This
-    /// returns before the others have heard; their [reports](Mesh::access_report) show when they have.
+    /// Revokes a ticket: each node that receives the revocation disconnects the holder and rejects it from then on.
+    /// Returns before it has propagated; the nodes' [reports](Mesh::access_report) show when it has.
     ///
     /// # Errors
     /// If this node lacks the secret, or too many tickets are revoked.
@@ -180,9 +179,9 @@ impl Mesh {
         if self.honours(ticket) { Err(MeshError::TooManyRevoked { max: keyring::REVOKED_MAX }) } else { Ok(()) }
     }
 
-    /// Replaces the secret on all nodes that are connected with the mesh. Those with a ticket get it signed anew. Their
-    /// connections stay open. The old secret and the other tickets are refused from then on. This returns before the
-    /// others have heard; their [reports](Mesh::access_report) show when they have.
+    /// Replaces the secret on all connected nodes, and re-signs the tickets of connected holders. Connections stay
+    /// open. The old secret and all other tickets are rejected from then on. Returns before the rotation has
+    /// propagated; the nodes' [reports](Mesh::access_report) show when it has.
     ///
     /// # Errors
     /// If this node lacks the secret, or `secret` is a ticket or was the cluster's secret before.
@@ -210,8 +209,8 @@ impl Mesh {
         self.access_report()
     }
 
-    /// Reads the revocations and the replaced secrets from a file, if it exists, and keeps them there from now on. The
-    /// file holds no secret.
+    /// Loads the revocations and the retired secrets' public keys from a file, if it exists, and saves later changes to
+    /// it. The file contains no secret.
     ///
     /// # Errors
     /// If the file cannot be read, or says that this node's secret was replaced.
@@ -219,7 +218,7 @@ impl Mesh {
         saving::restore(self.shared(), path)
     }
 
-    /// The reason why the cluster has shut this node out, if a peer with the secret has said so.
+    /// The reason why the cluster has expelled this node, if a peer with the secret has reported one.
     pub fn dismissal(&self) -> Option<Refusal> {
         *self.shared().dismissal.borrow()
     }

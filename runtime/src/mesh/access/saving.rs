@@ -1,5 +1,5 @@
-//! Keeps a node's keyring for its next start: a rotated secret in the file from which the old one came, and revocations
-//! and replaced secrets in a file that the mesh's owner names.
+//! Persists a node's keyring across restarts. A rotated secret overwrites the file that held the old one; revocations
+//! and retired secrets go to a file chosen by the mesh's owner.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,13 +18,13 @@ use crate::whole_file;
 /// The version of the file's format.
 const FORMAT: u32 = 1;
 
-/// The time until a failed write is tried again. Somebody may also have put the new secret in its place by then.
+/// The retry interval after a failed write. An operator may also have installed the new secret by then.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 struct AccessFile {
     format: u32,
-    /// The ids of the tickets as people see them.
+    /// The ticket ids, in their display form.
     revoked: Vec<String>,
     retired: Vec<Authority>,
 }
@@ -56,7 +56,7 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)
     Ok((revoked, retired))
 }
 
-/// Saves each keyring, and then reports it. So whoever has seen a report can rely on the files.
+/// Saves each keyring before publishing its report, so that a report implies that the files are up to date.
 pub(crate) async fn keep_saving(shared: Arc<MeshShared>, mut keyrings: watch::Receiver<Arc<Keyring>>) {
     let mut has_failed = false;
     loop {
@@ -76,7 +76,7 @@ pub(crate) async fn keep_saving(shared: Arc<MeshShared>, mut keyrings: watch::Re
     }
 }
 
-/// Returns the reasons for what could not be saved.
+/// Returns the errors, if anything could not be saved.
 fn save(keyring: &Keyring, access_file: Option<&Path>) -> Option<String> {
     let rotated = keyring.secret().filter(|_| keyring.rotated_at().is_some());
     let of_secret = rotated.and_then(|secret| secret.replace_in_file(keyring.retired()).err());

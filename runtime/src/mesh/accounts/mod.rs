@@ -1,11 +1,11 @@
-//! Bounds what one admitted peer can make this node spend, and names the peers that misbehave.
+//! Per-peer resource accounting: rate limits, memory and stream quotas, and bans for misbehaving peers.
 //!
-//! Each connected node has an account, which all its connections and streams share. Volume is only slowed down, since an
-//! honest node may have much to say: the reader waits for a rate limit (`rate_limit`) or for memory, and so does the
-//! sender. Only what no honest node ever sends leads to a ban (`offences`). No timeout does.
+//! Each connected node has an account that all its connections and streams share. High volume is only throttled, since
+//! it may be legitimate: the reader waits for a rate limit (`rate_limit`) or for memory, which applies backpressure to
+//! the sender. Only protocol violations lead to a ban (`offences`); timeouts never do.
 //!
-//! The streams that a node relays have a second account. It is never banned, since nobody can tell whether the relay
-//! or the origin is at fault.
+//! Streams that a node relays use a second account. It is never banned, since the fault could be the relay's or the
+//! origin's.
 
 mod offences;
 mod rate_limit;
@@ -28,28 +28,28 @@ use super::MeshLimits;
 use super::net::Conn;
 use super::shared::MembersView;
 
-/// The largest number of connections with one node. It needs two, and has more for a while after dials that cross.
+/// The maximum number of connections per node. It needs two, and briefly has more after simultaneous dials.
 const CONNS_MAX: usize = 8;
 
 /// The largest number of streams with one node, on all connections together. It is more than one connection carries.
 const STREAMS_MAX: usize = 768;
 
-/// The number of streams at which a node is named in the log. Soon after it, a connection breaks.
+/// The number of streams at which a warning is logged. It is slightly below the limit that breaks a connection.
 const STREAMS_NOTICED: usize = 448;
 
-/// The rate at which a connection accepts streams. A node that keeps up half of it is named in the log.
+/// The rate at which a connection accepts streams. A node that sustains half of it is logged.
 pub(crate) const STREAMS_PER_SECOND: u32 = 500;
 
-/// The number of lines a second about all nodes together.
+/// The rate limit for log lines, across all nodes.
 const LINES_PER_SECOND: u32 = 10;
 
-/// The number of frames of the largest size for which one node's links have memory together.
+/// The memory quota of one node's links, in frames of the maximum size.
 const LARGEST_FRAMES: usize = 2;
 
-/// The largest number of characters of a peer's text in a line of the log.
+/// The maximum number of characters of peer-supplied text in a log line.
 const DETAIL_CHARS_MAX: usize = 2000;
 
-/// The number of accounts below which none are dropped.
+/// The number of accounts below which none are pruned.
 const ACCOUNTS_KEPT: usize = 64;
 
 /// The accounts of the connected nodes, and of those with a recent offence.
@@ -69,7 +69,7 @@ struct AccountTable {
 
 struct OffenceLog {
     view: watch::Receiver<Arc<MembersView>>,
-    /// Bounds the lines about all nodes together.
+    /// The rate limit for log lines, across all nodes.
     lines: Mutex<RateLimit>,
 }
 
@@ -82,7 +82,7 @@ struct Account {
     frame_memory: Arc<Semaphore>,
     /// A permit for each request for blocks that is being served.
     transfers: Arc<Semaphore>,
-    /// Has a clone in the receiver of each link. Its frames may still be worked off after its connection has ended.
+    /// Cloned into each link's receiver, whose frames may still be processed after its connection has closed.
     receivers: Arc<()>,
     /// Notified when a ban begins.
     bans: watch::Sender<()>,
@@ -105,7 +105,7 @@ struct AccountState {
 #[derive(Clone, Default)]
 pub struct PeerAccount {
     account: Option<Arc<Account>>,
-    /// The node for which a relay says that it speaks.
+    /// The node on whose behalf a relay claims to act.
     origin: Option<NodeId>,
 }
 
@@ -137,7 +137,7 @@ impl PeerAccounts {
             name: String::new(),
             addr: conn.remote.to_string(),
         };
-        // Requests that the node has given up may still be served.
+        // Requests that the node has abandoned may still be in progress.
         let transfers_max = if is_relayed { relays_max } else { bulk_streams_per_node }.saturating_mul(2);
         Arc::new(Account {
             node,
@@ -167,7 +167,7 @@ pub(super) fn frame_permits(frame_bytes: usize) -> u32 {
 }
 
 impl PeerAccount {
-    /// Counts an offence, and logs it unless one of its kind was logged a moment ago. Repeated
+    /// Records an offence, and logs it unless one of its kind was logged recently. Repeated
     /// [violations](Offence::is_violation) get the node banned.
     pub fn report(&self, offence: Offence, detail: &dyn fmt::Display) {
         let Some(account) = &self.account else { return tracing::warn!(%detail, "a node of this process {offence}") };
@@ -198,7 +198,7 @@ impl PeerAccount {
         }
     }
 
-    /// Spends units of a budget, and waits while the node is beyond it. They stay spent if this is cancelled.
+    /// Spends units of a budget, waiting while it is exceeded. The units stay spent if the future is cancelled.
     pub async fn spend(&self, budget: Budget, units: usize) {
         let Some(account) = &self.account else { return };
         let delay = account.state.lock().rate_limits[budget as usize].take(Instant::now(), units);
@@ -208,7 +208,7 @@ impl PeerAccount {
         }
     }
 
-    /// The same account for a stream that is said to come from `origin`, or to go there.
+    /// The same account, for a stream relayed from or to `origin`.
     pub(super) fn relaying_for(self, origin: NodeId) -> PeerAccount {
         PeerAccount { origin: Some(origin), ..self }
     }
@@ -232,8 +232,8 @@ impl PeerAccount {
         transfers.clone().acquire_owned().await.ok()
     }
 
-    /// Takes in an admitted connection. Returns the one to close if there are too many: the oldest without a stream,
-    /// which may have died silently, and otherwise the new one.
+    /// Registers an admitted connection. If there are too many, returns the one to close: the oldest without a stream,
+    /// which may be dead, or else the new one.
     pub(super) fn add_conn(&self, conn: &Conn) -> Option<ConnectionId> {
         let mut state = self.account.as_ref()?.state.lock();
         state.addr = conn.remote.to_string();
@@ -249,7 +249,7 @@ impl PeerAccount {
         Some(surplus)
     }
 
-    /// Counts a stream that the node has opened. Returns false if there is no room for it.
+    /// Counts a stream that the node has opened. Returns false if it exceeds the limit.
     pub(super) fn add_stream(&self) -> bool {
         let Some(account) = &self.account else { return true };
         let mut state = account.state.lock();

@@ -1,10 +1,10 @@
-//! The offences of one node: decides which are logged, and when the node is banned.
+//! Tracks one peer's misbehaviour: decides what is logged, and when the peer is banned.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// The time for which a banned node is refused.
+/// The duration of a ban.
 pub(super) const BAN: Duration = Duration::from_secs(60);
 
 /// The number of violations that lead to a ban, if each comes within [`MEMORY`] of the one before.
@@ -13,7 +13,7 @@ const STRIKES_MAX: u32 = 8;
 /// The time after which a violation is forgiven, and after which an offence of the same kind is logged again.
 const MEMORY: Duration = Duration::from_secs(60);
 
-/// What a peer has done wrong.
+/// A kind of peer misbehaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Offence {
@@ -21,15 +21,15 @@ pub enum Offence {
     Malformed,
     /// A frame is larger than the limit.
     Oversized,
-    /// A stream stands still in the middle of a message.
+    /// A stream stalled in the middle of a message.
     Stalled,
-    /// A link or request was refused for a reason that a person has to know.
+    /// A link or request was rejected for a reason that the operator should see.
     Refused,
     /// The node has more connections than it can need.
     TooManyConnections,
     /// The node has too many streams, or opens them too fast.
     TooManyStreams,
-    /// The node has more requests for blocks under way than its own limit allows.
+    /// The node has more block requests in flight than its own limit allows.
     TooManyTransfers,
     /// The node is beyond [`Budget::Gossip`](super::Budget::Gossip).
     TooMuchGossip,
@@ -84,7 +84,7 @@ impl OffenceRecord {
         })
     }
 
-    /// Counts a violation. Returns true if a ban begins with it.
+    /// Counts a violation. Returns true if it triggers a ban.
     pub(super) fn strike(&mut self, now: Instant) -> bool {
         if self.is_banned(now) {
             return false;

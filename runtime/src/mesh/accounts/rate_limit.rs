@@ -1,22 +1,22 @@
-//! Token buckets, and the rates that each peer gets.
+//! Token bucket rate limiting, and the per-peer rates.
 
 use std::time::{Duration, Instant};
 
 use super::Offence;
 
-/// A bucket holds the units of this time. So a burst, or what has gathered during a stall, passes at once.
+/// A bucket's capacity, as time at its rate. It lets a burst, or the backlog after a stall, pass without delay.
 const BURST: Duration = Duration::from_secs(10);
 
-/// The most that one message costs. It is less than the silence after which a peer is probed.
+/// The maximum delay for one message. It is shorter than the silence after which a peer is probed.
 const COST_MAX: Duration = Duration::from_millis(500);
 
-/// The kinds of work that a peer may cause only at a certain rate.
+/// The kinds of work that are rate-limited per peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Budget {
     /// Messages of the mesh itself.
     Gossip,
-    /// Questions, registrations and repeated frames on links.
+    /// Queries, registrations and repeated frames on links.
     Requests,
     /// Handshakes of a node that was admitted before.
     Connections,
@@ -55,7 +55,7 @@ impl RateLimit {
         RateLimit { unit: Duration::from_secs(1) / units_per_second, full_at: None }
     }
 
-    /// Takes units. Returns the time until they are there, if that is not now.
+    /// Consumes tokens. Returns the time to wait if they are not available yet.
     pub(crate) fn take(&mut self, now: Instant, units: usize) -> Option<Duration> {
         let cost = self.unit.saturating_mul(u32::try_from(units).unwrap_or(u32::MAX)).min(COST_MAX);
         let full_at = self.full_at.map_or(now, |at| at.max(now)) + cost;
@@ -63,7 +63,7 @@ impl RateLimit {
         (full_at - now).checked_sub(BURST).filter(|delay| !delay.is_zero())
     }
 
-    /// Takes one unit if it is there.
+    /// Consumes one token if it is available.
     pub(super) fn try_take(&mut self, now: Instant) -> bool {
         self.full_at.is_none_or(|at| at + self.unit <= now + BURST) && self.take(now, 1).is_none()
     }

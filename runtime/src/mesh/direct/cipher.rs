@@ -1,14 +1,13 @@
-//! A TCP connection whose bytes are encrypted by AES-256-GCM in large frames.
+//! An AES-256-GCM record layer over TCP, with large frames.
 //!
-//! Each direction has a key of its own, and each frame the next number as its nonce. So a frame that is changed, left
-//! out, repeated or sent back is an error of the reader. After [`FRAMES_PER_KEY`] frames, both sides derive the next
-//! key from the present one.
+//! Each direction has its own key, and the nonce is a frame counter, so the reader detects modified, dropped, replayed
+//! and reflected frames. After [`FRAMES_PER_KEY`] frames, both sides derive the next key from the current one.
 //!
 //! ```text
 //! frame:  number of encrypted bytes, u32, authenticated | tag, 16 bytes | encrypted bytes
 //! ```
 //!
-//! The tag comes first, so that the bytes can be received and decrypted in the memory where they stay.
+//! The tag comes first, so that the ciphertext can be received into its final buffer and decrypted in place.
 
 use std::io;
 use std::ops::Range;
@@ -52,7 +51,7 @@ impl FrameCipher {
         FrameCipher { key: LessSafeKey::new(key), key_bytes, frames }
     }
 
-    /// The nonce of the next frame. Changes the key first if that is due.
+    /// The nonce of the next frame. Rekeys first if that is due.
     fn next_frame(&mut self) -> Nonce {
         if self.frames > 0 && self.frames.is_multiple_of(FRAMES_PER_KEY) {
             let next = hmac(&self.key_bytes).chain_update(b"starling blocks, next key");
@@ -60,7 +59,7 @@ impl FrameCipher {
         }
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&self.frames.to_le_bytes());
-        // At the highest rate that a network has, this lasts for centuries.
+        // The counter lasts for centuries at any network speed.
         self.frames += 1;
         Nonce::assume_unique_for_key(nonce)
     }
@@ -71,13 +70,12 @@ struct FrameReader {
     cipher: FrameCipher,
     /// The header of the frame that is being received.
     header: [u8; HEADER_BYTES],
-    /// The number of bytes of that frame that have come, header included.
+    /// The number of bytes of that frame received so far, including the header.
     received: usize,
 }
 
 impl FrameReader {
-    /// Receives the header of a frame, unless it is there, and returns the number of bytes that follow. `None` at the
-    /// end of the connection.
+    /// Receives the rest of a frame's header, and returns the payload length. `None` at EOF.
     fn poll_header(&mut self, socket: &mut TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<Option<usize>>> {
         while self.received < HEADER_BYTES {
             let count = ready!(poll_some(socket, cx, &mut self.header[self.received..]))?;
@@ -94,7 +92,7 @@ impl FrameReader {
         Poll::Ready(is_valid.then_some(Some(length)).ok_or_else(invalid))
     }
 
-    /// Receives the bytes that follow the header, all of them, and decrypts them in place.
+    /// Receives the entire payload, and decrypts it in place.
     fn poll_bytes(&mut self, socket: &mut TcpStream, cx: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<()>> {
         while self.received < HEADER_BYTES + bytes.len() {
             let count = ready!(poll_some(socket, cx, &mut bytes[self.received - HEADER_BYTES..]))?;
@@ -125,11 +123,11 @@ fn poll_some(socket: &mut TcpStream, cx: &mut Context<'_>, bytes: &mut [u8]) -> 
 pub(crate) struct CipherStream {
     socket: TcpStream,
     sealing: FrameCipher,
-    /// The frame that is being sent, and the number of its bytes that the socket has taken.
+    /// The frame being sent, and the number of its bytes already written.
     outgoing: Vec<u8>,
     sent: usize,
     incoming: FrameReader,
-    /// The plain bytes of a frame that was larger than the reader's buffer, and those of them that were not read yet.
+    /// The plaintext of a frame that did not fit in the caller's buffer, and its unread range.
     ahead: Vec<u8>,
     unread: Range<usize>,
 }
@@ -157,7 +155,7 @@ impl CipherStream {
         let nonce = self.sealing.next_frame();
         let (header, bytes) = self.outgoing.split_at_mut(HEADER_BYTES);
         let Ok(tag) = self.sealing.key.seal_in_place_separate_tag(nonce, Aad::from(length), bytes) else {
-            // The bytes may still be readable, and must not be sent.
+            // The buffer may still hold plaintext, which must not be sent.
             self.outgoing.clear();
             return Err(io::Error::other("a frame could not be encrypted"));
         };
@@ -182,9 +180,8 @@ impl CipherStream {
 }
 
 impl AsyncRead for CipherStream {
-    /// Reads at most one frame, and decrypts it in `buf` if there is room. So after `Pending`, the next call needs the
-    /// same buffer with the bytes that were left in it, as `read_exact` and `BufReader` give it. With another one, the
-    /// frame is an error.
+    /// Reads at most one frame, and decrypts it in `buf` if it fits. After `Pending`, the next call must therefore pass
+    /// the same buffer with its contents intact, as `read_exact` and `BufReader` do. Otherwise authentication fails.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let CipherStream { socket, incoming, ahead, unread, .. } = self.get_mut();
         if Range::is_empty(unread) {
@@ -204,7 +201,7 @@ impl AsyncRead for CipherStream {
 }
 
 impl AsyncWrite for CipherStream {
-    /// Takes bytes as soon as the frame before is sent. The last frame leaves with a flush.
+    /// Accepts bytes once the previous frame is sent. The last frame needs a flush.
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_send(cx))?;
         if buf.is_empty() {

@@ -1,4 +1,4 @@
-//! Encrypted connections over loopback, and frames that somebody has changed on the way.
+//! Encrypted connections over loopback, and frames that were tampered with.
 
 use futures::{AsyncReadExt, AsyncWriteExt};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

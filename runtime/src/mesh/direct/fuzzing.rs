@@ -1,4 +1,4 @@
-//! Encrypted frames that were changed on the way.
+//! A fuzz target for encrypted frames that were modified in transit.
 
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -12,7 +12,7 @@ use crate::fuzzing::block_on;
 
 const PLAIN: &[u8] = b"three frames of a text, which arrives as it was sent or not at all";
 
-/// A Unix socket stands in for TCP, of whose ports a fuzzer would run out.
+/// Uses a Unix socket instead of TCP, since a fuzzer would exhaust the ports.
 fn encrypted(socket: UnixStream) -> io::Result<CipherStream> {
     socket.set_nonblocking(true)?;
     let socket = tokio::net::TcpStream::from_std(OwnedFd::from(socket).into())?;

@@ -1,17 +1,16 @@
-//! Blocks between two hosts: over a TCP connection that carries nothing else, without a multiplexer.
+//! Dedicated TCP connections for transferring blocks between hosts, bypassing the stream multiplexer.
 //!
-//! The node that wants blocks proposes the connection on a stream of an admitted bulk connection. Each side gives half
-//! of the material for the keys there, so that only these two nodes have them. Then the side that could dial before
-//! dials again, to the same address, so that no further port is needed. The new connection ends with the stream.
-//! If anything is in the way, the blocks go over that stream.
+//! The requesting node proposes the connection on a stream of an admitted bulk connection, where each side contributes
+//! half of the key material. The side that dialed the bulk connection then dials the same address again, so no extra
+//! port is needed. The new connection closes with the stream. If any step fails, blocks fall back to that stream.
 //!
 //! ```text
-//! opener                      answerer
-//!   proposal --------------->            on the stream of the mesh: id, half of the key material, who dials
+//! initiator                   responder
+//!   proposal --------------->            on the mesh stream: id, half of the key material, who dials
 //!          <---------------- the other half, or none
 //!   magic, id --------------- or -       on the new connection, from the side that dials
-//!          <---------------- welcome     encrypted, as all that follows
-//!   requests for blocks ---->
+//!          <---------------- welcome     encrypted from here on
+//!   block requests --------->
 //! ```
 
 mod cipher;
@@ -44,33 +43,33 @@ use super::shared::MeshShared;
 use super::{addr, sockets};
 use crate::secret::hmac;
 
-/// The time that the two nodes have to connect.
+/// The timeout for establishing the connection.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first bytes of a connection for blocks. Those of libp2p begin with the length of a protocol's name, which is
-/// less than the first of these.
+/// The first bytes of a dedicated connection. A libp2p connection starts with the length of a protocol name, which is
+/// less than the first byte here.
 const MAGIC: [u8; 8] = *b"starling";
 
-/// The answerer's first byte on the new connection.
+/// The responder's first byte on the new connection.
 const WELCOME: u8 = 1;
 
 type ConnectionId = [u8; 16];
 type KeyHalf = [u8; 32];
 
-/// The opener's part of the agreement. It is secret.
+/// The initiator's half of the key agreement. It is secret.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Proposal {
     id: ConnectionId,
     half: KeyHalf,
-    /// True if the opener dials.
+    /// True if the initiator dials.
     dials: bool,
 }
 
-/// The connections for blocks that this node waits for.
+/// The inbound dedicated connections that this node expects.
 #[derive(Clone, Default)]
 pub(crate) struct AwaitedConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<TcpStream>>>>);
 
-/// A connection that this node waits for, until this is dropped.
+/// An expected connection. Dropping this unregisters it.
 struct AwaitedConnection {
     all: AwaitedConnections,
     id: ConnectionId,
@@ -88,8 +87,8 @@ impl AwaitedConnections {
         AwaitedConnection { all: self.clone(), id, arrival }
     }
 
-    /// Takes a new connection if it is inbound and for blocks, which is an error for the transport. Returns any other
-    /// one with all its bytes.
+    /// Intercepts an inbound dedicated connection, which libp2p's transport sees as an error. Returns any other
+    /// connection unread.
     pub(crate) async fn sort_out(
         self,
         connected: tcp::tokio::TcpStream,
@@ -127,14 +126,14 @@ async fn dial(conn: &Conn, id: ConnectionId) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Both nodes and both halves of the key material. The opener's come first.
+/// The ids and key material of both nodes, the initiator's first.
 struct Agreement {
     nodes: [NodeId; 2],
     halves: [KeyHalf; 2],
 }
 
 impl Agreement {
-    /// The key for what one side sends. Only who has seen both halves can make it.
+    /// Derives the key for one direction, which requires both halves.
     fn key(&self, sender: &[u8]) -> [u8; 32] {
         let mut mac = hmac(&self.halves.concat());
         mac.update(b"starling blocks, ");
@@ -152,7 +151,7 @@ impl Agreement {
     }
 }
 
-/// True if the processor encrypts fast enough for a connection of its own to be of use.
+/// True if the CPU has AES instructions, without which a dedicated connection gains nothing.
 fn is_fast() -> bool {
     #[cfg(target_arch = "x86_64")]
     let is_fast = std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
@@ -163,8 +162,8 @@ fn is_fast() -> bool {
     is_fast
 }
 
-/// Proposes a connection for blocks to `node`, on a stream of `conn`, which must lead to that node and to no relay.
-/// `None` if there is none; then the stream can be used.
+/// Proposes a dedicated connection to `node` on a stream of `conn`, which must not be relayed. `None` if none was
+/// established, in which case the stream remains usable.
 pub(crate) async fn open(
     shared: &MeshShared,
     node: NodeId,
@@ -195,8 +194,8 @@ pub(crate) async fn open(
     }
 }
 
-/// Answers a proposal that `node` has made on a stream of `conn`, and serves the new connection until it ends or
-/// something comes on the stream.
+/// Answers a proposal from `node` on a stream of `conn`, and serves the new connection until it closes or data arrives
+/// on the stream.
 pub(crate) async fn serve(
     shared: &MeshShared,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! Connections for blocks between two nodes, and the keys that they agree on.
+//! Dedicated block connections between two nodes, and their key agreement.
 
 use bytes::Bytes;
 use starling_core::ids::{JobId, TaskId};
@@ -30,7 +30,7 @@ async fn mesh(listen: &[&str]) -> (Mesh, tokio::sync::mpsc::Receiver<MeshEvent>)
     Mesh::start(MeshConfig { keypair: None, listen, secret: None, member, limits }, Arc::new(OneBlock)).await.unwrap()
 }
 
-/// Fetches a block. Returns true if it came over a connection for blocks alone.
+/// Fetches a block. Returns true if it came over a dedicated connection.
 async fn is_fetched_directly(mesh: &Mesh, from: &Mesh) -> bool {
     let mut found = None;
     let mut on_block = |_, block| found = block;

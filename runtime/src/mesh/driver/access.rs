@@ -1,4 +1,4 @@
-//! Takes in what peers say, as far as their access makes it credible.
+//! Authorizes gossip: filters each peer's membership updates by its access level.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,13 +18,13 @@ const UNPROVEN_MAX: usize = 8;
 /// The time for which such a node is dialed.
 const UNPROVEN_VALID: Duration = Duration::from_secs(10);
 
-/// The nodes that may lead if the holder of a ticket is to be believed. They are dialed, and become members only by
-/// their own report, on a connection that has proved the secret.
+/// Leader candidates reported only by ticket holders. They are dialed, and become members only by announcing themselves
+/// on a connection authenticated with the secret.
 #[derive(Default)]
 pub(super) struct UnprovenLeaders(BTreeMap<NodeId, (Vec<Multiaddr>, Instant)>);
 
 impl UnprovenLeaders {
-    /// False if the node is among them already, or there is no room.
+    /// False if the node is already listed, or the list is full.
     fn insert(&mut self, now: Instant, ident: &Ident<MemberProfile>) -> bool {
         let is_new = self.0.len() < UNPROVEN_MAX && !self.0.contains_key(&ident.node());
         if is_new {
@@ -43,13 +43,13 @@ impl UnprovenLeaders {
     }
 }
 
-/// The least access of a node with this identity.
+/// The minimum access of a node with this identity.
 fn needed_for(ident: &Ident<MemberProfile>) -> Access {
     Access::needed_for(ident.profile().info.role)
 }
 
 impl MeshDriver {
-    /// A message without the reports that its sender may not make.
+    /// Removes the updates that the message's sender is not authorized to make.
     pub(super) fn credible(
         &mut self,
         mut message: Message<MemberProfile>,
@@ -74,7 +74,7 @@ impl MeshDriver {
         message
     }
 
-    /// A client with a ticket speaks only of itself, and nobody gets a role beyond the access that it has proved here.
+    /// A client with a ticket may report only itself, and no node gets a role beyond the access it has proved here.
     fn is_allowed(&self, ident: &Ident<MemberProfile>, sender: NodeId, access: Access) -> bool {
         if ident.node() == sender {
             return access >= needed_for(ident);
@@ -83,16 +83,16 @@ impl MeshDriver {
         access >= Access::Worker && proven.is_none_or(|proven| proven >= needed_for(ident))
     }
 
-    /// True if this node has to take a worker's word on who may lead: while it joins through that worker, or if neither
-    /// it nor any of its peers has the secret.
+    /// True if this node must rely on a worker for the leader candidates: while it joins through that worker, or if
+    /// neither it nor any of its peers has the secret.
     fn depends_on(&self, sender: NodeId) -> bool {
         self.syncing.iter().any(|(conn, (node, _))| *node == sender && self.joins.contains(conn))
             || self.shared.keyring().own().access() < Access::Full && !self.shared.table().has_peer_with(Access::Full)
     }
 
-    /// True if this identity of a third node would add a member that may lead, or change one.
+    /// True if this update about a third node would add or change a leader candidate.
     fn changes_leaders(&self, ident: &Ident<MemberProfile>, sender: NodeId) -> bool {
-        // This node refutes what is said about it.
+        // This node refutes updates about itself.
         if ident.node() == sender || ident.node() == self.shared.node {
             return false;
         }

@@ -1,4 +1,4 @@
-//! Applies the accounts of peers to their connections and their gossip.
+//! Enforces per-peer connection limits, bans and gossip rate limits.
 
 use starling_core::ids::NodeId;
 use starling_membership::Message;
@@ -16,8 +16,8 @@ const MEMBERS_PER_UNIT: usize = 5;
 const SYNC_UNITS: usize = 10;
 
 impl MeshDriver {
-    /// Enters an admitted connection into its node's account, and has it closed when the node is banned. Returns the
-    /// reason if it cannot be used.
+    /// Registers an admitted connection in its node's account, so that a ban closes it. Returns the reason if the
+    /// connection is rejected.
     pub(super) fn account_for(&mut self, conn: &Conn, node: NodeId) -> Result<(), &'static str> {
         if self.shared.accounts.is_banned(node) {
             return Err("it has broken the protocol again and again, and is banned for a while");
@@ -31,7 +31,7 @@ impl MeshDriver {
         let (shared, conn) = (self.shared.clone(), conn.clone());
         self.shared.spawn(async move {
             if conn.closed.run_until_cancelled(account.banned()).await.is_some() {
-                // A node that does not read could delay an orderly end.
+                // A node that does not read could delay a graceful close.
                 conn.closed.cancel();
                 drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
             }

@@ -11,7 +11,7 @@ use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
 use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, node_of};
 
-/// The time that a refused peer has to read the reason.
+/// The grace period in which a rejected peer can read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
 /// All meshes of a process share its log.

@@ -1,7 +1,7 @@
-//! Closes the connections that neither side needs.
+//! Closes idle connections.
 //!
-//! A control connection that just closes looks like the end of a process. So its dialer asks first (`Release`), and the
-//! other side agrees (`Released`) unless it needs the connection. Both then open no more streams on it, and close it
+//! A control connection that closes unannounced looks like a crashed process. So its dialer first sends `Release`, and
+//! the other side replies `Released` unless it needs the connection. Both then stop opening streams on it, and close it
 //! after the last one.
 
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::mesh::admission::Plane;
 use crate::mesh::shared::Cmd;
 use crate::mesh::wire::PeerMsg;
 
-/// The time that streams have to arrive which were opened just before their connection was released.
+/// The grace period for streams that were opened just before their connection was released.
 const RELEASE_LINGER: Duration = Duration::from_secs(2);
 
-/// The shortest time between two searches for idle connections.
+/// The minimum interval between sweeps for idle connections.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl MeshDriver {
@@ -40,7 +40,7 @@ impl MeshDriver {
 
     pub(super) fn release(&mut self, node: NodeId, id: ConnectionId) {
         let Some(conn) = self.swarm.behaviour().conn(id).cloned() else { return };
-        // The end of the stream of messages would close the connection.
+        // Closing the message stream would close the connection.
         let sender = self.shared.table().sender_on(node, id).cloned();
         let Some(plane) = self.shared.table().remove(node, id) else { return };
         tracing::debug!(%node, %plane, "released an idle connection");

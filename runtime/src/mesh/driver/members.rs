@@ -1,4 +1,4 @@
-//! Performs the effects of the membership machine.
+//! Performs the effects of the membership state machine.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -55,7 +55,7 @@ impl MeshDriver {
         }
     }
 
-    /// Sends a message to those of the nodes that are connected. A full queue drops it, as a network would.
+    /// Sends a message to each of these nodes that is connected. A full queue drops it, like packet loss.
     pub(super) fn send(&self, to: &[NodeId], msg: &PeerMsg) {
         let (frame, table) = (msg.encode(), self.shared.table());
         for sender in to.iter().filter_map(|node| table.sender_to(*node)) {
@@ -63,9 +63,9 @@ impl MeshDriver {
         }
     }
 
-    /// Ends everything that depends on a node that is down, without waiting for the network to notice. A node that
-    /// leaves ends its links itself, once it has written their frames. A silent node keeps its connections if it comes
-    /// back at once: on an overloaded machine, making them again would only add to the load.
+    /// Tears down the state for a node that is down, without waiting for TCP to notice. A leaving node closes its own
+    /// links after flushing them. An unresponsive node keeps its connections if it recovers promptly: on an overloaded
+    /// machine, reconnecting would only add load.
     fn forget(&mut self, node: NodeId, reason: DownReason) {
         self.shared.pool.forget(node);
         self.shared.end_links(node, reason);
@@ -78,7 +78,7 @@ impl MeshDriver {
         }
     }
 
-    /// Has the nodes dialed that should be connected and are not.
+    /// Schedules dials to the nodes that should be connected and are not.
     pub(super) fn plan_dials(&mut self) {
         let now = Instant::now();
         let table = self.shared.table();

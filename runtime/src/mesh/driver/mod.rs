@@ -1,7 +1,7 @@
-//! The task that drives a mesh: it runs the swarm and the membership machine, and decides who is dialed when.
+//! The mesh's event loop: polls the libp2p swarm, runs the membership state machine, and schedules dials.
 //!
-//! It never waits for another task: its messages go into queues that have room, or are dropped. Handshakes, links and
-//! transfers run in tasks of their own, which report how they ended.
+//! It never waits for another task: a message to a full queue is dropped. Handshakes, links and transfers run in their
+//! own tasks, which report their results back.
 
 mod access;
 mod accounts;
@@ -41,13 +41,13 @@ use crate::secret::Authority;
 /// The largest number of inbound streams that are served on one connection.
 const STREAMS_SERVED: usize = 256;
 
-/// The time that a peer that leaves has to close the connection.
+/// The grace period in which a leaving peer can close the connection itself.
 const FAREWELL_LINGER: Duration = Duration::from_secs(3);
 
-/// The time that a silent node has to come back before its connections are closed.
+/// The grace period in which an unresponsive node can recover before its connections are closed.
 const RETURN_LINGER: Duration = Duration::from_secs(1);
 
-/// The time that all connections have to close in order when the mesh ends.
+/// The timeout for closing all connections gracefully at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const OWN_LIMIT: &str = "this node has reached its limit of peers: raise --peers-max";
@@ -55,7 +55,7 @@ const OWN_LIMIT: &str = "this node has reached its limit of peers: raise --peers
 /// A dial in progress.
 struct Dialing {
     plane: Plane,
-    /// The node to reach; `None` if a person gave only the address.
+    /// The node to reach; `None` if the user gave only an address.
     node: Option<NodeId>,
     addr: Multiaddr,
     reply: Option<DialReply>,
@@ -65,14 +65,14 @@ pub(crate) struct MeshDriver {
     shared: Arc<MeshShared>,
     swarm: Swarm<Behaviour>,
     membership: Membership<MemberProfile>,
-    /// The beginning of the machine's time.
+    /// The origin of the state machine's clock.
     started: Instant,
     dials: HashMap<ConnectionId, Dialing>,
     /// Inbound connections whose admission stream has not come yet.
     unadmitted: HashMap<ConnectionId, Conn>,
     /// The connections by which this node joins.
     joins: HashSet<ConnectionId>,
-    /// Dials whose connection is admitted. They wait for the hello of the node there, and joins for its members.
+    /// Admitted dials that are waiting for the peer's hello or, for a join, its member list.
     syncing: HashMap<ConnectionId, (NodeId, DialReply)>,
     streams: HashMap<ConnectionId, Arc<Semaphore>>,
     redials: Redials,
@@ -124,11 +124,11 @@ impl MeshDriver {
                 Some(cmd) = cmds.recv() => self.on_cmd(cmd),
                 // `shared` holds the sender, so the channel stays open.
                 Ok(()) = always_dialed.changed() => self.plan_dials(),
-                // A node that leaves probes, dials and declares down nobody.
+                // A leaving node does not probe, dial or declare others down.
                 () = tokio::time::sleep_until(wake.into()), if !self.leaving => {}
                 () = cancel.cancelled() => break,
             }
-            // A timer that is made anew after each input might never fire under a flood of them.
+            // A timer that was recreated after each input could starve under load.
             let now = Instant::now();
             if !self.leaving && wake <= now {
                 self.on_time(now);
@@ -192,7 +192,7 @@ impl MeshDriver {
                 self.leaving = true;
                 let farewell = self.farewell().encode();
                 let neighbours: Vec<_> = self.shared.table().neighbours().map(|(_, sender)| sender.clone()).collect();
-                // Unlike gossip, a farewell waits for room in a full queue. Nothing would replace it.
+                // Unlike gossip, the leave message is never repeated, so it waits if the queue is full.
                 self.shared.spawn(async move {
                     let telling = neighbours.into_iter().map(|sender| {
                         let farewell = farewell.clone();
@@ -229,7 +229,7 @@ impl MeshDriver {
         Some(id)
     }
 
-    /// Handles the end of a dial that led to no admitted connection.
+    /// Completes a dial that did not produce an admitted connection.
     fn dialed(&mut self, dialing: Dialing, outcome: Result<NodeId, MeshError>) {
         if let (Some(node), Plane::Control, Err(error)) = (dialing.node, dialing.plane, &outcome) {
             tracing::debug!(%node, %error, "a dial failed");
@@ -366,7 +366,7 @@ impl MeshDriver {
         self.shared.table_changed.send_replace(());
     }
 
-    /// Sends the only message of a control connection. Its link is not among those that a leaving mesh ends.
+    /// Sends the only message of a control connection. Its link is not drained when the mesh shuts down.
     fn send_last(&self, stream: Stream, node: NodeId, conn: &Conn, msg: &PeerMsg) {
         let (cancel, account) = (self.shared.cancel.child_token(), self.shared.account_on(conn, node));
         let link = link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, cancel, &self.shared.links);
@@ -496,8 +496,7 @@ impl MeshDriver {
         }
         for (addr, node) in self.seeds.due(now) {
             let shared = self.shared.clone();
-            // A node of another cluster may answer there. Only a node without any peer joins it, since it has nothing
-            // to lose.
+            // The address may now belong to another cluster, so only a node without any peers joins it.
             let only = node.filter(|_| shared.table().peer_count() > 0);
             self.shared.spawn(async move {
                 if let Err(error) = seeds::join(&shared, &addr, only).await {
@@ -511,7 +510,7 @@ impl MeshDriver {
         PeerMsg::Gossip(self.membership.farewell())
     }
 
-    /// Closes all connections in order, within [`CLOSE_TIMEOUT`].
+    /// Closes all connections gracefully, within [`CLOSE_TIMEOUT`].
     async fn close(mut self) {
         let open: Vec<_> = self.swarm.behaviour().ids().collect();
         for id in open {
@@ -535,12 +534,12 @@ async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut
         };
         match PeerMsg::decode(&frame) {
             Ok(msg) => {
-                // All peers share the driver's queue, so each waits here for its own excess.
+                // All peers share the driver's queue, so each is throttled here.
                 let units = accounts::gossip_units(&shared, &msg, frame.len());
                 tokio::select! {
                     biased;
                     () = rx.account().spend(Budget::Gossip, units) => {}
-                    // The excess does not outlast its connection.
+                    // Throttling ends with the connection.
                     () = conn.closed.cancelled() => return,
                 }
                 drop(shared.cmds.send(Cmd::Message { conn: id, node, access, msg }).await);
@@ -554,8 +553,8 @@ async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut
     drop(shared.cmds.send(Cmd::Close { conn: id }).await);
 }
 
-/// Closes the connection with a node that is down. A node that leaves has some time to close it itself, and a silent
-/// node has some time to come back.
+/// Closes the connection to a node that is down, after a grace period in which a leaving node can close it itself and
+/// an unresponsive node can recover.
 async fn close_later(shared: Arc<MeshShared>, conn: Conn, reason: DownReason) {
     let linger = if reason == DownReason::Left { FAREWELL_LINGER } else { RETURN_LINGER };
     if tokio::time::timeout(linger, conn.closed.cancelled()).await.is_ok() {

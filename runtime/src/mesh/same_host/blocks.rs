@@ -1,7 +1,7 @@
-//! Blocks on a socket between two processes of one host.
+//! Zero-copy block transfer over a Unix socket.
 //!
-//! Before the bytes of a block come the places of its large buffers in shared memory, and the files of that memory. The
-//! other parts follow as on every stream of blocks. A buffer that lies in shared memory already is not copied again.
+//! Each block starts with the shared memory locations of its large buffers, and the file descriptors of that memory.
+//! The remaining buffers follow inline, as on any block stream. A buffer already in shared memory is not copied.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -20,16 +20,16 @@ use crate::value::shared::{self, SharedWriter};
 /// The largest number of files that come with a block.
 const FILES_MAX: usize = 32;
 
-/// The largest number of bytes of a block that are copied into shared memory. The peer waits for the copy, and takes a
-/// long silence for the end.
+/// The maximum number of bytes of a block that are copied into shared memory. The peer waits during the copy, and would
+/// time out on a long one.
 const COPIED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// The place of a buffer in shared memory.
+/// The location of a buffer in shared memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BufferPlace {
-    /// The number of the buffer in its block.
+    /// The index of the buffer in its block.
     buffer: u32,
-    /// The number of the file among those that come with the block.
+    /// The index of the file descriptor among those sent with the block.
     file: u32,
     offset: u64,
 }
@@ -42,7 +42,7 @@ struct SharedBuffers {
 }
 
 impl SharedBuffers {
-    /// Finds or makes places for the buffers from `bytes_min` bytes on. May take long.
+    /// Locates the buffers of at least `bytes_min` bytes in shared memory, copying them there if needed. May be slow.
     fn of(buffers: &[Bytes], bytes_min: u64) -> SharedBuffers {
         let large = (0..).zip(buffers).filter(|(_, buffer)| buffer.len() as u64 >= bytes_min);
         let large: Vec<_> = large.map(|(number, buffer)| (number, buffer, shared::place_of(buffer))).collect();
@@ -56,7 +56,7 @@ impl SharedBuffers {
         let mut copied = Vec::new();
         let mut copied_nbytes = 0;
         for (number, buffer, place) in large {
-            // The peer keeps the whole memory, so it gets none of which it needs only a small part.
+            // The peer keeps the entire segment mapped, so do not share one of which it needs only a small part.
             let place = place.filter(|place| used[&Arc::as_ptr(&place.file)] >= place.memory_nbytes / 2);
             let place = place.filter(|place| place.seal().is_ok());
             let numbered = place.and_then(|place| Some((found.number_of(&place.file)?, place.offset)));
@@ -75,7 +75,7 @@ impl SharedBuffers {
         found
     }
 
-    /// The number of a file; `None` if it would be one too many. One number is left for copies.
+    /// The index of a file; `None` at the limit. One index is reserved for copied buffers.
     fn number_of(&mut self, file: &Arc<File>) -> Option<u32> {
         if let Some(number) = self.files.iter().position(|known| Arc::ptr_eq(known, file)) {
             return Some(number as u32);
@@ -144,7 +144,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     for _ in 0..files {
         blocks.read_byte().await?;
         let file = socket(blocks)?.take_file().ok_or_else(|| invalid("a file descriptor is missing"))?;
-        // At least half of each memory belongs to the block.
+        // At least half of each segment belongs to the block.
         let opening = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
         memories.push(opening.await.map_err(io::Error::other)??);
     }
@@ -165,7 +165,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     Ok(received)
 }
 
-/// Part of a memory; `None` if the memory ends before it.
+/// A slice of a mapping; `None` if it is out of bounds.
 fn part(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
     let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
     (to <= memory.len()).then(|| memory.slice(from..to))

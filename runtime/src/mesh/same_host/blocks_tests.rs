@@ -50,7 +50,7 @@ async fn carried(value: &Encoded) -> Encoded {
     }
 }
 
-/// The number of the file in whose memory the bytes lie.
+/// The inode of the shared memory region that contains the bytes.
 fn memory(bytes: &Bytes) -> Option<u64> {
     shared::place_of(bytes).map(|place| place.file.metadata().unwrap().ino())
 }

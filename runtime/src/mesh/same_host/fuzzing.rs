@@ -1,4 +1,4 @@
-//! Blocks from another process of the host, with any places in its shared memory.
+//! A fuzz target for blocks with arbitrary shared memory locations.
 
 use std::io;
 use std::sync::Arc;

@@ -1,16 +1,16 @@
-//! Blocks between two processes of one host: over a Unix socket, with large buffers in memory that both map.
+//! Block transfer between processes on one host: a Unix socket, with large buffers in shared memory.
 //!
-//! The one that wants blocks asks for a socket on a stream of the mesh, so that both are admitted members. The other one
-//! listens for this one connection, under a random name that only the peer is told. The socket ends with that stream.
-//! If anything is in the way, such as another user or the network of another container, the blocks go over the mesh.
+//! The initiator requests the socket on a mesh stream, so both ends are authenticated. The responder accepts a single
+//! connection on a random abstract address that only the initiator learns. The socket closes with the stream. If any
+//! step fails, for example across users or network namespaces, blocks fall back to the mesh.
 //!
 //! ```text
-//! opener                      listener
-//!   mark of its host ------->            on the stream of the mesh
-//!          <---------------- invitation: name and token, if the marks are equal
+//! initiator                   responder
+//!   host fingerprint ------->            on the mesh stream
+//!          <---------------- invitation: address and token, if the fingerprints match
 //!   token ------------------>            on the socket
 //!          <---------------- welcome
-//!   requests for blocks ---->
+//!   block requests --------->
 //! ```
 
 pub(super) mod blocks;
@@ -47,11 +47,10 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The listener's answer to the right token.
 const WELCOME: u8 = 1;
 
-/// Equal for two processes that can connect over an abstract Unix socket, belong to the same user, and have the same
-/// limit of memory.
+/// A hash that is equal for processes with the same network namespace, user and memory cgroup.
 pub(crate) type HostMark = [u8; 32];
 
-/// The mark of this process; `None` if the system does not tell enough.
+/// The fingerprint of this process; `None` if `/proc` lacks the information.
 static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
     let boot = proc::boot_id()?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
@@ -60,8 +59,8 @@ static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
     mark.update(network.dev().to_le_bytes());
     mark.update(network.ino().to_le_bytes());
     mark.update(geteuid().as_raw().to_le_bytes());
-    // The system charges shared memory to the group of the process that wrote it. With limits of their own, one group
-    // could fill that of another one.
+    // The kernel charges shared memory to the cgroup of the writer, so sharing across cgroups would let one consume the
+    // other's limit.
     if let Some((device, inode)) = memory::limiting_group() {
         mark.update(device.to_le_bytes());
         mark.update(inode.to_le_bytes());
@@ -69,8 +68,8 @@ static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
     Some(mark.finalize().into())
 });
 
-/// Asks the node at the other end of a stream of the mesh for a socket to it. `None` if it is on another host, or if the
-/// system is in the way; then the stream of the mesh can be used.
+/// Requests a Unix socket from the peer of a mesh stream. `None` if the peer is on another host or the socket cannot be
+/// connected, in which case the stream remains usable.
 pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Option<Blocks>> {
     let Some(mark) = *OWN_MARK else { return Ok(None) };
     mesh.write_header(&BlockRequest::SameHost { mark }).await?;
@@ -85,7 +84,7 @@ pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Optio
     }
 }
 
-/// Answers a request for a socket, and serves the socket until it ends or something comes on the stream of the mesh.
+/// Answers a socket request, and serves the socket until it closes or data arrives on the mesh stream.
 pub(crate) async fn serve(
     shared: &MeshShared,
     account: &PeerAccount,
@@ -101,7 +100,7 @@ pub(crate) async fn serve(
     bulk::serve_beside(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
 }
 
-/// The way to a socket that waits for one connection. It is secret.
+/// The address and token of a single-use socket. Both are secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invitation {
     name: [u8; 16],
@@ -114,7 +113,7 @@ struct InvitedListener {
     token: [u8; 32],
 }
 
-/// Listens for one process with this mark; `None` if it is on another host, or if the system refuses.
+/// Listens for one process with this fingerprint; `None` if it is on another host, or if binding fails.
 fn invite(mark: HostMark) -> Option<(Invitation, InvitedListener)> {
     if *OWN_MARK != Some(mark) {
         return None;
@@ -131,7 +130,7 @@ fn listen(name: &[u8; 16]) -> io::Result<UnixListener> {
 }
 
 impl InvitedListener {
-    /// Waits for the invited process. Any other one that comes first ends the waiting, so nobody can try tokens.
+    /// Accepts one connection and checks its token. There is no second attempt, so tokens cannot be brute-forced.
     async fn accept(self) -> io::Result<FileSocket> {
         within(OPENING_TIMEOUT, async {
             let (stream, _) = self.listener.accept().await?;

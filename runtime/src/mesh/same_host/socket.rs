@@ -1,4 +1,4 @@
-//! A Unix socket that carries open files beside its bytes.
+//! An async Unix socket with file descriptor passing (`SCM_RIGHTS`).
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,7 +1,7 @@
 //! Copies the stack of a running thread.
 //!
-//! The sampler sends a signal to the thread, whose handler makes the copy. The handler uses only atomic numbers, so it
-//! may interrupt any code. It does nothing if no copy is wanted from its thread, as after a late signal.
+//! The sampler signals the thread, and the signal handler makes the copy. The handler uses only atomics, so it is
+//! async-signal-safe. It does nothing unless a copy of its thread is requested, which makes late signals harmless.
 
 use std::io;
 use std::mem;
@@ -19,14 +19,14 @@ const SIGNAL: libc::c_int = libc::SIGURG;
 const WORDS_MAX: usize = 32 * 1024;
 /// The size of a word in bytes.
 const WORD: usize = 8;
-/// The longest wait for a thread. One that has no CPU answers later.
+/// The timeout for a thread's response. A descheduled thread responds later.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(20);
 /// The time between two checks of whether the copy is there.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The number of states that a request may have.
 const STATES: u64 = 4;
-/// The copy is wanted. 0 means that there is nothing to do.
+/// A copy is requested. 0 means idle.
 const WANTED: u64 = 1;
 const BEING_MADE: u64 = 2;
 const MADE: u64 = 3;
@@ -56,7 +56,7 @@ static REQUEST: Request = Request {
     words: [const { AtomicU64::new(0) }; WORDS_MAX],
 };
 
-/// The part of a stack that belongs to a task, as it was at one moment.
+/// A snapshot of the task's part of a stack.
 pub(super) struct StackCopy {
     /// The address of the next instruction.
     pub(super) instruction: u64,
@@ -65,7 +65,7 @@ pub(super) struct StackCopy {
     /// The base pointer.
     pub(super) base: u64,
     pub(super) words: Vec<u64>,
-    /// True if the words reach as far as the task's part.
+    /// True if the copy covers the task's entire part of the stack.
     pub(super) is_whole: bool,
 }
 
@@ -111,7 +111,7 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     while REQUEST.state.load(Ordering::Acquire) != number + MADE {
         let withdraw =
             || REQUEST.state.compare_exchange(number + WANTED, number, Ordering::AcqRel, Ordering::Acquire).is_ok();
-        // A copy that was begun is soon there.
+        // A copy in progress finishes soon.
         if (!is_sent || Instant::now() >= deadline) && withdraw() {
             return None;
         }

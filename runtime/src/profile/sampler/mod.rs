@@ -1,4 +1,4 @@
-//! Samples the stacks of running threads: `capture` copies a stack, and `walk` finds the calls on the copy.
+//! Stack sampling: `capture` copies a running thread's stack, and `walk` unwinds the copy.
 
 // The only module that installs a signal handler, which reads the stack that it interrupts.
 #[allow(unsafe_code)]

@@ -1,4 +1,4 @@
-//! Finds the calls on a copied stack, by the tables that compilers write for panics and exceptions.
+//! Unwinds a copied stack with the DWARF unwind tables (`.eh_frame`).
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::profile::FRAMES_MAX;
 
 const PAGE_BYTES: u64 = 4096;
 
-/// Walks over stacks of this process. It knows the code that was loaded when it was made.
+/// An unwinder for this process. It knows only the modules that were loaded when it was created.
 pub(super) struct StackWalker {
     unwinder: UnwinderX86_64<Vec<u8>>,
     cache: CacheX86_64,
@@ -26,7 +26,7 @@ impl StackWalker {
         let mut unwinder: UnwinderX86_64<Vec<u8>> = UnwinderX86_64::new();
         for (path, addresses) in mapped_code() {
             let file = if path == program { Path::new(OWN_PROGRAM) } else { &path };
-            // Without its tables, calls in a file are found by the base pointer, if the code keeps one.
+            // Without unwind tables, fall back to frame pointers, if the code keeps them.
             if let Some(module) = module(file, addresses) {
                 unwinder.add_module(module);
             }

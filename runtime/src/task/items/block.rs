@@ -1,10 +1,9 @@
-//! Encoded items with their boundaries, which flow from one collection task to the next.
+//! Blocks of encoded items: the format in which collection tasks exchange partitions.
 //!
-//! Counting, taking, comparing and regrouping items need no type: postcard's encoding of an item is canonical as far as
-//! the item's own `Serialize` is (a `HashMap` inside an item is not), and the encoding of a pair is that of its first
-//! value followed by that of its second.
+//! Items can be counted, taken, compared and shuffled without knowing their type: postcard's encoding is canonical if
+//! the item's `Serialize` is (a `HashMap`'s is not), and a pair is encoded as the concatenation of its elements.
 //!
-//! Reading and making items ends the task if it was cancelled.
+//! Iterating over a block or building one unwinds the task if it was cancelled.
 
 use serde::{Deserialize, Serialize};
 use starling_core::failure::FailureCause;
@@ -20,7 +19,7 @@ pub struct ItemBlock {
     count: u64,
     /// The length of each item: four bytes, little-endian.
     lens: Buffer,
-    /// The items, one after the other.
+    /// The concatenated items.
     bytes: Buffer,
 }
 
@@ -44,7 +43,7 @@ impl ItemBlock {
         (self.lens.len() + self.bytes.len()) as u64
     }
 
-    /// The encoded items, in order. Fails if the block contradicts itself, as one from a faulty peer may.
+    /// The encoded items, in order. Fails if the block is inconsistent, as one from a faulty peer may be.
     pub fn items(&self) -> Result<Items<'_>, FailureCause> {
         let total: u64 = lens(&self.lens).map(|len| len as u64).sum();
         if self.count.checked_mul(4) != Some(self.lens.len() as u64) || total != self.bytes.len() as u64 {
@@ -179,12 +178,12 @@ impl BlockBuilder {
     }
 }
 
-/// Items that one task gives to another, with a key each if there are keys.
+/// The items that one task passes to another, optionally with their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
     /// The items' keys, encoded, in the items' order.
     pub keys: Option<ItemBlock>,
-    /// The items. Beside the keys of a grouping, an item is the data that was gathered for its key.
+    /// The items. In a grouping, each item is the aggregate for its key.
     pub items: ItemBlock,
 }
 

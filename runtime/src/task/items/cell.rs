@@ -1,4 +1,4 @@
-//! A field of a file whose format has types of its own, and a record as a list of such fields.
+//! A dynamically typed value for fields read from typed file formats, and its serde deserializer.
 
 use std::fmt;
 
@@ -21,8 +21,8 @@ pub enum Cell {
     Float(f64),
     /// Text.
     Text(String),
-    /// Text that becomes a value of any type that is wanted, as CSV's fields and XML's attributes do. For an `Option`,
-    /// empty text is `None`.
+    /// An untyped string that is parsed as the requested type, like a CSV field or an XML attribute. For an `Option`,
+    /// the empty string is `None`.
     Loose(String),
     /// Bytes.
     Bytes(Vec<u8>),
@@ -32,8 +32,7 @@ pub enum Cell {
     Fields(Vec<(String, Cell)>),
 }
 
-/// The error of turning cells into a type: the names of the fields on the way to the one that does not fit, and its
-/// problem.
+/// A type mismatch while deserializing a [`Cell`], with the path of the offending field.
 #[derive(Debug)]
 pub struct Misfit {
     path: Vec<String>,
@@ -92,7 +91,7 @@ impl<'de, 'a: 'de> IntoDeserializer<'de, Misfit> for &'a Cell {
     }
 }
 
-/// Methods that parse loose text as a number if a number is wanted.
+/// Generates methods that parse an untyped string as the requested numeric type.
 macro_rules! parsed {
     ($($method:ident $visit:ident $type:ty),*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {

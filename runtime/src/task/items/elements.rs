@@ -1,7 +1,7 @@
-//! Takes lists apart without knowing the type of their elements.
+//! Flattens lists without knowing their element type.
 //!
-//! An encoded list does not say where an element ends. The list's own `Serialize` does, so a live list is serialized
-//! into a serializer that encodes each element by itself.
+//! An encoded list has no element boundaries, so the live list is passed to a custom serializer that encodes each
+//! element separately.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -14,7 +14,7 @@ use super::block::encode_to;
 use super::sink::{RawSink, Sink, Stop};
 use crate::value::Data;
 
-/// Gives the elements of lists, encoded, to a sink that does not know their type.
+/// Forwards the encoded elements of each list to an untyped sink.
 pub(super) struct FlattenSink<R> {
     next: Box<dyn RawSink>,
     scratch: Vec<u8>,
@@ -47,7 +47,7 @@ impl<R: Data> Sink<R> for FlattenSink<R> {
     }
 }
 
-/// The reason why a list was not taken apart.
+/// Why flattening stopped.
 #[derive(Debug)]
 enum FlattenError {
     /// The next sink takes no more elements.
@@ -85,7 +85,7 @@ impl ListSerializer<'_> {
         self.pair_element(element)
     }
 
-    /// Appends the element to the scratch buffer, and gives its whole content to the next sink.
+    /// Appends the element to the scratch buffer, and pushes the buffer to the next sink.
     fn pair_element<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
         encode_to(element, self.scratch).map_err(|cause| FlattenError::Stop(cause.into()))?;
         (self.push)(self.scratch).map_err(FlattenError::Stop)

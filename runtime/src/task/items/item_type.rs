@@ -1,4 +1,4 @@
-//! Operations on items whose type only the neighbours of a link know.
+//! A vtable of per-type operations, for connecting sinks without knowing their item type.
 
 use starling_core::failure::FailureCause;
 
@@ -7,7 +7,7 @@ use super::sink::{AnySink, Decode, Encode, RawSink, Sink, Stop};
 use super::{Buckets, Makes};
 use crate::value::Data;
 
-/// Called for each item, in order. Returns true if the item goes on.
+/// A stateful filter, called once per item in order. Returns true to keep the item.
 pub type Gate = Box<dyn FnMut() -> bool>;
 
 /// The type of items, for code that links sinks without knowing it.
@@ -40,12 +40,12 @@ impl ItemType {
         (self.encode)(next)
     }
 
-    /// A sink of lists of this type that gives the elements of each, encoded, to `next`.
+    /// A sink that flattens lists of this type, and pushes their encoded elements to `next`.
     pub fn elements(self, next: Box<dyn RawSink>) -> AnySink {
         (self.elements)(next)
     }
 
-    /// A sink that gives `next` only the items that the gate lets through.
+    /// A sink that forwards to `next` only the items that the gate accepts.
     pub fn gate(self, next: AnySink, gate: Gate) -> Makes<AnySink> {
         (self.gate)(next, gate)
     }

@@ -1,11 +1,11 @@
 //! Closures whose results borrow from their item: `|line: &str| -> impl Iterator<Item = &str> { .. }`.
 //!
-//! A borrowed result cannot be an item, since items outlive their step. But the next step can take it while it is
-//! there, so that a line's words are counted where they stand. `task!` writes such a closure as a function, since only
-//! a function's result may borrow from its argument, and gives it the captures by reference.
+//! Items outlive their step, so a borrowed result cannot be one. But the next step can consume it immediately, so that,
+//! for example, a line's words are counted without copying. `task!` turns such a closure into a function, since only a
+//! function's result can borrow from its argument, and passes the captures by reference.
 //!
-//! This serves strings: a sink takes a `&str` where it takes a `String` ([`Sink::push_str`]). Other borrowed results
-//! are cloned when they become items.
+//! This is zero-copy only for strings: a sink of `String` also accepts `&str` ([`Sink::push_str`]). Other borrowed
+//! results are cloned.
 
 use std::any::Any;
 use std::borrow::Borrow;
@@ -45,8 +45,8 @@ fn push_lent<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item:
     }
 }
 
-/// Stands in a handle's type for the result of a closure that gives borrowed items. It has no values: the items are
-/// there only while a collection runs the closure.
+/// An uninhabited marker for the result type of a closure that yields borrowed items, which exist only while a
+/// collection runs the closure.
 pub struct Lends<V: ?Sized>(std::convert::Infallible, PhantomData<fn(&V)>);
 
 impl<V: ToOwned + ?Sized> IntoIterator for Lends<V> {
@@ -58,7 +58,7 @@ impl<V: ToOwned + ?Sized> IntoIterator for Lends<V> {
     }
 }
 
-/// A function of captures and an item that gives items that borrow from both.
+/// A function of captures and an item that yields items borrowed from either.
 pub trait GivesMany<'a, C, U: ?Sized, V: ?Sized + 'a>: 'static {
     /// The type that the function returns.
     type Many: IntoIterator<Item = &'a V>;
@@ -79,7 +79,7 @@ where
     }
 }
 
-/// A function that gives borrowed items, with its types: captures, item, given item, function.
+/// A function that yields borrowed items. Type parameters: captures, input item, output item, function.
 pub struct Many<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -101,7 +101,7 @@ where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ?Sized + 'static,
 {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<U::Owned, Lends<V>>()
     }
@@ -172,7 +172,7 @@ where
     }
 }
 
-/// A function that gives a part of its item, with its types: captures, item, part, function.
+/// A function that returns a reference into its item. Type parameters: captures, item, referent, function.
 pub struct One<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -194,7 +194,7 @@ where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized,
 {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<U::Owned, V::Owned>()
     }
@@ -313,7 +313,7 @@ where
     }
 }
 
-/// Takes the place of the output of a closure that gives borrowed items and has none.
+/// The placeholder output of a closure that yields borrowed items.
 pub struct NoOutput(());
 
 impl NoOutput {

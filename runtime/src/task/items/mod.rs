@@ -1,8 +1,8 @@
-//! Functions without types, with which a collection's task runs closures item by item.
+//! Type-erased operators that let a collection (bag) task run user closures item by item.
 //!
-//! A collection's task is one function for all types: it gets the ids of closures and finds their [`ItemFns`] here.
-//! Each of these builds one link of a chain of sinks (`sink`), in which only neighbours share a type. `task!` writes
-//! the functions (`shape`) and gives the caller a typed handle, [`TaskFn`].
+//! A collection task is one function for all item types: it receives closure ids and looks up their [`ItemFns`]. Each
+//! of these builds one stage of a push-based pipeline of sinks (`sink`), in which only adjacent stages share a type.
+//! `task!` generates the functions (`shape`) and returns a typed handle, [`TaskFn`].
 
 mod block;
 mod cell;
@@ -44,26 +44,26 @@ use starling_core::failure::FailureCause;
 
 use crate::value::{Data, Encoded};
 
-/// The result of making something for one run of a task.
+/// The result of building a sink or a key function for one task.
 pub type Makes<T> = Result<T, FailureCause>;
 
 /// Makes the sink of a step from a closure's captures and the next sink.
 pub type Open = Box<dyn Fn(&Encoded, AnySink) -> Makes<AnySink> + Send + Sync>;
 
-/// A step that items pass through.
+/// A pipeline stage that transforms items, such as a map or a filter.
 pub struct Through {
     /// Makes the step's sink from the closure's captures and the next sink.
     pub open: Open,
-    /// The type of the items that the step takes.
+    /// The input item type.
     pub takes: ItemType,
-    /// The type of the items that the step gives.
+    /// The output item type.
     pub gives: ItemType,
 }
 
 /// Appends the encoding of an item's key to a vector.
 pub type Key<A> = Box<dyn Fn(&A, &mut Vec<u8>) -> Result<(), FailureCause>>;
 
-/// A [`Key`] function whose item type is known only to its neighbours.
+/// A type-erased [`Key`] function.
 pub struct AnyKey(Box<dyn Any>);
 
 impl AnyKey {
@@ -94,20 +94,19 @@ pub struct KeyFns {
     pub partition: Partition,
 }
 
-/// Makes a sink that keeps a number of items with the largest keys, from a closure's captures and that number. The
-/// largest comes first, and of equal ones the earliest.
+/// Builds a top-k sink from a closure's captures and k. The output is in descending key order, and ties keep their input
+/// order.
 pub type TopK = Box<dyn Fn(&Encoded, u64) -> Makes<AnySink> + Send + Sync>;
 
-/// Makes a sink that folds the items of each key, from captures, the key function, an encoded zero and the number of
-/// buckets. Without a zero, the first item of a key is its state.
+/// Builds a sink that folds by key, from captures, the key function, an encoded initial value and the number of buckets.
+/// Without an initial value, each key's first item is used.
 pub type FoldBy = Box<dyn Fn(&Encoded, AnyKey, Option<&[u8]>, u32) -> Makes<AnySink> + Send + Sync>;
 
-/// Makes a sink that folds all items, from captures and an encoded zero. Without a zero, the first item is the state.
+/// Builds a sink that folds all items, from captures and an encoded initial value, which defaults to the first item.
 pub type Fold = Box<dyn Fn(&Encoded, Option<&[u8]>) -> Makes<AnySink> + Send + Sync>;
 
-/// Makes a sink that keeps the state after each item, from captures, an encoded zero, and a flag that keeps the zero as
-/// the first state. Without a zero, the first item is the state. The output has two buckets: the states, and the last
-/// of them if there is one.
+/// Builds a sink that emits the state after each item, from captures, an encoded initial value, and whether to emit that
+/// value too. It defaults to the first item. The output has two buckets: all states, and the last one, if any.
 pub type Scan = Box<dyn Fn(&Encoded, Option<&[u8]>, bool) -> Makes<AnySink> + Send + Sync>;
 
 /// Makes a sink that combines states of the same key, from captures and the number of buckets.
@@ -125,7 +124,7 @@ pub struct FoldFns {
     pub merge: Merge,
 }
 
-/// The item-wise entry points of a function. Each one is there if the function's types allow it.
+/// The item-wise entry points of a function. Each is present if the function's signature allows it.
 pub struct ItemFns {
     /// The type that the function returns. A handle checks that it is used with that type.
     pub returns: TypeId,
@@ -159,8 +158,7 @@ pub struct ItemFns {
 }
 
 impl ItemFns {
-    /// No entry points, for a function that returns the type that the argument would return. The argument is not
-    /// called.
+    /// No entry points, for a function with the same return type as the argument, which is not called.
     pub fn plain<R: 'static>(_: impl FnOnce() -> R) -> ItemFns {
         ItemFns {
             returns: TypeId::of::<R>(),

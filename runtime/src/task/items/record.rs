@@ -1,4 +1,4 @@
-//! Records of files whose formats have types of their own, on their way into the type that a closure takes.
+//! Records read from JSON and typed file formats, and their deserialization into a closure's parameter type.
 
 use std::fmt;
 
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use super::cell::Cell;
 
-/// A record in the form that a sink gets.
+/// A record as it is passed to a sink.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// The content of the record.
     pub content: Content<'a>,
-    /// True if the record becomes a `Result<_, String>`, so that one that does not fit is an item as well.
+    /// True if the record is deserialized as a `Result<_, String>`, so that invalid records become items too.
     pub is_kept: bool,
     /// The path of its file.
     pub path: &'a str,
-    /// The place of the record in its file.
+    /// The position of the record in its file.
     pub place: RecordPlace,
 }
 
-/// The place of a record in its file.
+/// The position of a record in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordPlace {
     /// The record starts at this byte.
@@ -50,7 +50,7 @@ pub enum Content<'a> {
     Cell(&'a Cell),
 }
 
-/// A record that [`Collect`](super::Collect) has stored as it stood in its file.
+/// An owned copy of a raw record, stored by [`Collect`](super::Collect).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredRecord {
     place: RecordPlace,
@@ -75,7 +75,7 @@ impl StoredRecord {
 }
 
 impl Record<'_> {
-    /// Turns the record into an `A`, or says what does not fit.
+    /// Deserializes the record as an `A`, or describes the mismatch.
     pub fn take<A: DeserializeOwned>(&self) -> Result<A, String> {
         if !self.is_kept {
             return match self.content {
@@ -104,7 +104,7 @@ impl Record<'_> {
         }
     }
 
-    /// A copy of the record that can be taken later.
+    /// An owned copy, for deserializing later.
     pub fn stored(&self) -> StoredRecord {
         let content = match self.content {
             Content::Json(text) => StoredContent::Json(text.to_vec()),

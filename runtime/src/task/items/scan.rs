@@ -1,4 +1,4 @@
-//! A fold that keeps the state after each item.
+//! Prefix scan: a fold that emits the state after each item.
 
 use starling_core::failure::FailureCause;
 

@@ -1,8 +1,8 @@
-//! Closures with their types, and the item-wise functions that can be made of them.
+//! Derives the operators that a closure supports (map, filter, fold, top-k and so on) from its signature, or *shape*.
 //!
-//! `task!` knows a closure's types only as the compiler does. So each capability below is a pair of traits, one for the
-//! shapes that have it and one for all, and method lookup picks the first that fits (`(&shape).filter()`). The result
-//! is boxed functions without types, which the collection's tasks find by the closure's id.
+//! `task!` cannot see a closure's inferred types, so it uses autoref specialization: each capability is a pair of
+//! traits, one for the shapes that support it and a fallback for all, and `(&shape).filter()` picks the first that
+//! applies. The results are boxed, type-erased functions that collection tasks look up by closure id.
 
 use std::borrow::Borrow;
 use std::collections::BinaryHeap;
@@ -106,12 +106,12 @@ impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> Step<S, U::O
     }
 }
 
-/// A function that makes a closure from its captures.
+/// A factory that rebuilds a closure from its captures.
 pub trait Make<C, W>: Fn(C) -> W + Clone + Send + Sync + 'static {}
 
 impl<C, W, M: Fn(C) -> W + Clone + Send + Sync + 'static> Make<C, W> for M {}
 
-/// A closure of one parameter with its types: captures, item, result, closure, maker.
+/// The signature of a unary closure. Type parameters: captures, item, result, closure, factory.
 pub struct Shape<C, A, R, W, M> {
     pub(super) make: M,
     types: PhantomData<fn(C, A, W) -> R>,
@@ -138,7 +138,7 @@ where
 }
 
 impl<C: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> Shape<C, A, R, W, M> {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
     }
@@ -156,7 +156,7 @@ macro_rules! capability {
             fn $method(&self) -> Option<$fns>;
         }
 
-        /// Serves every shape without the capability.
+        /// The fallback for shapes without the capability.
         pub trait $lacks {
             /// No functions.
             fn $method(&self) -> Option<$fns> {
@@ -178,7 +178,7 @@ capability!(
     HasFilter, LacksFilter, filter -> Through
 );
 capability!(
-    /// For `flat_map`: the result holds items.
+    /// For `flat_map`: the result is an iterable of items.
     HasFlatMap, LacksFlatMap, flat_map -> Through
 );
 capability!(
@@ -190,7 +190,7 @@ capability!(
     HasKey, LacksKey, key -> KeyFns
 );
 capability!(
-    /// For `topk`: takes the item by reference, and its result has an order.
+    /// For `topk`: takes the item by reference, and its result is `Ord`.
     HasOrder, LacksOrder, topk -> TopK
 );
 capability!(
@@ -410,7 +410,7 @@ impl<C: Data, A: Data, R: Data, W: Look<A, R>, M: Make<C, W>> HasKey for Shape<C
     }
 }
 
-/// A candidate of `topk`. The greater one is kept: the one with the larger key, and of equal ones the earlier.
+/// A top-k candidate. A larger key ranks higher, and among equal keys the earlier item.
 struct Candidate<K, A> {
     key: K,
     number: u64,
@@ -487,7 +487,7 @@ impl<C: Data, A: Data, R: Ord + 'static, W: Look<A, R>, M: Make<C, W>> HasOrder 
     }
 }
 
-/// A closure of two parameters with its types: captures, state, item, result, closure, maker.
+/// The signature of a binary closure. Type parameters: captures, state, item, result, closure, factory.
 pub struct FoldShape<C, S, A, R, W, M> {
     make: M,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -515,13 +515,13 @@ where
 }
 
 impl<C: Data, S: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> FoldShape<C, S, A, R, W, M> {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
     }
 }
 
-/// Folds all items. Without a zero the first item is the state, as when partial states are combined.
+/// Folds all items. Without an initial value, the first item is used, as when partial states are combined.
 struct FoldSink<W, S> {
     f: W,
     state: Option<S>,
@@ -586,7 +586,7 @@ impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldBySink<W, S, A> {
     }
 }
 
-/// Combines the states that other tasks made for the same keys.
+/// Merges the partial states that other tasks computed for the same keys.
 struct MergeSink<W, S, A> {
     f: W,
     states: KeyTable<Option<S>>,

@@ -1,9 +1,8 @@
-//! Sinks, into which items flow. They form a chain that is built from its end to its start, and each step knows its own
-//! types.
+//! Sinks: the stages of a push-based item pipeline, which is built from the last stage to the first.
 //!
-//! Between steps of one task an item is a live value, handed on by one virtual call. Where a step's type is not known
-//! (counting, collecting), or an item comes from outside, items are encoded, and the sink is a [`RawSink`]. [`AnySink`]
-//! is a typed sink whose type only its two neighbours know.
+//! Within a task, each item is passed to the next stage as a typed value, with one virtual call. Stages that do not know
+//! the type (counting, collecting) or that read external input use encoded items and implement [`RawSink`]. [`AnySink`]
+//! is a type-erased [`Sink`].
 
 use std::any::{Any, TypeId, type_name};
 use std::marker::PhantomData;
@@ -17,12 +16,12 @@ use super::record::Record;
 use super::table::Counts;
 use crate::value::{Data, Value};
 
-/// The reason why a sink takes no more items.
+/// Why a sink accepts no more items.
 #[derive(Debug)]
 pub enum Stop {
-    /// There are enough items: the task ends early, and succeeds.
+    /// The limit is reached: the task finishes early, and succeeds.
     Enough,
-    /// The current item does not fit the type that the chain takes. The reader of the items adds the item's place.
+    /// The current item cannot be converted to the pipeline's input type. The reader adds its position to the error.
     Unfit(Box<str>),
     /// The task fails.
     Failed(Box<FailureCause>),
@@ -34,13 +33,13 @@ impl From<FailureCause> for Stop {
     }
 }
 
-/// Takes items of the type `A`.
+/// A consumer of items of type `A`.
 pub trait Sink<A>: 'static {
     /// Takes one item.
     fn push(&mut self, item: A) -> Result<(), Stop>;
 
-    /// Takes an item of type `String` that stays the caller's. A sink that needs only a `&str` does not copy it. Fails
-    /// if the sink's items are not strings.
+    /// Consumes a borrowed `String` item, without copying it if a `&str` is enough. Fails if the sink's items are not
+    /// strings.
     fn push_str(&mut self, text: &str) -> Result<(), Stop>
     where
         A: 'static,
@@ -52,7 +51,7 @@ pub trait Sink<A>: 'static {
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause>;
 }
 
-/// A CSV record in the form that a sink gets: only with the columns that the reader was asked for.
+/// A CSV record as it is passed to a sink, with only the projected columns.
 pub struct Row<'a> {
     /// The names of the columns.
     pub header: &'a ByteRecord,
@@ -62,7 +61,7 @@ pub struct Row<'a> {
     pub offset: u64,
 }
 
-/// Takes items that are encoded or come from a file.
+/// A consumer of encoded items and raw file records.
 pub trait RawSink: 'static {
     /// True if the sink needs the items' bytes, and not only their number.
     fn wants_bytes(&self) -> bool {
@@ -93,7 +92,7 @@ pub trait RawSink: 'static {
         Err(untyped_records().into())
     }
 
-    /// True if the sink takes items as values where their type is known, and not encoded.
+    /// True if the sink prefers typed values to encoded ones.
     fn wants_values(&self) -> bool {
         false
     }
@@ -109,7 +108,7 @@ pub trait RawSink: 'static {
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause>;
 }
 
-/// A typed sink whose type is known only to the code that made it and the code that feeds it.
+/// A type-erased [`Sink`], which the preceding stage downcasts.
 pub struct AnySink {
     sink: Box<dyn Any>,
     item: &'static str,
@@ -182,7 +181,7 @@ impl<A: Data> RawSink for Decode<A> {
     }
 }
 
-/// The reason why a CSV record does not fit the type that it was to become, with the column's name.
+/// Formats an error of deserializing a CSV record, with the column's name.
 pub fn misfit(header: &ByteRecord, error: &csv::Error) -> String {
     match error.kind() {
         csv::ErrorKind::Deserialize { err, .. } => match err.field().and_then(|field| header.get(field as usize)) {
@@ -272,7 +271,7 @@ impl RawSink for Count {
 
 /// Collects the first items, in order.
 ///
-/// A CSV record that no step has given a type is stored as its place and its fields, which [`row_fields`] reads. A
+/// An untyped CSV record is stored as its byte offset and its fields, which [`row_fields`] reads. A
 /// record of another file becomes a [`StoredRecord`](super::StoredRecord).
 #[derive(Debug)]
 pub struct Collect {
@@ -328,7 +327,7 @@ pub fn row_fields(item: &[u8]) -> Result<(u64, ByteRecord), FailureCause> {
     decode::<(u64, Vec<Vec<u8>>)>(item).map(|(offset, fields)| (offset, fields.iter().collect()))
 }
 
-/// Counts how often each item comes. The output has the items as keys.
+/// Counts the occurrences of each item. The output has the items as keys.
 #[derive(Default)]
 pub struct Frequencies {
     counts: Counts,
@@ -343,7 +342,7 @@ impl Frequencies {
         Frequencies { buckets, counted, ..Frequencies::default() }
     }
 
-    /// Adds a count that was made elsewhere.
+    /// Adds a partial count from another task.
     pub fn add(&mut self, item: &[u8], count: u64) -> Result<(), FailureCause> {
         self.counts.add(item, count)
     }
@@ -397,9 +396,9 @@ fn untyped_records() -> FailureCause {
     }
 }
 
-/// Takes keys, each with the data that was gathered for it elsewhere.
+/// A consumer of keys with their partial aggregates.
 pub trait PairSink: 'static {
-    /// Takes a key and the data that was gathered for it.
+    /// Consumes a key and its partial aggregate.
     fn push_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Stop>;
     /// Ends the input, and returns the task's output, which has keys.
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause>;

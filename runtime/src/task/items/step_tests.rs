@@ -1,4 +1,4 @@
-//! Steps that take a tuple apart, see a partition as a whole or take lists apart, and gates.
+//! Tests of `starmap`, `remove`, per-partition operators, `flatten`, scans and gates.
 
 use std::collections::{BTreeMap, BTreeSet};
 

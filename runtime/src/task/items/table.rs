@@ -1,8 +1,8 @@
-//! Encoded keys, numbered in the order in which they were first seen.
+//! An insertion-ordered hash table of encoded keys, for grouping and counting.
 //!
-//! Most keys are short words or numbers, and most of the time of a grouping goes into finding them. So a short key
-//! stands in its entry beside its value, as a word that is compared and hashed at once, and the index tells keys apart
-//! by 32 bits of their hashes before it looks at an entry.
+//! Most keys are short strings or numbers, and lookups dominate the cost of grouping. So a short key is stored inline in
+//! its entry, as one `u128` to hash and compare, and the index stores 32 bits of each hash to reject mismatches without
+//! loading the entry.
 
 use super::block::{BlockBuilder, ItemBlock, encode_to};
 use starling_core::failure::FailureCause;
@@ -18,8 +18,8 @@ const fn begin(len: u64) -> u64 {
     mix(0x243f_6a88_85a3_08d3, len)
 }
 
-/// A hash of an encoded key that is the same on every node, since it decides which task gets a key. It is fast and has
-/// no secret: whoever chooses the keys can make them collide, which costs time and nothing else.
+/// A hash of an encoded key that is stable across nodes, since it partitions keys among tasks. It is fast and unkeyed:
+/// adversarial keys can collide, which only costs time.
 pub fn key_hash(key: &[u8]) -> u64 {
     let mut hash = begin(key.len() as u64);
     let mut chunks = key.chunks_exact(8);
@@ -34,7 +34,7 @@ pub fn key_hash(key: &[u8]) -> u64 {
     mix(mix(hash, u64::from_le_bytes(tail)), MULTIPLIER)
 }
 
-/// The length in bytes up to which a key stands in its entry.
+/// The maximum length of an inline key, in bytes.
 const SHORT_MAX: usize = 16;
 
 /// [`key_hash`] of a short key, from its bytes as a little-endian word.
@@ -77,8 +77,8 @@ fn short_word(key: &[u8]) -> Option<u128> {
     })
 }
 
-/// The number of the bucket, out of `count`, that a key belongs to. It is taken from the middle of the hash: a table
-/// tells keys apart and places them by the lower half, which must still differ among the keys of one bucket.
+/// The bucket of a key, out of `count`. It uses the middle bits of the hash, because tables index by the low half, which
+/// must still vary within one bucket.
 pub fn bucket_of(key: &[u8], count: u32) -> usize {
     let middle = (key_hash(key) >> 16) as u32;
     ((u64::from(middle) * u64::from(count.max(1))) >> 32) as usize
@@ -145,8 +145,8 @@ impl<V> KeyEntry<V> {
 
 /// A table with a value for each key.
 pub struct KeyTable<V> {
-    /// A hash table with open addressing, whose size is a power of two. An element is 0 if it is free; otherwise the
-    /// upper half has the lower half of a key's hash, and the lower half has the number of the key's entry plus 1.
+    /// An open-addressing index whose size is a power of two. A slot is 0 if vacant. Otherwise its high half is the low
+    /// half of the key's hash, and its low half is the entry's index plus 1.
     index: Vec<u64>,
     entries: Vec<KeyEntry<V>>,
     /// The bytes of the long keys.
@@ -163,7 +163,7 @@ impl<V> Default for KeyTable<V> {
 enum IndexPlace {
     /// The key has the entry with this number.
     Taken(usize),
-    /// The key has no entry, and belongs into this place of the index.
+    /// The key is absent, and belongs in this slot of the index.
     Free(usize),
 }
 
@@ -216,7 +216,7 @@ impl<V> KeyTable<V> {
         }
     }
 
-    /// Makes room for `more` keys. The index stays at most three quarters full, so that a search ends soon.
+    /// Reserves capacity for `more` keys. The load factor stays at most 3/4, to keep probe sequences short.
     fn make_room(&mut self, more: usize) -> Result<(), FailureCause> {
         while self.entries.len() + more > self.index.len() / 4 * 3 {
             self.grow()?;
@@ -282,8 +282,8 @@ const WAITING: usize = 32;
 
 /// Adds up counts for each key.
 ///
-/// In a large table nearly every look-up waits for memory, first for the index and then for the entry. So short keys
-/// are looked up many at a time, in passes whose waits overlap.
+/// In a large table, nearly every lookup misses the cache twice, in the index and in the entries. Short keys are
+/// therefore looked up in batches, so that the misses overlap.
 #[derive(Default)]
 pub struct Counts {
     table: KeyTable<u64>,
@@ -296,7 +296,7 @@ impl Counts {
         match short_word(key) {
             Some(word) => self.wait(KeyProbe::short(word, key.len()), count),
             None => {
-                // The keys that wait come first, since keys come out in the order in which they were added.
+                // Flush the pending keys first, to preserve insertion order.
                 self.look_up()?;
                 *self.table.get_or_insert_with(key, || 0)? += count;
                 Ok(())
@@ -306,7 +306,7 @@ impl Counts {
 
     /// Adds to the count of the key that is the encoding of `text`.
     pub fn add_text(&mut self, text: &str, count: u64) -> Result<(), FailureCause> {
-        // The encoding is the length, which takes one byte for a short text, and then the text.
+        // A short string is encoded as a one-byte length followed by its bytes.
         if text.len() < SHORT_MAX
             && let Some(word) = short_word(text.as_bytes())
         {
@@ -322,7 +322,7 @@ impl Counts {
         if self.waiting.len() == WAITING { self.look_up() } else { Ok(()) }
     }
 
-    /// Adds the counts that wait.
+    /// Applies the pending counts.
     fn look_up(&mut self) -> Result<(), FailureCause> {
         if self.waiting.is_empty() {
             return Ok(());
@@ -334,7 +334,7 @@ impl Counts {
         for (slot, (_, probe)) in slots.iter_mut().zip(&self.waiting) {
             *slot = index[probe.hash as usize & mask];
         }
-        // Most keys are known, and stand at the first place where they are looked for.
+        // Most keys already exist, and are found by the first probe.
         let mut known = [false; WAITING];
         for ((known, slot), (_, probe)) in known.iter_mut().zip(slots).zip(&self.waiting) {
             let entry = entries.get((slot as u32).wrapping_sub(1) as usize);
@@ -351,7 +351,7 @@ impl Counts {
         Ok(())
     }
 
-    /// Adds the counts that wait, and returns all.
+    /// Applies the pending counts, and returns the table.
     pub fn finish(mut self) -> Result<KeyTable<u64>, FailureCause> {
         self.look_up()?;
         Ok(self.table)

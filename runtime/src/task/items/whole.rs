@@ -1,4 +1,4 @@
-//! Steps that see a partition as a whole, and the negation of a filter.
+//! Per-partition operators (`map_partitions`, `reduction`), and `remove`, the negated filter.
 
 use starling_core::failure::FailureCause;
 
@@ -9,7 +9,7 @@ use crate::executor::Cancellation;
 use crate::value::Data;
 
 capability!(
-    /// For `map_partitions`: takes a list of items, and its result holds items.
+    /// For `map_partitions`: takes a list of items, and returns an iterable of items.
     HasPartitions, LacksPartitions, partitions -> Through
 );
 capability!(
@@ -21,7 +21,7 @@ capability!(
     HasRemove, LacksRemove, remove -> Through
 );
 
-/// Gathers all items, and gives them to `f` when there are no more.
+/// Buffers the partition, and passes it to `f` at the end of the input.
 struct WholePartitionSink<W, X, R, I> {
     f: W,
     items: Vec<X>,

@@ -1,9 +1,8 @@
-//! Memory that the processes of one host share: written once, sealed, and then read in place by every process that has
-//! its file.
+//! Shared memory regions for zero-copy exchange between processes on one host. A region is written once, sealed, and
+//! then mapped by every process that has its file descriptor.
 //!
-//! Nothing is left behind when a process is killed, since the system frees the memory with the last file or mapping of
-//! it. The module `pool` has the memory that is used again. Systems other than Linux have no seals: there the memory is
-//! a temporary file, and readers copy it.
+//! A killed process leaks nothing, since the kernel frees a region with its last descriptor or mapping. `pool` has
+//! reusable segments. Other systems than Linux have no seals: there a region is a temporary file that readers copy.
 
 mod pool;
 
@@ -21,20 +20,19 @@ pub use self::pool::{Segment, SegmentPool};
 use crate::os::proc::ProcFs;
 use crate::os::shared_file;
 
-/// The boundary in bytes at which buffers begin. Arrow wants its columns there.
+/// The alignment of buffers in bytes, as Arrow recommends.
 pub(crate) const ALIGNMENT: u64 = 64;
 
-/// The largest number of memories that are mapped at a time, since each needs an open file. Beyond it, bytes are
-/// copied.
+/// The maximum number of mapped regions, since each needs a file descriptor. Beyond it, regions are copied.
 static MAPPED_MAX: LazyLock<usize> = LazyLock::new(|| {
     let open_files = ProcFs::system().soft_limits().open_files;
     open_files.map_or(MAPPED_LIMIT, |files| MAPPED_LIMIT.min(files as usize / 4))
 });
 
-/// The largest number of mapped memories whatever the limit of open files. Systems allow 65,530 mappings by default.
+/// The cap on mapped regions, regardless of the descriptor limit. Linux allows 65,530 mappings by default.
 const MAPPED_LIMIT: usize = 16 * 1024;
 
-/// All and only the memories that are mapped here, by their first address.
+/// All and only the regions mapped in this process, by start address.
 static MAPPED: Mutex<BTreeMap<usize, MappedMemory>> = Mutex::new(BTreeMap::new());
 
 struct MappedMemory {
@@ -48,25 +46,25 @@ fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedMemory>> {
     MAPPED.lock()
 }
 
-/// The bytes of all memories that are mapped here.
+/// The total size of the regions mapped in this process.
 pub(crate) fn mapped_bytes() -> u64 {
     mapped().values().map(|memory| memory.nbytes as u64).sum()
 }
 
-/// As [`mapped_bytes`], but a memory that is mapped several times counts once. It asks the system about each file.
+/// Like [`mapped_bytes`], but a region that is mapped several times counts once. Calls `fstat` on each file.
 pub(crate) fn distinct_mapped_bytes() -> u64 {
     let files: Vec<Weak<File>> = mapped().values().map(|memory| Arc::downgrade(&memory.file)).collect();
     let metadata = files.iter().filter_map(|file| file.upgrade()?.metadata().ok());
     metadata.map(|it| (it.ino(), it.len())).collect::<BTreeMap<_, _>>().values().sum()
 }
 
-/// The place of some bytes in shared memory.
+/// The location of a byte range in shared memory.
 pub struct SharedPlace {
-    /// The memory. All places in it have the same `Arc`.
+    /// The region's file. All locations in one region share the `Arc`.
     pub file: Arc<File>,
-    /// The number of bytes before these.
+    /// The offset in the region.
     pub offset: u64,
-    /// The size of the whole memory in bytes.
+    /// The size of the region in bytes.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) memory_nbytes: u64,
 }
@@ -78,7 +76,7 @@ impl SharedPlace {
             .or_else(|error| if shared_file::is_sealed(&self.file) { Ok(()) } else { Err(error) })
     }
 
-    /// The file for a process of this worker to read. A segment can be used again once that has let go of it.
+    /// A descriptor for a task process of this worker to read. A segment can be reused once that process closes it.
     pub fn file_for_task(&self) -> io::Result<File> {
         if shared_file::is_sealed(&self.file) {
             self.file.try_clone()
@@ -90,23 +88,23 @@ impl SharedPlace {
 
 /// The shared memory in which `bytes` lie, and their offset there.
 fn memory_of<'a>(mapped: &'a BTreeMap<usize, MappedMemory>, bytes: &Bytes) -> Option<(&'a MappedMemory, usize)> {
-    // Empty bytes keep no memory. All others do, so an address within a mapping belongs to that mapping.
+    // Non-empty `Bytes` keep their memory alive, so an address within a mapping belongs to that mapping.
     let at = Some(bytes.as_ptr() as usize).filter(|_| !bytes.is_empty())?;
     let (start, memory) = mapped.range(..=at).next_back()?;
     let offset = at - start;
     (offset + bytes.len() <= memory.nbytes).then_some((memory, offset))
 }
 
-/// The place of `bytes`, if they lie in shared memory.
+/// The location of `bytes`, if they are in shared memory.
 pub fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
     let mapped = mapped();
     let (memory, offset) = memory_of(&mapped, bytes)?;
     Some(SharedPlace { file: Arc::clone(&memory.file), offset: offset as u64, memory_nbytes: memory.nbytes as u64 })
 }
 
-/// The same bytes for another user, of whom [`is_lent`] knows if they lie in shared memory.
+/// Clones `bytes` for another user. For shared memory, [`is_lent`] then detects the clone.
 pub(crate) fn lend(bytes: &Bytes) -> Bytes {
-    // Bytes in shared memory never say that they are unique.
+    // `Bytes::is_unique` is always false for shared memory.
     if bytes.is_unique() {
         return bytes.clone();
     }
@@ -125,8 +123,7 @@ pub(crate) fn is_lent(bytes: &Bytes) -> Option<bool> {
     memory_of(&mapped, bytes).map(|(memory, _)| memory.mapping.strong_count() > 1)
 }
 
-/// The bytes of a sealed memory of at most `nbytes_max` bytes. They are read in place, or copied if too many memories
-/// are mapped already or the system refuses another one.
+/// Maps a sealed region of at most `nbytes_max` bytes. Copies it instead if too many are mapped or `mmap` fails.
 pub fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
     let nbytes = file.metadata()?.len();
     if nbytes > nbytes_max {
@@ -157,7 +154,7 @@ fn copy(file: &File, nbytes: u64) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// A buffer of zeros, or an error where `vec!` would end the process, as under `ulimit -v`.
+/// A zeroed buffer, or an error where `vec!` would abort, as under `ulimit -v`.
 pub(crate) fn try_zeroed(nbytes: u64) -> io::Result<Vec<u8>> {
     let nbytes = usize::try_from(nbytes).map_err(|_| io::ErrorKind::OutOfMemory)?;
     let mut bytes = Vec::new();
@@ -196,33 +193,33 @@ impl Drop for Mapping {
     }
 }
 
-/// Memory that is being written. Only this process has it until it is sealed.
+/// A region that is being written. It is private to this process until it is sealed.
 pub struct SharedWriter {
     file: File,
     nbytes: u64,
-    /// The bytes behind those in the file, once [`io::Write`] has reached the limit on the size of files.
+    /// The bytes that follow those in the file, once [`io::Write`] has reached the file size limit.
     overflow: Vec<u8>,
 }
 
 impl SharedWriter {
-    /// Creates an empty memory.
+    /// Creates an empty region.
     pub fn create() -> io::Result<SharedWriter> {
         SharedWriter::for_at_least(0)
     }
 
-    /// Creates an empty memory to which the caller appends at least `nbytes` bytes. A large one is faster this way.
+    /// Creates an empty region for at least `nbytes` bytes. The size hint makes large regions faster.
     pub fn for_at_least(nbytes: usize) -> io::Result<SharedWriter> {
         Ok(SharedWriter { file: shared_file::create(nbytes)?, nbytes: 0, overflow: Vec::new() })
     }
 
-    /// Appends `bytes`. After an error the memory is as it was.
+    /// Appends `bytes`. An error leaves the region unchanged.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, self.nbytes)?;
         self.nbytes += bytes.len() as u64;
         Ok(())
     }
 
-    /// Appends `bytes` at the next boundary for buffers. Returns their offset.
+    /// Appends `bytes` at the next aligned offset, and returns that offset.
     pub fn append_buffer(&mut self, bytes: &[u8]) -> io::Result<u64> {
         self.nbytes = self.nbytes.next_multiple_of(ALIGNMENT);
         let offset = self.nbytes;
@@ -235,7 +232,7 @@ impl SharedWriter {
         self.file
     }
 
-    /// Ends the writing. From now on nobody can change the memory, this process included.
+    /// Seals the region, after which no process can modify it, including this one.
     pub fn seal(self) -> io::Result<File> {
         if !self.overflow.is_empty() {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -258,7 +255,7 @@ impl SharedWriter {
         }
     }
 
-    /// The bytes written so far, in memory of this process alone.
+    /// Copies the bytes written so far into private memory.
     pub(crate) fn take_back(self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.nbytes as usize];
         self.file.read_exact_at(&mut bytes, 0)?;

@@ -1,4 +1,4 @@
-//! Shared memory that a worker uses again, since fresh pages cost more than most arithmetic on them.
+//! A pool of reusable shared memory segments, since faulting in fresh pages costs more than most arithmetic on them.
 //!
 //! ```text
 //! spare --take--> written by the node or a task's process --> read in place --dropped--> spare
@@ -27,12 +27,12 @@ use crate::os::shared_file;
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The largest number of spare segments. Each is an open file.
 const SPARES_MAX: usize = 64;
-/// The divisor of a size that gives the bytes by which its segment may be larger.
+/// A segment may exceed the requested size by that size divided by this.
 const SLACK_PART: u64 = 32;
-/// The divisor of a size that gives the bytes by which a spare segment is extended at most. They get small pages.
+/// A spare segment grows by at most the requested size divided by this. The growth uses small pages.
 const GROWTH_PART: u64 = 4;
-/// The longest wait for a segment to return, and the bytes that are worth a microsecond of it. Fresh pages take several
-/// times as long.
+/// The maximum wait for a segment to be returned, and the bytes that justify each microsecond of waiting. Allocating
+/// fresh pages takes several times as long.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 const WAIT_BYTES_PER_US: u64 = 16_000;
 
@@ -50,7 +50,7 @@ static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
 /// The number of segments in this process that are not spare. Each is an open file.
 static IN_USE: AtomicUsize = AtomicUsize::new(0);
 
-/// The segments of one worker. With the spare ones they never have more bytes than were in use at one time.
+/// The segments of one worker. Their total size, including spares, never exceeds the peak size in use.
 #[derive(Debug)]
 pub struct SegmentPool {
     state: Mutex<PoolState>,
@@ -66,7 +66,7 @@ struct PoolState {
     used_bytes: u64,
     /// The largest `used_bytes` since a spare segment last expired.
     peak_bytes: u64,
-    /// The bytes that spare segments may have at present.
+    /// The current budget for spare segments, in bytes.
     room: u64,
     /// True if the last request got a spare segment.
     has_reused: bool,
@@ -79,7 +79,7 @@ struct Spare {
     since: Instant,
 }
 
-/// A file in memory, which returns to its pool when it is dropped. It begins with the bytes of its last use.
+/// A shared memory file that returns to its pool when dropped. It is not zeroed between uses.
 #[derive(Debug)]
 pub struct Segment {
     file: Arc<File>,
@@ -122,8 +122,8 @@ impl SegmentPool {
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
     }
 
-    /// A task begins just before the inputs of the last one are released. So while segments circulate, this waits a
-    /// moment for one before the pool grows.
+    /// A task starts just before the previous task's inputs are released, so while segments are being reused, this waits
+    /// briefly for one instead of growing the pool.
     fn take_spare(&self, nbytes: u64) -> Option<Spare> {
         let mut state = self.state();
         if state.has_reused && state.room >= nbytes {
