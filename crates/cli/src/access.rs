@@ -1,4 +1,4 @@
-//! `node ticket`, `node ticket revoke` and `node secret rotate`, which decide who may join a cluster.
+//! Access control commands: `node ticket`, `node ticket revoke` and `node secret rotate`.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -34,8 +34,8 @@ pub(super) struct TicketOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "12h")]
     expires: Duration,
 
-    /// The address at which the holder reaches the cluster, such as a DNS name or the outside of a NAT. May be given up
-    /// to 8 times. The cluster is then not asked, and need not run.
+    /// The address at which the holder reaches the cluster, such as a DNS name or the public side of a NAT. May be
+    /// given up to 8 times. With this option the cluster is not contacted, and need not be running.
     #[arg(long, value_name = "ADDRESS")]
     address: Vec<String>,
 
@@ -51,7 +51,7 @@ enum TicketCommand {
 
 #[derive(Debug, Args)]
 struct RevokeOptions {
-    /// The ticket, or the id that `node ticket` has printed beside it.
+    /// The ticket, or the id that `node ticket` printed with it.
     #[arg(value_name = "TICKET|ID")]
     ticket: String,
 
@@ -62,8 +62,8 @@ struct RevokeOptions {
 /// The subcommands of `node secret`.
 #[derive(Debug, Subcommand)]
 pub(super) enum SecretCommand {
-    /// Replace the secret of a running cluster. Connected nodes and clients stay; the old secret and all other tickets
-    /// are refused.
+    /// Replace the secret of a running cluster. Connected nodes and clients stay connected; the old secret and all
+    /// other tickets are rejected.
     Rotate(RotateOptions),
 }
 
@@ -73,7 +73,7 @@ pub(super) struct RotateOptions {
     #[arg(long, value_name = "FILE")]
     new_secret_file: Option<PathBuf>,
 
-    /// Rotate even if nodes cannot be reached. They are shut out until they get the new secret.
+    /// Rotate even if some nodes are unreachable. They are locked out until they get the new secret.
     #[arg(long)]
     force: bool,
 
@@ -154,13 +154,13 @@ pub(super) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> 
     })
 }
 
-/// Joins the cluster that the options name, or else that of this machine, for work that needs the secret.
+/// Joins the cluster that the options specify, or else this machine's cluster, and runs work that needs the secret.
 fn with_cluster<T>(
     connection: &ConnectionOptions,
     what: &'static str,
     work: impl AsyncFnOnce(&AccessControl) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    // Each member is asked over a connection of its own.
+    // Each member is queried over a separate connection.
     raise_open_files();
     block_on(async {
         let (addrs, connect) = match resolve_connection(connection, scheduler_file::WAIT_TIMEOUT).await {
@@ -178,7 +178,7 @@ fn with_cluster<T>(
     })
 }
 
-/// Fails for `--insecure`, and for a ticket in the place of the secret.
+/// Fails with `--insecure`, or if there is only a ticket instead of the secret.
 fn require_secret<'a>(secret: Option<&'a ClusterSecret>, what: &'static str) -> Result<&'a ClusterSecret, CliError> {
     let secret = secret.ok_or(AccessError::Mesh(MeshError::Insecure { what }))?;
     if secret.ticket().is_some() { Err(CliError::NeedsSecret(what)) } else { Ok(secret) }

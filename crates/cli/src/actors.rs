@@ -43,7 +43,7 @@ pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
     })
 }
 
-/// The list as it is printed, with a line break at its end.
+/// Formats the list, with a trailing newline.
 fn show(actors: &[ActorStatus], output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => actors.iter().map(|actor| Ok(json(actor)? + "\n")).collect(),

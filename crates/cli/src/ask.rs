@@ -64,8 +64,8 @@ pub(super) async fn connect_as(options: &ConnectionOptions, name: Option<String>
     Ok(Cluster::connect_any(&parse_addrs(&addrs)?, ConnectOptions { name, ..options }).await?)
 }
 
-/// The addresses of the cluster, at least one, and the options to connect with, from the command line and the
-/// configuration file. If a scheduler file names the cluster, waits for it as long as `file_timeout` allows.
+/// Resolves the cluster's addresses (at least one) and connection options from the command line and the configuration
+/// file. If a scheduler file is specified, waits up to `file_timeout` for it.
 pub(super) async fn resolve_connection(
     options: &ConnectionOptions,
     file_timeout: Duration,

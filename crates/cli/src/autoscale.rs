@@ -1,4 +1,5 @@
-//! `node autoscale`, which starts and stops workers by the user's commands. The core's `Autoscaler` decides.
+//! `node autoscale`: adaptive scaling that starts and stops workers by running the user's shell commands. The decisions
+//! come from `Autoscaler` in `starling-core`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,32 +23,32 @@ use super::parse::parse_duration;
 use super::signals::Interrupts;
 use super::{CliError, block_on, eprint_line};
 
-/// The environment variable that tells a command the name of its group.
+/// The environment variable that passes the group's name to a command.
 const GROUP_ENV: &str = "STARLING_GROUP";
-/// The time that `--up` has to end by itself when its group is stopped, and again after SIGTERM.
+/// The grace period for `--up` to exit when its group is stopped. It applies again after SIGTERM.
 const UP_GRACE: Duration = Duration::from_secs(10);
 const DOWN_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause before each try of `--down`, in seconds.
+/// The delay before each attempt of `--down`, in seconds.
 const DOWN_PAUSES: [u64; 3] = [0, 2, 20];
 
 /// The options of `node autoscale`.
 #[derive(Debug, Args)]
 pub(super) struct AutoscaleOptions {
-    /// The shell command that starts one group of workers, which must get --name "$STARLING_GROUP". It may return at
-    /// once, or run as long as they do.
+    /// The shell command that starts one group of workers, which must get --name "$STARLING_GROUP". It may return
+    /// immediately, or run as long as the workers do.
     #[arg(long, value_name = "COMMAND")]
     up: String,
 
-    /// The shell command that frees what --up has taken for "$STARLING_GROUP". It runs after the group's workers have
-    /// left, or if none has joined.
+    /// The shell command that frees the resources that --up allocated for "$STARLING_GROUP". It runs after the group's
+    /// workers have left, or if none has joined.
     #[arg(long, value_name = "COMMAND")]
     down: Option<String>,
 
-    /// The smallest number of groups.
+    /// The minimum number of groups.
     #[arg(long, value_name = "N", default_value_t = 0)]
     minimum: usize,
 
-    /// The largest number of groups.
+    /// The maximum number of groups.
     #[arg(long, value_name = "N", default_value_t = 10)]
     maximum: usize,
 
@@ -85,7 +86,7 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     is_plain.then(|| text.to_owned()).ok_or_else(|| "use letters, digits and hyphens, such as gpu-pool".to_owned())
 }
 
-/// Scales the cluster until a signal comes. Workers that have joined stay, and the next run adopts them.
+/// Scales the cluster until a signal arrives. Workers that have joined keep running, and the next run adopts them.
 pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     if options.minimum > options.maximum {
         return Err(CliError::MinimumAboveMaximum);
@@ -109,7 +110,7 @@ pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     })
 }
 
-/// Carries out the plans of an autoscaler.
+/// Executes the autoscaler's plans.
 struct Launcher<'a> {
     options: &'a AutoscaleOptions,
     autoscaler: Autoscaler,
@@ -120,7 +121,8 @@ struct Launcher<'a> {
     secret: InheritedSecret,
 }
 
-/// The secret in the environment of the commands. It has the mesh if that uses the same one, to follow its rotations.
+/// The secret passed to the commands in their environment. Holds the mesh if that uses the same secret, to track
+/// rotations.
 #[derive(Clone)]
 struct InheritedSecret(Option<Mesh>);
 
@@ -142,7 +144,7 @@ impl Launcher<'_> {
         policy.target_duration = options.target_duration;
         policy.cooldown = options.cooldown;
         policy.start_timeout = Some(options.start_timeout);
-        // Machines of an earlier run may still have their names.
+        // Start numbering at random, since machines of an earlier run may still use their names.
         let autoscaler = Autoscaler::new(&options.prefix, rand::random_range(100_000..900_000), policy);
         Launcher { options, autoscaler, origin: Instant::now(), ups: BTreeMap::new(), stopping: JoinSet::new(), secret }
     }
@@ -163,8 +165,8 @@ impl Launcher<'_> {
         }
     }
 
-    /// Stops the groups that the next run could not adopt: those without a worker, and the retiring ones once they have
-    /// left. Without a cluster, it stops all that had no tasks, outputs or state.
+    /// Stops the groups that the next run could not adopt: groups without a worker, and retiring groups once they have
+    /// left. If the cluster is unreachable, stops every group that had no tasks, outputs or state.
     async fn finish(&mut self, cluster: &Cluster) {
         loop {
             let Ok(demand) = cluster.demand(self.options.target_duration).await else {
@@ -221,7 +223,7 @@ impl Launcher<'_> {
         let (up, down, secret) = (self.ups.remove(&group), self.options.down.clone(), self.secret.clone());
         self.stopping.spawn(async move {
             if let Some(up) = up {
-                // How it ends no longer matters.
+                // Its exit status no longer matters.
                 let _ = wait_or_end(up, UP_GRACE).await;
             }
             if let Some(down) = down {
@@ -242,7 +244,7 @@ async fn run_down(command: &str, group: &str, secret: &InheritedSecret) {
     eprint_line(format_args!("warning: giving up on {group}: check that nothing of it is left"));
 }
 
-/// Starts a command in a process group of its own, which Ctrl-C does not reach.
+/// Starts a command in its own process group, so that Ctrl-C does not reach it.
 fn spawn(command: &str, group: &str, secret: &InheritedSecret) -> io::Result<Child> {
     let secret = secret.text().map(|text| (SECRET_ENV, text));
     Command::new("sh")
@@ -254,13 +256,13 @@ fn spawn(command: &str, group: &str, secret: &InheritedSecret) -> io::Result<Chi
         .spawn()
 }
 
-/// Waits for a command, and ends it after `limit`.
+/// Waits for a command to exit, and terminates it after `limit`.
 async fn wait_or_end(mut command: Child, limit: Duration) -> io::Result<ExitStatus> {
     for (limit, signal) in [(limit, Signal::TERM), (UP_GRACE, Signal::KILL)] {
         if let Ok(status) = timeout(limit, command.wait()).await {
             return status;
         }
-        // An error means that it has just ended.
+        // An error means that the process has just exited.
         let _ = command.id().and_then(|id| Pid::from_raw(id as i32)).map(|pid| kill_process_group(pid, signal));
     }
     command.wait().await

@@ -21,7 +21,7 @@ pub(super) struct ConfigFile {
     pub(super) no_listen: bool,
     pub(super) peers_max: Option<NonZeroUsize>,
     pub(super) secret_file: Option<PathBuf>,
-    /// The secret itself. Only the owner of the file may then be able to read it.
+    /// The secret itself. If it is set, the file must be readable only by its owner.
     pub(super) secret: Option<String>,
     pub(super) insecure: bool,
     pub(super) threads: Option<u32>,
@@ -53,7 +53,7 @@ pub(super) struct ConfigFile {
 pub(super) enum ConfigError {
     #[error("the configuration file {path} cannot be read: {source}")]
     Read { path: PathBuf, source: std::io::Error },
-    /// The parser's own text is left out: it shows the wrong line, which may hold the secret.
+    /// The parser's full message is omitted: it quotes the offending line, which may contain the secret.
     #[error("the configuration file {path} is wrong in line {line}: {message}")]
     Parse { path: PathBuf, line: usize, message: String },
     #[error(
@@ -65,13 +65,13 @@ pub(super) enum ConfigError {
 }
 
 impl ConfigFile {
-    /// Reads the file that was named, or else the user's own. Without any the configuration is empty.
+    /// Reads the specified file, or else the user's default file. If there is neither, the configuration is empty.
     pub(super) fn load(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
         ConfigFile::load_or(named, default_path(), None)
     }
 
-    /// Reads the file for a command that needs a cluster and was told none: as [`load`](ConfigFile::load) does, or else
-    /// that of the machine, which names the cluster of this machine's users.
+    /// Like [`load`](ConfigFile::load), but falls back to the system-wide file, which specifies the default cluster for
+    /// this machine's users. For commands that need a cluster and were not given one.
     pub(super) fn load_or_machines(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
         ConfigFile::load_or(named, default_path(), Some(Path::new(MACHINE_FOLDER)))
     }
@@ -88,8 +88,8 @@ impl ConfigFile {
         }
     }
 
-    /// Reads the configuration in a machine's folder, if there is one. Unless it says otherwise, the secret beside it
-    /// is that of its cluster, also for users who have one of their own.
+    /// Reads the system-wide configuration in this directory, if there is one. Unless it specifies another secret, the
+    /// secret file next to it is used, even for users who have their own.
     fn of_machine(folder: &Path) -> Result<ConfigFile, ConfigError> {
         let (path, secret) = (folder.join("node.toml"), folder.join("secret"));
         if !path.exists() {
@@ -147,7 +147,7 @@ fn parsed<T>(
     text.map(parse).transpose().map_err(|problem| ConfigError::Value { option, problem })
 }
 
-/// The folder of a machine's configuration and secret.
+/// The directory of the system-wide configuration and secret.
 const MACHINE_FOLDER: &str = "/etc/starling";
 
 /// The path of `starling/node.toml` in the user's configuration directory.

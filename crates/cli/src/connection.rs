@@ -1,4 +1,4 @@
-//! The options that a command needs to reach a cluster, and the cluster's secret.
+//! Connection options, and the lookup of the cluster's addresses and secret.
 
 use std::path::{Path, PathBuf};
 
@@ -17,12 +17,13 @@ use super::{CliError, eprint_line, local_secret};
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConnectionOptions {
     /// The address of any node of the cluster: 10.12.0.10:8786, a host name, or /ip4/10.12.0.10/tcp/8786. May be given
-    /// several times; the first node that answers is used. A ticket from `node ticket` stands for addresses and secret.
+    /// several times; the first node that answers is used. A ticket from `node ticket` supplies both addresses and
+    /// secret.
     #[arg(long, value_name = "ADDRESS")]
     pub(super) join: Vec<String>,
 
-    /// A file on a shared disk, instead of --join: a node with --role scheduler writes its addresses there, and
-    /// everybody else joins by it, and waits up to a minute for it.
+    /// A file on a shared disk, instead of --join: a node with --role scheduler writes its addresses there, and other
+    /// nodes and commands read them, waiting up to a minute for the file.
     #[arg(long, value_name = "FILE")]
     pub(super) scheduler_file: Option<PathBuf>,
 
@@ -39,7 +40,7 @@ pub(super) struct ConnectionOptions {
     pub(super) config: Option<PathBuf>,
 }
 
-/// The way in which a node or a command finds its cluster.
+/// How a node or command locates its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry<'a> {
     /// The addresses of nodes, at least one.
@@ -48,9 +49,9 @@ pub(super) enum Entry<'a> {
     SchedulerFile(&'a Path),
 }
 
-/// Finds the cluster's secret, or creates one for the first node of a cluster. `None` is for a node that runs without a
-/// secret. The places are searched in this order: a ticket in `--join`, `--secret-file`, [that of a Python program's
-/// cluster](local_secret), `STARLING_SECRET`, the configuration file, the default places.
+/// Finds the cluster's secret, or creates one for the first node of a cluster. Returns `None` in insecure mode. The
+/// lookup order is: a ticket in `--join`, `--secret-file`, [the secret of a cluster hosted by a Python
+/// program](local_secret), `STARLING_SECRET`, the configuration file, the default files.
 pub(super) fn secret(
     options: &ConnectionOptions,
     file: &ConfigFile,
@@ -85,8 +86,8 @@ pub(super) fn secret(
     Ok(Some(secret))
 }
 
-/// Finds the secret of a new cluster, or makes one in the user's default place. Returns the path of a secret that was
-/// made. The machine's secret does not count: everybody who may read it could run code as this user.
+/// Finds the secret for a new cluster, or creates one in the user's default file and also returns its path. The
+/// system-wide secret is ignored, since anyone who can read it could then run code as this user.
 pub(super) fn find_or_make_secret(
     named: Option<&Path>,
     file: &ConfigFile,
@@ -123,14 +124,14 @@ fn locate_secret(named: Option<&Path>, file: &ConfigFile) -> Result<(ClusterSecr
     ClusterSecret::find(named.or(from_file), file.secret.as_deref())
 }
 
-/// True if the command line or the environment has a secret, which go before the configuration file.
+/// True if the command line or the environment gives a secret. Both take precedence over the configuration file.
 fn is_secret_given(named: Option<&Path>) -> bool {
     named.is_some() || in_environment().is_some()
 }
 
 impl ConnectionOptions {
-    /// The addresses or the ticket by which a node joins others: those given by `--join`, or else those of the configuration
-    /// file. The latter do not count beside `--scheduler-file`, which begins another cluster.
+    /// The addresses or ticket to join: from `--join`, or else from the configuration file. The file's are ignored if
+    /// `--scheduler-file` is given, since that starts a different cluster.
     pub(super) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
         if self.names_cluster() { &self.join } else { &file.join }
     }
@@ -140,14 +141,14 @@ impl ConnectionOptions {
         !self.join.is_empty() || self.scheduler_file.is_some()
     }
 
-    /// The configuration file of a command that uses a cluster: the machine's own counts if nothing else names one.
+    /// The configuration file of a client command. The system-wide file is used if nothing else specifies a cluster.
     pub(super) fn config_file(&self) -> Result<ConfigFile, ConfigError> {
         let load = if self.names_cluster() { ConfigFile::load } else { ConfigFile::load_or_machines };
         load(self.config.as_deref())
     }
 
-    /// The entry to the cluster for everybody but a scheduler. `None` if no option names one.
-    /// A ticket in the place of the secret names one, too.
+    /// How to locate the cluster, for every role but a scheduler. `None` if no option specifies one. A ticket used as
+    /// the secret also specifies a cluster.
     pub(super) fn entry<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<Entry<'a>>, CliError> {
         let scheduler_file = if self.names_cluster() { &self.scheduler_file } else { &file.scheduler_file };
         Ok(match (self.join_or(file), scheduler_file) {
@@ -158,7 +159,7 @@ impl ConnectionOptions {
         })
     }
 
-    /// The ticket in `--join`, or else that in the configuration's `join` unless a secret goes before it.
+    /// The ticket in `--join`, or else the ticket in the configuration's `join` unless a secret takes precedence.
     pub(super) fn ticket_in_join(&self, file: &ConfigFile) -> Result<Option<Ticket>, CliError> {
         match ticket_among(&self.join)? {
             Some(_) if self.insecure => Err(CliError::TwoCredentials("--insecure")),
@@ -169,7 +170,7 @@ impl ConnectionOptions {
         }
     }
 
-    /// The ticket that this user has in the place of a secret. Errors are left to the search for the secret.
+    /// The ticket that this user has instead of a secret. Errors are reported later, by the secret lookup.
     fn ticket_for_secret(&self, file: &ConfigFile) -> Option<Ticket> {
         let named = self.secret_file.as_deref();
         // A pipe can be read only once.

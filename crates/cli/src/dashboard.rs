@@ -1,4 +1,4 @@
-//! The dashboard of a node, and `node dashboard`, which prints the link to it.
+//! Starts a node's dashboard, and implements `node dashboard`, which prints its URL.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -40,7 +40,7 @@ pub(super) struct LinkOptions {
     connection: ConnectionOptions,
 }
 
-/// The parts of an address that were given.
+/// A dashboard address, in which the IP and the port are both optional.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DashboardPlace {
     ip: Option<IpAddr>,
@@ -61,7 +61,7 @@ fn parse_place(text: &str) -> Result<DashboardPlace, String> {
     Ok(DashboardPlace { ip: Some(addr.ip()), port: addr.port() })
 }
 
-/// The dashboard that a node will have.
+/// The resolved dashboard configuration of a node.
 pub(super) struct DashboardPlan {
     /// `None` for no dashboard.
     listen: Option<SocketAddr>,
@@ -76,7 +76,7 @@ impl DashboardOptions {
         Ok(DashboardOptions { dashboard_address, no_dashboard: address.is_none() })
     }
 
-    /// The dashboard of a node with this configuration. A node that opens no port has one only if it was asked for.
+    /// Resolves the dashboard configuration. A node that opens no port gets a dashboard only on explicit request.
     pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
         let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
         let in_file = file.dashboard_address.as_deref().map(parse_place).transpose().map_err(wrong)?;
@@ -91,8 +91,8 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
-    /// Starts a dashboard that asks everybody for the token, without printing its address. If all ports near the wanted
-    /// one are in use, any other will do.
+    /// Starts a dashboard that always requires the token, without printing its address. If all ports near the requested
+    /// one are in use, any free port is used.
     pub(super) async fn start_private(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen?;
         let start_at = |listen| Dashboard::start_private(node.handle(), self.config(listen));
@@ -127,7 +127,7 @@ impl DashboardPlan {
     }
 }
 
-/// Prints the link to the leader's dashboard, with the token that lets others look.
+/// Prints the URL of the leader's dashboard, including the access token.
 pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
     block_on(async {
         let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
@@ -144,7 +144,7 @@ pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
     })
 }
 
-/// Asks a node for the token that ends with this command's ticket.
+/// Requests a dashboard token that expires with this command's ticket.
 async fn token_of_ticket(addrs: &[String], connect: ConnectOptions) -> Result<Option<String>, CliError> {
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
     let found = DashboardAddress::find(cluster.mesh()).await;
@@ -166,7 +166,7 @@ fn ip_of(addr: &Multiaddr) -> Option<IpAddr> {
     })
 }
 
-/// An address as it stands in links.
+/// Formats an IP address as the host of a URL.
 fn host_text(ip: IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }

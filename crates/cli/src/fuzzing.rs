@@ -1,4 +1,4 @@
-//! Configuration files and scheduler files, with any content.
+//! Fuzz targets for the parsers of configuration files and scheduler files.
 
 use std::path::Path;
 

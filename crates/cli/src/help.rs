@@ -1,4 +1,4 @@
-//! The description of the command for clap, under the name by which the user calls it.
+//! Builds the clap command, substituting the name under which the program was invoked.
 //!
 //! The doc comments that clap prints call the command `node`: in backticks, or at the start of an indented example.
 

@@ -1,6 +1,6 @@
-//! `node jobs` and `node cancel` for all jobs, and `node result` and `node forget` for jobs that go on without their clients.
+//! Job commands: `node jobs` and `node cancel` for any job, and `node result` and `node forget` for detached jobs.
 //!
-//! The trait [`JobsClient`] holds the requests that need a cluster, so that tests of the output need none.
+//! Cluster access goes through the [`JobsClient`] trait, so that the output can be tested without a cluster.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -81,13 +81,13 @@ pub(super) struct ForgetOptions {
     pub(super) connection: ConnectionOptions,
 }
 
-/// The results of a detached job, as far as they are there.
+/// The results of a detached job, or its progress.
 pub(super) enum Results {
     /// There is no detached job with this id.
     NoJob,
     /// Some results are missing.
     Unfinished {
-        /// The number of results that are there.
+        /// The number of finished results.
         done: usize,
         /// The number of results that the job will have.
         of: usize,
@@ -219,7 +219,7 @@ async fn wait_for_all(futures: &[Future<Value>]) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// The list of jobs as it is printed, with a line break at its end.
+/// Formats the list of jobs, with a trailing newline.
 async fn show_jobs(cluster: &impl JobsClient, output: ListFormat) -> Result<String, CliError> {
     let jobs = cluster.jobs().await?;
     match output {
@@ -267,7 +267,7 @@ fn state(job: &JobSummary) -> String {
     state.to_owned()
 }
 
-/// The results of a detached job as they are printed, with a line break at the end.
+/// Formats the results of a detached job, with a trailing newline.
 async fn show_results(
     cluster: &impl JobsClient,
     job: JobId,

@@ -73,7 +73,7 @@ mod units;
 use config::ConfigError;
 use ticket_text::hide_tickets;
 
-/// The exit code for wrong options or arguments. Nothing was started.
+/// The exit code for usage errors. Nothing was started.
 const USAGE: u8 = 2;
 /// The exit code for every other failure.
 const FAILURE: u8 = 1;
@@ -102,10 +102,10 @@ struct Cli {
 enum NodeCommand {
     /// Show a task's state and the reason for it: what it waits for, where it runs, or how it failed.
     Explain(ask::ExplainOptions),
-    /// Remove workers from a running cluster, once their tasks have ended and other workers hold all of their outputs.
+    /// Retire workers gracefully, once their tasks have finished and other workers hold all of their outputs.
     #[command(visible_alias = "drain")]
     Retire(ask::RetireOptions),
-    /// Start and stop workers by your commands, as the load of a running cluster changes.
+    /// Start and stop workers with your own commands, as the load of a running cluster changes.
     Autoscale(Box<autoscale::AutoscaleOptions>),
     /// Run one of this program's tasks on a running cluster, and print its result as JSON.
     Submit(submit::SubmitOptions),
@@ -117,12 +117,11 @@ enum NodeCommand {
     Result(jobs::ResultOptions),
     /// Cancel the unfinished tasks of any client's job. An unfinished detached job is deleted with its results.
     Cancel(jobs::CancelOptions),
-    /// Delete a detached job and its results. Tasks of it that still run are cancelled.
+    /// Delete a detached job and its results. Its running tasks are cancelled.
     Forget(jobs::ForgetOptions),
-    /// Show the leader, the voters and the nodes of a running cluster, and which losses it does not survive. Fails if
-    /// no node leads.
+    /// Show the leader, voters and nodes of a running cluster, and its fault tolerance. Fails if there is no leader.
     Status(status::StatusOptions),
-    /// Print a ticket, with which somebody can join this cluster in one role for a limited time, or revoke one.
+    /// Issue or revoke a ticket, which lets its holder join this cluster in one role for a limited time.
     Ticket(access::TicketOptions),
     /// Manage the secret of a running cluster.
     #[command(subcommand)]
@@ -131,10 +130,10 @@ enum NodeCommand {
     Config(Box<settings::SettingsOptions>),
     /// Diagnose what keeps this machine and a cluster from working together. Fails if something is wrong.
     Doctor(doctor::DoctorOptions),
-    /// Print the link to the dashboard of a running cluster, which shows it at work in a browser.
+    /// Print the URL of a running cluster's dashboard.
     #[cfg(feature = "dashboard")]
     Dashboard(dashboard::LinkOptions),
-    /// Show a running cluster at work in this terminal.
+    /// Monitor a running cluster in this terminal.
     #[cfg(feature = "dashboard")]
     Top(top::TopOptions),
     /// Show in which functions the running tasks of a cluster spend their time.
@@ -154,7 +153,7 @@ enum NodeCommand {
     /// Run SQL queries over files, on a running cluster or on workers inside this process.
     #[cfg(feature = "frame")]
     Sql(Box<sql::SqlOptions>),
-    /// Start a cluster on other machines by ssh, and end it with Ctrl-C.
+    /// Start a cluster on other machines over ssh, and stop it with Ctrl-C.
     Ssh(ssh::SshOptions),
     /// Print the completions of this command for a shell.
     #[cfg(feature = "manual")]
@@ -164,17 +163,17 @@ enum NodeCommand {
     Man(manual::ManOptions),
 }
 
-/// The log filter of a node unless `STARLING_LOG` sets another. openraft is off: several times a second it reports a
-/// voter that does not answer, which the quorum reports once. delta_kernel logs the errors that it also returns.
+/// A node's default log filter, which `STARLING_LOG` overrides. openraft is off because it reports an unreachable voter
+/// several times a second, and the quorum already reports it once. delta_kernel logs errors that it also returns.
 const LOG_OF_NODE: &str = "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
 
 impl NodeCommand {
     fn log(&self) -> &'static str {
         match self {
-            // Messages of the nodes inside this process would stand between the rows.
+            // Log lines of the embedded nodes would be interleaved with the rows.
             #[cfg(feature = "frame")]
             NodeCommand::Sql(_) => "error,delta_kernel=off,openraft=off,starling_collections=warn",
-            // They would stand in the picture.
+            // Log lines would corrupt the display.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
             _ => LOG_OF_NODE,
@@ -388,7 +387,7 @@ impl From<FilesError> for CliError {
     }
 }
 
-/// Reads arguments as [`run`] does, and runs nothing.
+/// Parses arguments as [`run`] does, without running anything.
 ///
 /// # Errors
 /// The text that `run` would print.
@@ -396,7 +395,7 @@ pub fn check(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
     Cli::try_parse_from(args).map(drop).map_err(|error| error.to_string())
 }
 
-/// Reads arguments, and returns them also by the names of the options.
+/// Parses arguments, and also returns clap's raw matches.
 fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Cli, ArgMatches), clap::Error> {
     let mut command = help::command_named(command_name());
     let matches = command.try_get_matches_from_mut(args)?;
@@ -407,7 +406,7 @@ fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
 /// Runs the command with these arguments, of which the first is the program's name. Help texts and messages call the
 /// command by its file name. The exit code is 2 for wrong arguments and 1 for any other failure.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    // Only here may there be no other thread yet.
+    // This is the only point at which the process may still be single-threaded.
     take_from_environment();
     starling_runtime::os::limit_malloc_arenas();
     starling_runtime::os::signals::survive_file_size_limit();
@@ -507,7 +506,7 @@ fn start_runtime(threads: usize) -> Result<tokio::runtime::Runtime, CliError> {
     runtime.worker_threads(threads).enable_all().build().map_err(CliError::Runtime)
 }
 
-/// Runs a command to its end on a runtime of its own.
+/// Runs a command to completion on a new runtime.
 fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = start_runtime(io_threads())?;
     // Boxed, so that tokio's code is compiled once for each type of result, and not for each command.

@@ -1,5 +1,5 @@
-//! Standard input as the sign that somebody still wants a node. The nodes of `node ssh` end with their connection this
-//! way, and so does a node whose connection was cut without a word.
+//! `--attached`: standard input as a keep-alive channel. A node exits when the input closes or falls silent, so the
+//! nodes of `node ssh` stop with their connection, even if it drops without notice.
 
 use std::io::{ErrorKind, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -9,22 +9,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// The longest silence on the input.
+/// The keep-alive timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The longest time that a node may take to leave after that.
+/// The time allowed for a graceful shutdown after the input closes or times out.
 const LEAVING_MAX: Duration = Duration::from_secs(30);
 
-/// The input of a running node.
+/// A watchdog on a node's standard input.
 pub(super) struct Lifeline {
-    /// Has a message after each input. `None` if the node runs without it.
+    /// Receives a message for each read. `None` if the watchdog is disabled.
     signs: Option<mpsc::Receiver<()>>,
     /// Dropped when the node has left.
     node: Arc<()>,
 }
 
 impl Lifeline {
-    /// Watches standard input if it `is_used`. The process then ends in any case when the input has: a node can be stuck
-    /// in writing its log if nobody reads that any more.
+    /// Watches standard input if `is_used`. The process then exits after the input closes, by force if necessary: a
+    /// node can block on writing its log if no one reads it any more.
     pub(super) fn new(is_used: bool) -> Lifeline {
         if !is_used {
             return Lifeline { signs: None, node: Arc::default() };
@@ -40,7 +40,7 @@ impl Lifeline {
         lifeline
     }
 
-    /// Reads the input to its end on a thread of its own, which a blocked read keeps until the process ends.
+    /// Reads the input until EOF on a dedicated thread, which may stay blocked until the process exits.
     fn read(mut input: impl Read + Send + 'static, heard: SyncSender<()>) -> Lifeline {
         let (signs, received) = mpsc::channel(1);
         std::thread::spawn(move || {
@@ -48,7 +48,7 @@ impl Lifeline {
             loop {
                 match input.read(&mut bytes) {
                     Ok(0) => return,
-                    // A sign that nobody has taken yet is as good as this one.
+                    // If a keep-alive is already pending, this one can be dropped.
                     Ok(_) => {
                         let _ = signs.try_send(());
                         let _ = heard.try_send(());
@@ -61,7 +61,7 @@ impl Lifeline {
         Lifeline { signs: Some(received), node: Arc::default() }
     }
 
-    /// Waits until the input has ended or is silent for too long.
+    /// Waits until the input closes or times out.
     pub(super) async fn ends(&mut self) {
         match &mut self.signs {
             Some(signs) => while let Ok(Some(())) = timeout(SILENCE_MAX, signs.recv()).await {},
@@ -70,8 +70,8 @@ impl Lifeline {
     }
 }
 
-/// Waits until nothing is heard any more, and then for as long as a node may take to leave. Returns true if the node is
-/// still there.
+/// Waits until the input closes or times out, and then for the shutdown timeout. Returns true if the node is still
+/// running.
 fn is_stuck(heard: &Receiver<()>, node: &Weak<()>, silence_max: Duration, leaving_max: Duration) -> bool {
     while heard.recv_timeout(silence_max).is_ok() {}
     std::thread::sleep(leaving_max);

@@ -1,14 +1,14 @@
-//! Tables for people: aligned columns, without control characters.
+//! Plain-text tables with aligned columns and sanitized cells.
 
 use clap::ValueEnum;
 
 /// The format in which a command prints its answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum ListFormat {
-    /// A table for people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// JSON for programs.
+    /// Machine-readable JSON.
     Json,
 }
 
@@ -41,7 +41,7 @@ pub(super) fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String
     text
 }
 
-/// The text with control characters replaced. Names come from other nodes and clients, and a terminal would obey them.
+/// Replaces control characters. Names come from other nodes and clients, and could inject terminal escape sequences.
 pub(super) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }

@@ -1,8 +1,8 @@
-//! The secrets of the clusters that this user's Python programs host on this machine, by their addresses. With them,
-//! the address is enough for the same user's other programs, and for nobody else's.
+//! Secrets of the local clusters that this user's Python programs host, keyed by address. They let the same user's
+//! other programs, and no one else's, connect with only the address.
 //!
-//! Each is a file in a private folder. It counts only while its cluster holds a lock on it, or on the file beside it, so
-//! the file of a killed cluster is not taken for a later cluster at the same address.
+//! Each secret is a file in a private directory. It is valid only while its cluster holds a lock on it or on the lock
+//! file next to it, so a stale file from a killed cluster is never used for a later cluster at the same address.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use starling_runtime::mesh::{Mesh, Multiaddr, parse_addr};
 use starling_runtime::secret::ClusterSecret;
 use starling_runtime::whole_file;
 
-/// The extension of the file that is only locked.
+/// The extension of the lock file.
 const LOCK: &str = "lock";
 
 /// The files with a cluster's secret, one for each address. Empty once they are withdrawn.
@@ -25,7 +25,7 @@ pub(super) struct PublishedSecret(Mutex<Vec<PublishedFile>>);
 
 struct PublishedFile {
     path: PathBuf,
-    /// The file as it was first written, and the one beside it whose lock outlasts the replacement of the first.
+    /// The original secret file, and the lock file, whose lock survives when the secret file is replaced.
     _locked: [File; 2],
 }
 
@@ -57,7 +57,8 @@ impl PublishedSecret {
             report = mesh.access_changed(&report).await;
             let Some(secret) = mesh.secret().filter(|_| report.authority != before) else { continue };
             for PublishedFile { path, .. } in self.files().iter() {
-                // `write_private` replaces the last extension for its own draft, which would otherwise be the port.
+                // `write_private` replaces the last extension for its temporary file, and that would otherwise be the
+                // port.
                 let draft = path.with_added_extension("draft");
                 let written = whole_file::write_private(&draft, secret.to_text().as_bytes());
                 if let Err(error) = written.and_then(|()| fs::rename(&draft, path)) {
@@ -71,7 +72,7 @@ impl PublishedSecret {
         self.files().first().map(|file| file.path.clone())
     }
 
-    /// Removes the files. One that stays loses its lock with this process.
+    /// Removes the files. A leftover file loses its lock when this process exits.
     pub(super) fn withdraw(&self) {
         for PublishedFile { path, .. } in self.files().drain(..) {
             for path in [path.with_added_extension("previous"), path.with_added_extension(LOCK), path] {
@@ -95,7 +96,7 @@ pub(super) fn find(addr: &str) -> Option<ClusterSecret> {
     (is_held(&path) || is_held(&path.with_added_extension(LOCK))).then(|| ClusterSecret::read(&path).ok())?
 }
 
-/// It does not follow `TMPDIR`, which differs between a program, its tasks and a terminal.
+/// Ignores `TMPDIR`, which may differ between a program, its tasks and a terminal.
 fn folder() -> PathBuf {
     format!("/tmp/starling-clusters-{}", geteuid().as_raw()).into()
 }

@@ -1,4 +1,4 @@
-//! The log and the messages of the command on standard error, as text or as JSON.
+//! Logging and user-facing messages on standard error, as text or JSON.
 
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -16,13 +16,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::progress::{StderrAside, aside};
 use super::terminal::{EscapingWriter, escape_controls};
 
-/// The environment variable that chooses the form of the log: `text`, the default, or `json`.
+/// The environment variable that selects the log format: `text` (the default) or `json`.
 const FORMAT_ENV: &str = "STARLING_LOG_FORMAT";
 
-/// The form of the log, as the process was started.
+/// The log format, set once at startup.
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
-/// A form of the log and of the command's messages.
+/// The format of the log and of the command's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum LogFormat {
     Text,
@@ -30,16 +30,16 @@ pub(super) enum LogFormat {
 }
 
 impl LogFormat {
-    /// The form that a value of the environment variable names. Unknown ones are text.
+    /// Parses the environment variable's value. Unknown values select text.
     fn named(value: Option<&str>) -> LogFormat {
         if value.is_some_and(|value| value.eq_ignore_ascii_case("json")) { LogFormat::Json } else { LogFormat::Text }
     }
 }
 
-/// Lets the command's own messages into a log in JSON, whatever `STARLING_LOG` says. Plain text is printed in any case.
+/// Enables the command's own messages in a JSON log, regardless of `STARLING_LOG`. As text they are always printed.
 const OWN_MESSAGES: &str = "starling_cli::log=info";
 
-/// The importance of a message, which its first word tells.
+/// The level of a message, derived from its first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Importance {
     Error,
@@ -47,7 +47,7 @@ enum Importance {
     Info,
 }
 
-/// Targets of the log that stand for other crates, too.
+/// Log targets that also cover other crates.
 const PARTS: [(&str, &str); 8] = [
     ("starling_actors::client", "starling_client"),
     ("starling_actors::link", "starling_link"),
@@ -59,8 +59,8 @@ const PARTS: [(&str, &str); 8] = [
     ("starling::cli", "starling_cli"),
 ];
 
-/// Repeats the directives of a filter for the [`PARTS`] of their targets. The repetitions come first, so that a directive
-/// for a part itself overrides them.
+/// Repeats each filter directive for its target's [`TARGET_ALIASES`]. The copies come first, so that an explicit
+/// directive for an alias overrides them.
 fn with_parts(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
@@ -77,16 +77,16 @@ fn with_parts(filter: &str) -> String {
     directives.join(",")
 }
 
-/// Logs to standard error, in the `given` form or that of the environment. `STARLING_LOG` chooses the content, as
-/// `RUST_LOG` does elsewhere.
+/// Initializes logging to standard error, in the `given` format or the environment's. `STARLING_LOG` sets the filter,
+/// with the syntax of `RUST_LOG`.
 pub(super) fn init(default: &str, given: Option<LogFormat>) {
     if let Some(format) = given {
-        // A program that runs several commands keeps the first form, as it keeps the first log.
+        // A program that runs several commands keeps the first format, just as it keeps the first subscriber.
         let _ = FORMAT.set(format);
     }
     let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(with_parts(&chosen)).ok());
     let filter = chosen.unwrap_or_else(|| EnvFilter::new(with_parts(default)));
-    // A failed write would be reported on standard error, too, with a panic. The log may be full, or its terminal gone.
+    // Otherwise a failed write (full disk, closed terminal) would be reported on standard error too, and panic.
     let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| StderrAside).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
@@ -102,7 +102,8 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
     };
 }
 
-/// Writes the fields of an event without control characters. Further lines are indented, so that none passes for an event.
+/// Formats event fields without control characters. Continuation lines are indented, so that they cannot forge an
+/// event.
 struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
@@ -113,7 +114,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Keeps the warnings and errors of the log for dashboards.
+/// A layer that retains warnings and errors for the dashboard.
 struct KeepWarnings;
 
 impl<S: Subscriber> Layer<S> for KeepWarnings {
@@ -149,7 +150,7 @@ fn is_json() -> bool {
     *FORMAT.get_or_init(|| LogFormat::named(std::env::var(FORMAT_ENV).ok().as_deref())) == LogFormat::Json
 }
 
-/// Tells something to people, or to the program that reads the log.
+/// Prints a user-facing message, as text or as a JSON log event.
 pub(super) fn say(text: std::fmt::Arguments<'_>) {
     let whole = text.to_string();
     let (importance, text) = importance(&whole);
@@ -168,7 +169,7 @@ pub(super) fn say(text: std::fmt::Arguments<'_>) {
     }
 }
 
-/// The importance of a message, and the rest of it.
+/// Splits a message into its level and the remaining text.
 fn importance(text: &str) -> (Importance, &str) {
     let marks = [("error: ", Importance::Error), ("warning: ", Importance::Warning)];
     let marked = marks.into_iter().find_map(|(mark, importance)| Some((importance, text.strip_prefix(mark)?)));

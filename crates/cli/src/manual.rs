@@ -1,4 +1,4 @@
-//! `node completions` and `node man`, which describe the command to shells and to `man`.
+//! `node completions` and `node man`, which generate shell completions and man pages.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ pub(super) struct ManOptions {
 /// The name of the command.
 #[derive(Debug, Args)]
 struct NameOption {
-    /// The name by which people call the command. The default is the name by which it was called now.
+    /// The name of the command. The default is the name under which it was invoked.
     #[arg(long)]
     name: Option<String>,
 }
@@ -42,7 +42,7 @@ struct NameOption {
 impl NameOption {
     fn get(&self) -> &'static str {
         match &self.name {
-            // clap takes only a static name, and a process gets here once.
+            // clap requires a static name, and this runs once per process.
             Some(name) => name.clone().leak(),
             None => command_name(),
         }

@@ -1,10 +1,10 @@
-//! The error of a misspelled name in a configuration file, with the name that was most likely meant.
+//! "Did you mean" suggestions for misspelled keys in the configuration file.
 
 use starling_runtime::suggest::nearest;
 
 use super::config::ConfigError;
 
-/// The text of an error. An unknown name comes with the nearest known one, if there is one, or else with all of them.
+/// Formats a configuration error. An unknown key is followed by the closest known key, or else by all known keys.
 pub(super) fn explained(error: &ConfigError) -> String {
     let ConfigError::Parse { path, line, message } = error else { return error.to_string() };
     let Some((key, near)) = misspelled(message) else { return error.to_string() };
@@ -12,7 +12,7 @@ pub(super) fn explained(error: &ConfigError) -> String {
     format!("the configuration file {path} is wrong in line {line}: unknown field `{key}`: did you mean {near}?")
 }
 
-/// The unknown name in serde's message, and the nearest of the known ones, which follow it in backticks.
+/// Extracts the unknown key from serde's message, and picks the closest of the expected keys listed after it.
 fn misspelled(message: &str) -> Option<(&str, &str)> {
     let (key, known) = message.strip_prefix("unknown field `")?.split_once('`')?;
     Some((key, nearest(key, known.split('`').skip(1).step_by(2))?))

@@ -1,4 +1,4 @@
-//! Stands for `dashboard` in a program without the feature of that name.
+//! The stub that replaces `dashboard` when that feature is disabled.
 
 use std::convert::Infallible;
 
@@ -19,7 +19,7 @@ impl DashboardOptions {
     }
 
     pub(super) fn plan(&self, file: &ConfigFile, _: &NodeConfig) -> Result<DashboardPlan, CliError> {
-        // One file may serve programs with and without a dashboard.
+        // Accepted and ignored, so that one configuration file works for builds with and without the dashboard.
         let _ = (&file.dashboard_address, file.no_dashboard);
         Ok(DashboardPlan)
     }

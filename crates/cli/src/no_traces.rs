@@ -1,4 +1,4 @@
-//! Stands for `traces` in a program without the feature of that name.
+//! The stub that replaces `traces` when that feature is disabled.
 
 use clap::Args;
 
@@ -14,7 +14,7 @@ pub(super) struct TraceExport;
 
 impl TraceOptions {
     pub(super) fn plan(&self, file: &ConfigFile) -> Result<TracePlan, CliError> {
-        // One file may serve programs with and without traces.
+        // Accepted and ignored, so that one configuration file works for builds with and without traces.
         let _ = &file.otlp_endpoint;
         Ok(TracePlan)
     }

@@ -33,8 +33,8 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
     let (number, unit) = split_unit(text);
-    // `humantime` gets only the unit, since it refuses numbers such as those of `.5s` and `0.001h`. Its `M` is a month,
-    // which is too easily taken for a minute.
+    // `humantime` parses only the unit, since it rejects numbers like `.5` and `0.001`. Its `M` means a month, which is
+    // too easily mistaken for a minute.
     let unit = match unit {
         "" => Some(Duration::from_secs(1)),
         _ if unit.chars().all(char::is_lowercase) => humantime::parse_duration(&format!("1{unit}")).ok(),
@@ -126,7 +126,7 @@ pub(super) fn parse_targets(text: &str) -> Result<Targets, String> {
     if text == "all" {
         return Ok(Targets::All);
     }
-    // A node's id may consist of digits. A number too large for `u16` is taken for an id.
+    // A node id may be all digits. A number too large for `u16` is treated as an id.
     if let Ok(copies) = text.parse::<u16>() {
         return match copies {
             0 => Err("0 copies copy nothing: write all, a number of nodes, or their names".to_owned()),

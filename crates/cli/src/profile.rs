@@ -11,7 +11,7 @@ use super::connection::ConnectionOptions;
 use super::listing::{Align, printable, table};
 use super::{CliError, block_on, print, print_text};
 
-/// The largest number of functions in the table.
+/// The maximum number of functions in the table.
 const FUNCTIONS_SHOWN: usize = 20;
 /// The number of frames in the table for each function.
 const FRAMES_SHOWN: usize = 3;
@@ -60,7 +60,7 @@ async fn take(cluster: &Cluster, options: &ProfileOptions) -> Result<Profile, Cl
     Ok(cluster.profile(node, options.seconds).await?)
 }
 
-/// One line for each stack: its functions with semicolons between them, and the number of its samples.
+/// The folded stack format: one line per stack, with semicolon-separated frames and a sample count.
 fn folded(profile: &Profile) -> String {
     let line = |stack: &ProfileStack| {
         let names = std::iter::once(&stack.function).chain(&stack.frames);
@@ -70,14 +70,14 @@ fn folded(profile: &Profile) -> String {
     profile.stacks.iter().map(line).collect()
 }
 
-/// A function with its samples, and with those of its innermost frames.
+/// The sample counts of a task function and of its innermost frames.
 #[derive(Default)]
 struct FunctionSamples<'a> {
     samples: u64,
     frames: BTreeMap<&'a str, u64>,
 }
 
-/// The functions with their hottest frames, for people.
+/// A human-readable summary of the functions and their hottest frames.
 fn summary(profile: &Profile) -> String {
     if profile.samples == 0 {
         return "no task ran\n".to_owned();
@@ -115,7 +115,7 @@ fn summary(profile: &Profile) -> String {
 /// The entries with the most samples first.
 fn hottest<T>(entries: BTreeMap<&str, T>, samples: impl Fn(&T) -> u64) -> Vec<(&str, T)> {
     let mut entries: Vec<(&str, T)> = entries.into_iter().collect();
-    // Equal ones stay in the order of their names.
+    // The sort is stable, so ties stay in name order.
     entries.sort_by_key(|(_, entry)| std::cmp::Reverse(samples(entry)));
     entries
 }

@@ -1,5 +1,5 @@
-//! The progress of a command that waits, on standard error: one line that changes on a terminal, and a line now and
-//! then elsewhere. It has no colours.
+//! Progress display on standard error: a live line on a terminal, and periodic plain lines otherwise. It uses no
+//! colours.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -16,17 +16,17 @@ use super::ask::connect;
 use super::jobs::{self, ResultOptions};
 use super::{CliError, block_on, eprint_line, units};
 
-/// The time between two drawings.
+/// The redraw interval.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two lines where there is no terminal.
+/// The interval between lines when standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// The templates of a command whose end is not known, and of one that knows how far it is.
+/// The templates for a spinner (unknown total) and a bar (known total).
 const TEMPLATES: [&str; 2] = ["{spinner} {msg}, {elapsed}", "{bar:30} {msg}, {elapsed}"];
 
-/// The progress that is shown. There is one at a time.
+/// The active progress bar. There is at most one.
 static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
-/// A progress that is shown until this is dropped.
+/// A progress bar that is shown until it is dropped.
 pub(super) struct ActiveBar {
     bar: ProgressBar,
     /// The thread that writes lines ends when this is dropped; `None` on a terminal.
@@ -53,7 +53,7 @@ impl Drop for ActiveBar {
 }
 
 fn set_template(bar: &ProgressBar, template: &str) {
-    // Otherwise the default style is as good.
+    // If the template is invalid, keep the default style.
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
@@ -77,13 +77,13 @@ fn line(bar: &ProgressBar) -> String {
     format!("{}, {:#}", bar.message(), HumanDuration(bar.elapsed()))
 }
 
-/// Runs a command, and shows for how long it has been doing `what`.
+/// Runs a command while showing `what` and the elapsed time.
 pub(super) fn during<T>(what: &'static str, command: impl FnOnce() -> T) -> T {
     let _shown = ActiveBar::new(ProgressBar::new_spinner().with_message(what), TEMPLATES[0]);
     command()
 }
 
-/// Waits for a copy of a file, and has the command's progress show how much of it is there.
+/// Awaits a file copy, and shows its progress in the active bar.
 pub(super) async fn copying<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
     let mut copy = Box::pin(copy);
     let Some(bar) = shown() else { return copy.await };
@@ -96,7 +96,7 @@ pub(super) async fn copying<T>(progress: &CopyProgress, copy: impl std::future::
     }
 }
 
-/// Shows how many bytes of a file are there. Its size is 0 before the copy has begun.
+/// Shows the number of bytes copied. The size is 0 until the copy has started.
 fn show_bytes(bar: &ProgressBar, copied: u64, size: u64) {
     if size == 0 {
         return;
@@ -113,7 +113,7 @@ fn shown() -> Option<ProgressBar> {
     SHOWN.lock().clone()
 }
 
-/// Writes while no progress is in the way.
+/// Runs a write with the progress bar suspended.
 pub(super) fn aside<T>(write: impl FnOnce() -> T) -> T {
     match shown() {
         Some(bar) => bar.suspend(write),
@@ -121,7 +121,7 @@ pub(super) fn aside<T>(write: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Standard error, beside the progress.
+/// A writer to standard error that suspends the progress bar.
 pub(super) struct StderrAside;
 
 impl Write for StderrAside {
@@ -134,7 +134,7 @@ impl Write for StderrAside {
     }
 }
 
-/// Runs `node result`. While it waits, it shows how many results are there.
+/// Runs `node result`, showing the number of finished results while it waits.
 pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
     if options.wait {
         block_on(async {
@@ -151,7 +151,7 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
     jobs::result(options)
 }
 
-/// Counts results until all are there or one has failed.
+/// Counts results until all have finished or one has failed.
 async fn count(futures: &[Future<Value>], bar: &ProgressBar) {
     let show = || bar.set_message(format!("{} of {} results", bar.position(), futures.len()));
     show();

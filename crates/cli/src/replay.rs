@@ -1,4 +1,4 @@
-//! `node replay`, which prints what a scheduler's record holds.
+//! `node replay`, which prints the contents of a scheduler's event record.
 
 use std::fmt;
 use std::fs::File;
@@ -16,7 +16,7 @@ use super::CliError;
 use super::parse::parse_task;
 use super::terminal::EscapingWriter;
 
-/// The largest number of workers, jobs and failures in each list. The others are counted.
+/// The maximum number of workers, jobs and failures in each list. The others are counted.
 const LISTED_MAX: usize = 50;
 
 /// The options of `node replay`.

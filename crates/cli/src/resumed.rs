@@ -1,16 +1,16 @@
-//! The message of a node that has resumed the state in its data directory.
+//! The startup message of a node that has restored state from its data directory.
 
 use std::path::Path;
 
 use starling_core::protocol::{Input, LedgerState};
 use starling_core::wire::KeptName;
 
-/// The largest number of names of each kind in the message.
+/// The maximum number of names of each kind in the message.
 const NAMES_MAX: usize = 3;
-/// The beginning of the names that the Python package uses for itself.
+/// The prefix of the names that the Python package uses internally.
 const INTERNAL: &str = "starling.";
 
-/// Says what was restored.
+/// Describes what was restored.
 pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
     let state = &ledger.coordination;
     let data_sets = ledger.kept.keys().filter_map(|name| match name {

@@ -1,4 +1,5 @@
-//! Runs a node until it stops or is told to, and says so to people, to the service manager and in the scheduler file.
+//! The run loop of a node: startup, readiness reporting (to the user, the service manager and the scheduler file), and
+//! graceful shutdown.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -23,20 +24,20 @@ use super::ssh::mark_own_copy;
 use super::status::StatusView;
 use super::{CliError, eprint_line, resumed};
 
-/// The longest time that a stopping worker waits for the scheduler to move its outputs and let it go.
+/// How long a stopping worker waits for the scheduler to move its outputs and retire it.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two checks for a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The beginning of the line that names an address of a node. `node ssh` reads it, too.
+/// The prefix of the line that reports a listen address. `node ssh` parses it.
 pub(super) const LISTENING: &str = "listening on ";
-/// A part of the line of a node that has started.
+/// The marker in the line that reports readiness.
 pub(super) const IS_READY: &str = " is ready";
-/// The line of a node whose lifetime ends, even if it has not joined yet.
+/// The message printed when a node's lifetime expires, even if it has not joined yet.
 const LIFETIME_OVER: &str = "the lifetime of this node is over";
 
-/// The use that a node makes of a scheduler file.
+/// Whether a node writes or reads the scheduler file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SchedulerFileUse {
     /// The node writes its addresses there.
@@ -52,7 +53,7 @@ impl SchedulerFileUse {
     }
 }
 
-/// The times after which a node ends by itself.
+/// The timeouts after which a node exits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeLimits {
     /// The longest time until the node has joined a cluster that has a leader.
@@ -62,31 +63,30 @@ pub(super) struct TimeLimits {
     pub(super) scheduler_timeout: Option<Duration>,
 }
 
-/// The reason why a running node ends.
+/// The event that triggers a node's shutdown.
 enum End {
     /// It has stopped by itself.
     Stopped(Stopped),
-    /// A signal has asked for it.
+    /// A stop signal arrived.
     Asked(StopSignal),
-    /// Its lifetime is over.
+    /// Its lifetime expired.
     Old,
-    /// Nobody is at the other end of its standard input.
+    /// Its standard input closed or timed out.
     Alone,
     /// It has had no scheduler for too long.
     Leaderless,
 }
 
-/// The reason why a node has ended without an error.
+/// Why a node exited without an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// Its lifetime was over, and nobody has asked it to end. It had this secret last, if it has run.
+    /// Its lifetime expired, and no stop was requested. Holds its last secret, if it ever started.
     Old(Option<ClusterSecret>),
-    /// Somebody wanted it to end, or it was of no more use.
+    /// A stop was requested, or the node was no longer needed.
     Wanted,
 }
 
-/// Runs a node until it stops, is interrupted, has reached one of its time limits, or loses its standard input if it
-/// `is_attached` to that.
+/// Runs a node until it stops, is interrupted, reaches a time limit, or, if `is_attached`, loses its standard input.
 pub(super) async fn serve_until_stopped(
     config: NodeConfig,
     mesh: MeshOptions,
@@ -165,7 +165,7 @@ pub(super) async fn serve_until_stopped(
         End::Asked(signal) => Some(signal),
         End::Stopped(_) | End::Old | End::Alone | End::Leaderless => None,
     });
-    // Ctrl-C does not reach an attached node, but the command that has started it.
+    // For an attached node, Ctrl-C goes to the parent command instead.
     let hint = || if is_attached { String::new() } else { format!("; {}", to_hasten(*asked.borrow())) };
     let leaving = async {
         match end {
@@ -180,7 +180,7 @@ pub(super) async fn serve_until_stopped(
                 node.shutdown().await;
                 return Err(CliError::NoLeader);
             }
-            // The whole cluster ends, so no other worker needs this one's outputs.
+            // The whole cluster is shutting down, so no other worker needs this one's outputs.
             End::Alone => {
                 eprint_line(format_args!("standard input has ended: leaving"));
                 node.shutdown().await;
@@ -212,8 +212,8 @@ pub(super) async fn serve_until_stopped(
     Ok(if may_restart { Ended::Old(mesh.secret()) } else { Ended::Wanted })
 }
 
-/// Waits for a signal at which a node of this role leaves. A scheduler stays after a warning, since the workers of its
-/// job need it to hand their outputs over.
+/// Waits for a signal that stops a node of this role. A scheduler ignores warning signals, since the workers of its
+/// batch job need it to hand over their outputs.
 async fn next_stop_signal(interrupts: &mut Interrupts, role: NodeRole) -> StopSignal {
     loop {
         let signal = interrupts.next_signal().await;
@@ -223,14 +223,14 @@ async fn next_stop_signal(interrupts: &mut Interrupts, role: NodeRole) -> StopSi
     }
 }
 
-/// Says what the node has restored from its data directory, if it has resumed one.
+/// Prints what the node restored from its data directory, if anything.
 fn report_resumed(node: &Node) {
     if let Some((directory, ledger)) = node.resumed() {
         eprint_line(format_args!("{}", resumed::message(directory, &ledger)));
     }
 }
 
-/// The same for a node without a leader, which does not know yet which of its log's entries count.
+/// Like `report_resumed`, for a node without a leader, which does not yet know which log entries are committed.
 async fn report_resumed_later(node: &Node) -> Infallible {
     if let Some((directory, _)) = node.resumed() {
         eprint_line(format_args!("resuming the cluster in {}, once it has a leader", directory.display()));
@@ -254,8 +254,8 @@ async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
     }
 }
 
-/// Starts the node, with the addresses of the scheduler file if it joins by one. With a death timeout, it keeps trying
-/// for that time, and needs a leader by then.
+/// Starts the node, reading the scheduler file if it joins through one. With a death timeout, it retries for that long,
+/// and must have a leader by then.
 async fn start(
     mut config: NodeConfig,
     mut mesh: MeshOptions,
@@ -283,7 +283,7 @@ async fn start(
     Ok(node)
 }
 
-/// The line that says that a node has started.
+/// The readiness message.
 fn ready_line(node: &Node, listens: bool) -> String {
     let id = node.id();
     let join = || for_others(&node.listen_addrs()).first().map_or("ADDRESS".to_owned(), ToString::to_string);
@@ -313,9 +313,9 @@ fn exit_of(stopped: Stopped) -> Result<(), CliError> {
     }
 }
 
-/// Stops the node. A worker first finishes its tasks and hands outputs that only it holds to other workers. Its tasks
-/// have no time limit until a signal stronger than a warning is in `asked`. `hint` says how a person can have it stop at
-/// once.
+/// Stops the node gracefully. A worker first finishes its tasks, and moves outputs that only it holds to other workers.
+/// Its tasks have no time limit until `asked` holds a signal stronger than a warning. `hint` tells the user how to
+/// force an immediate stop.
 async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<Option<StopSignal>>, hint: String) {
     match node.role() {
         NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving{hint}")),
@@ -341,13 +341,13 @@ async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<
     node.shutdown().await;
 }
 
-/// The addresses that other machines may reach: those that are not loopback, or else all.
+/// The addresses to advertise: the non-loopback ones, or all if there are none.
 pub(super) fn for_others(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
     let others: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr)).collect();
     if others.is_empty() { addrs.iter().collect() } else { others }
 }
 
-/// True if only programs of this machine reach the address.
+/// True for a loopback address.
 pub(super) fn is_loopback(addr: &Multiaddr) -> bool {
     ["/ip4/127.", "/ip6/::1/"].iter().any(|own| addr.to_string().starts_with(own))
 }

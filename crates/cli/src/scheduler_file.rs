@@ -1,6 +1,5 @@
-//! The file by which a cluster is found on a shared disk. A scheduler writes its addresses there, and nodes and commands
-//! join by them. The file may be that of an earlier run, so its addresses are tried, and it is read again until one of
-//! them answers.
+//! The scheduler file: cluster discovery through a shared disk. A scheduler writes its addresses to the file, and nodes
+//! and commands read them. The file may be stale, so it is reread until one of its addresses answers.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -20,8 +19,8 @@ use super::{CliError, eprint_line};
 
 /// The longest time that nodes and commands wait for the file.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest time for an answer from the file's addresses, before the file is read again. It grows with the
-/// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
+/// The timeout for the file's addresses to answer, before the file is reread. It grows with the total wait, since
+/// abandoned requests only add load to a scheduler that many nodes are joining.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between polls of the file.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,7 +34,7 @@ struct Content {
     node: Option<String>,
 }
 
-/// The file of a running scheduler. It is removed with this value, unless another scheduler has replaced it.
+/// The file of a running scheduler. It is removed on drop, unless another scheduler has replaced it.
 #[derive(Debug)]
 pub(super) struct WrittenFile {
     path: PathBuf,
@@ -61,17 +60,17 @@ impl WrittenFile {
 impl Drop for WrittenFile {
     fn drop(&mut self) {
         if std::fs::read_to_string(&self.path).is_ok_and(|text| text == self.text) {
-            // A file that stays is recognized by addresses that do not answer.
+            // Readers detect a stale file by its addresses not answering.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// A part of a file name that stands for the cluster of this scheduler file, which need not exist yet. It is the same
-/// for all paths that lead to the file.
+/// A file name component that identifies the cluster of this scheduler file, which need not exist yet. All paths to the
+/// same file give the same label.
 pub(super) fn cluster_label(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    // The file itself is replaced when it is written, so a symlink counts only among its folders.
+    // Writing replaces the file itself, so only symlinks among its parent directories are resolved.
     let resolved = path
         .ancestors()
         .skip(1)
@@ -83,8 +82,8 @@ pub(super) fn cluster_label(path: &Path) -> String {
     format!("{name}-{hash}")
 }
 
-/// Waits until a node answers at one of the file's addresses. Returns the addresses, beginning with that one. Says once
-/// that it waits.
+/// Waits until a node answers at one of the file's addresses, and returns the addresses with that one first. Prints one
+/// message while waiting.
 pub(super) async fn find_cluster(
     path: &Path,
     connect: &ConnectOptions,
@@ -113,8 +112,8 @@ pub(super) async fn find_cluster(
     }
 }
 
-/// True if the file exists, and a connected node has written it, as far as the file says. Membership would not do, since
-/// a killed scheduler stays a member for a while.
+/// True if the file exists and names a connected node as its writer. Membership is not enough, since a killed scheduler
+/// remains a member for a while.
 pub(super) fn is_written_by_member(path: &Path, mesh: &Mesh) -> bool {
     let content = read_text(path).ok().and_then(|text| serde_json::from_str::<Content>(&text).ok());
     let is_connected = |node: String| mesh.peers().iter().any(|peer| peer.hex() == node);
@@ -136,14 +135,14 @@ fn read_text(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
-/// As [`read`], for the text of the file.
+/// Like [`read`], for the text of the file.
 pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
     let content: Content =
         serde_json::from_str(text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }
 }
 
-/// Asks all addresses at the same time, and puts the first that answers before the others.
+/// Probes all addresses concurrently, and moves the first that answers to the front.
 async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions, within: Duration) -> Result<Vec<String>, String> {
     let mut asked = JoinSet::new();
     for (at, addr) in addrs.iter().cloned().enumerate() {
@@ -156,7 +155,7 @@ async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions, within: Dur
             match answer {
                 Ok(Ok(at)) => return Some(at),
                 Ok(Err(error)) => problem = error.to_string(),
-                // The runtime ends.
+                // The runtime is shutting down.
                 Err(_) => {}
             }
         }
@@ -188,7 +187,7 @@ mod tests {
         Node::start(config).await.unwrap()
     }
 
-    /// The address of a program that hangs up, as another one does that has taken the port of an earlier scheduler.
+    /// The address of a server that closes each connection, like an unrelated program on a former scheduler's port.
     fn stranger() -> Multiaddr {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -1,4 +1,4 @@
-//! The options of the command without a subcommand, which runs one node of a cluster.
+//! The default command, which runs one node: its options, and how they become a node configuration.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -25,23 +25,23 @@ use super::{CliError, block_on, eprint_line};
 /// The options of a node.
 #[derive(Debug, Args)]
 pub(super) struct NodeOptions {
-    /// The node's role: `scheduler` only schedules, and leads before all others; `worker` only runs tasks; `auto` runs
+    /// The node's role: `scheduler` only schedules, and is preferred as leader; `worker` only runs tasks; `auto` runs
     /// tasks, and schedules if it is elected. The default is auto, or worker in a cluster that has a node of the role
     /// scheduler.
     #[arg(long, value_enum)]
     role: Option<RoleOption>,
 
     /// The directory in which a node that may schedule keeps its identity, its part of the cluster's log and the
-    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and the
-    /// scheduler file.
+    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and
+    /// the scheduler file.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 
-    /// Keep nothing for the next start. A scheduler that is started again has forgotten detached jobs and data sets.
+    /// Do not persist state. A restarted scheduler loses detached jobs and data sets.
     #[arg(long, conflicts_with = "data_dir")]
     no_data_dir: bool,
 
-    /// The largest number of nodes that vote on the leader: 1, 3 or 5. The default is 3.
+    /// The maximum number of nodes that vote on the leader: 1, 3 or 5. The default is 3.
     #[arg(long, value_name = "N", value_parser = parse_voters)]
     voters: Option<usize>,
 
@@ -57,7 +57,7 @@ pub(super) struct NodeOptions {
     #[arg(long, conflicts_with = "listen")]
     no_listen: bool,
 
-    /// The largest number of nodes and clients that are connected with this node. A scheduler is connected with all.
+    /// The maximum number of nodes and clients that are connected with this node. A scheduler is connected with all.
     /// `node config` shows the default.
     #[arg(long, value_name = "N")]
     peers_max: Option<NonZeroUsize>,
@@ -91,7 +91,7 @@ pub(super) struct NodeOptions {
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=60_000))]
     saturation_ms: Option<u64>,
 
-    /// The largest number of tasks that the scheduler holds at a time, at about 300 bytes each; further submissions
+    /// The maximum number of tasks that the scheduler holds at a time, at about 300 bytes each; further submissions
     /// wait. 0 is for no limit. The default is 20 million.
     #[arg(long, value_name = "N")]
     tasks_max: Option<u64>,
@@ -108,8 +108,8 @@ pub(super) struct NodeOptions {
     #[arg(long)]
     name: Option<String>,
 
-    /// Exit when standard input ends, or when nothing comes from there for a minute. The nodes of `node ssh` end with
-    /// their connection this way.
+    /// Exit when standard input closes or is silent for a minute. The nodes of `node ssh` use this to stop with their
+    /// connection.
     #[arg(long)]
     attached: bool,
 
@@ -134,8 +134,8 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, 
     let mut config = node_config(options, &file)?;
     let scheduler_file = scheduler_file(options, &file, &config)?;
     let mut mesh = MeshOptions::default();
-    // A directory that was named may be on a volume that moves between machines. The default one belongs to this
-    // machine, and to one cluster.
+    // An explicit directory may be on a volume that moves between machines. The default directory is specific to this
+    // machine and to one cluster.
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
         mesh = mesh.default_data_dir_of(scheduler_file.as_ref().map(|file| cluster_label(file.path())));
@@ -165,7 +165,7 @@ fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> 
     Some(starling_pyhost::host(interpreter, config.nthreads as usize))
 }
 
-/// The use that the node makes of a scheduler file, if one is named.
+/// Whether the node writes or reads the scheduler file, if one is specified.
 fn scheduler_file(
     options: &NodeOptions,
     file: &ConfigFile,
@@ -183,7 +183,7 @@ fn scheduler_file(
     }
 }
 
-/// The interpreter for Python tasks. A client of Python can run any code, and so only members may be one.
+/// The interpreter for Python tasks. Python clients can run arbitrary code, so they must be authenticated members.
 fn python(options: &NodeOptions, file: &ConfigFile, config: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
     let is_open = config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback);
     match options.python.as_ref().or(file.python.as_ref()) {
@@ -290,8 +290,8 @@ fn parse_voters(text: &str) -> Result<usize, String> {
     }
 }
 
-/// The default data directory, in the user's directory for state. It is named by the port. A node whose port the system
-/// chooses takes the first directory that no other node uses.
+/// The default data directory, named after the port, in the user's state directory. A node with an ephemeral port uses
+/// the first directory that no other node is using.
 fn default_data_dir(listen: &[Multiaddr]) -> Option<DataDir> {
     let port = listen.iter().flat_map(|addr| addr.iter()).find_map(|part| match part {
         Protocol::Tcp(port) if port > 0 => Some(port),

@@ -1,5 +1,6 @@
-//! Messages to the service manager, such as systemd, which names a datagram socket for them in `NOTIFY_SOCKET`. Without
-//! that variable nothing is sent. A socket that does not work is a warning, and no reason to stop a node.
+//! The `sd_notify` protocol: status notifications to a service manager such as systemd, over the datagram socket in
+//! `NOTIFY_SOCKET`. Without that variable nothing is sent. A broken socket causes a warning, and does not stop the
+//! node.
 
 use std::ffi::OsStr;
 use std::io;
@@ -10,11 +11,11 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// The longest time that a message may take if the manager does not read.
+/// The send timeout, in case the manager is not reading.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time between two requests for more time.
+/// The interval between requests to extend the manager's timeout.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
-/// A request for 30 seconds more.
+/// Extends the timeout by 30 seconds.
 const EXTEND: &str = "EXTEND_TIMEOUT_USEC=30000000";
 
 /// The manager that has started this process, if there is one.
@@ -47,17 +48,17 @@ impl ServiceManager {
         Ok(ServiceManager { socket: Some((socket, addr)) })
     }
 
-    /// Says that the node is ready. `status` is for people.
+    /// Notifies the manager that the node is ready. `status` is human-readable.
     pub(super) fn say_ready(&self, status: &str) {
         self.say(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
     }
 
-    /// Says that the node is leaving.
+    /// Notifies the manager that the node is stopping.
     pub(super) fn say_stopping(&self) {
         self.say("STOPPING=1");
     }
 
-    /// Awaits `work`, and asks for more time until it is done.
+    /// Awaits `work`, extending the manager's timeout until it completes.
     pub(super) async fn extend<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {

@@ -25,12 +25,12 @@ pub(super) struct SettingsOptions {
     #[arg(long, value_enum, default_value_t)]
     output: ListFormat,
 
-    // They are read by their names.
+    // Read by name from clap's matches.
     #[command(flatten)]
     _node: NodeOptions,
 }
 
-/// The options in the configuration file that count for nothing beside one on the command line.
+/// Pairs of options in which one on the command line overrides the other in the configuration file.
 const REPLACED: [(&str, &str); 9] = [
     ("join", "scheduler_file"),
     ("scheduler-file", "join"),
@@ -68,7 +68,7 @@ pub(super) fn settings(options: &SettingsOptions, given: &ArgMatches) -> Result<
     let named = given.get_one::<PathBuf>("config").cloned();
     let file = ConfigFile::load(named.as_deref())?;
     let path = named.or_else(own_path).filter(|path| path.exists());
-    // The file was just read as a whole. This is for the texts of its values.
+    // The file was just validated. It is read again for the text of its values.
     let text = path.as_ref().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     let in_file = InFile {
         values: toml::from_str(&text).unwrap_or_default(),
@@ -134,7 +134,7 @@ fn node_settings(given: &ArgMatches, file: &ConfigFile, in_file: &InFile) -> Res
     Ok(settings)
 }
 
-/// The value without the user and the password that the address of a collector may contain.
+/// Strips the user and password that a collector URL may contain.
 fn without_password(value: String) -> String {
     match value.split_once("://") {
         Some((scheme, rest)) if rest.contains('@') => {
@@ -157,7 +157,7 @@ fn text_of(value: &toml::Value) -> String {
     }
 }
 
-/// The default of an option: the value on this machine, or else the words of its help.
+/// The default of an option: its value on this machine, or else the description in its help text.
 fn default_of(arg: &Arg, given: &ArgMatches, file: &ConfigFile) -> Result<String, CliError> {
     let nthreads_default = NodeConfig::new(NodeRole::Auto).nthreads;
     match arg.get_long() {
@@ -165,7 +165,7 @@ fn default_of(arg: &Arg, given: &ArgMatches, file: &ConfigFile) -> Result<String
         Some("peers-max") => return Ok(MeshLimits::default().peers_max.to_string()),
         Some("memory-limit") => {
             let nthreads = given.get_one::<u32>("threads").copied().or(file.threads).unwrap_or(nthreads_default);
-            // This fails only for the command's own mistakes: the options were read before.
+            // The options were parsed once already, so this fails only on a bug.
             let Ok(memory) = MemoryOptions::from_arg_matches(given) else { return Ok(String::new()) };
             return Ok(units::bytes(memory.memory(file, nthreads, &SystemLimits::read())?.config.limit));
         }

@@ -1,4 +1,4 @@
-//! The signals by which people, service managers and batch systems stop a command.
+//! Handling of the stop signals that users, service managers and batch systems send.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -9,17 +9,17 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::CliError;
 
-/// The signals with which batch systems announce the end of a job's time.
+/// The signals with which batch systems warn that a job's time limit is near.
 const WARNINGS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::XCPU];
 
 /// A signal that asks a program to stop, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StopSignal {
-    /// SIGUSR1, SIGUSR2 or SIGXCPU. The job will be ended later.
+    /// SIGUSR1, SIGUSR2 or SIGXCPU. The job will be killed later.
     Warning,
     /// SIGTERM or SIGHUP. Service managers and batch systems send them, some of them several times.
     Terminate,
-    /// SIGINT. A person sends it.
+    /// SIGINT, usually from a user.
     CtrlC,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum StopSignal {
 pub(super) struct Interrupts(Vec<(unix::Signal, StopSignal)>);
 
 impl Interrupts {
-    /// Installs the handlers. The signals then no longer end the process by themselves.
+    /// Installs the handlers, which replace the signals' default action of terminating the process.
     pub(super) fn listen() -> Result<Interrupts, CliError> {
         let interrupt = if is_unattended_lsf_job() { StopSignal::Terminate } else { StopSignal::CtrlC };
         let others = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
@@ -53,25 +53,25 @@ impl Interrupts {
     }
 }
 
-/// LSF ends a job by SIGINT to all its processes, and a wrapper such as `timeout` repeats that.
+/// LSF stops a job by sending SIGINT to all its processes, and a wrapper such as `timeout` sends it again.
 fn is_unattended_lsf_job() -> bool {
     std::env::var_os("LSB_JOBID").is_some() && std::fs::File::open("/dev/tty").is_err()
 }
 
-/// Keeps this process alive when all processes of its job are interrupted or warned. For one that ends with its parent.
+/// Ignores interrupts and warnings sent to the whole job. For a process that exits with its parent.
 pub(super) fn leave_to_parent() {
     WARNINGS.into_iter().chain([Signal::INT, Signal::HUP]).for_each(survive);
 }
 
-/// True if a signal has a leaving node stop at once. Only a second Ctrl-C does. Whoever sends the first one, or SIGTERM,
-/// may not know that the node is leaving. `asked` is the strongest signal that has come before.
+/// True if a signal turns a graceful shutdown into an immediate stop. Only a second Ctrl-C does: the sender of a first
+/// one, or of SIGTERM, may not know that the node is already stopping. `asked` is the strongest earlier signal.
 pub(super) fn hastens(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
     let was_pressed = *asked == Some(StopSignal::CtrlC);
     *asked = (*asked).max(Some(signal));
     was_pressed && signal == StopSignal::CtrlC
 }
 
-/// Says how a person can have a leaving node stop at once. `asked` is the strongest signal that has come before.
+/// The hint that tells the user how to force an immediate stop. `asked` is the strongest earlier signal.
 pub(super) fn to_hasten(asked: Option<StopSignal>) -> &'static str {
     if asked == Some(StopSignal::CtrlC) {
         "press Ctrl-C again to stop at once"

@@ -1,7 +1,7 @@
-//! Small pages for the heap of a process, as long as that is small.
+//! Disables transparent huge pages for the heap while it is small.
 //!
-//! mimalloc asks Linux for huge pages, which make work on large data a tenth faster. But it spreads a small heap over
-//! about ten of them, so that an idle node would hold 20 MB that it does not use.
+//! mimalloc requests huge pages from Linux, which speed up work on large data by about 10%. But it spreads a small heap
+//! over about ten of them, so an idle node would hold 20 MB that it does not use.
 
 use std::io::BufRead;
 use std::ops::Range;
@@ -10,15 +10,15 @@ use std::time::Duration;
 use rustix::mm::{Advice, madvise};
 use starling_runtime::os;
 
-/// The growth of the heap in KiB after which it gets huge pages.
+/// The heap growth, in KiB, after which huge pages are enabled again.
 const LARGE_KIB: u64 = 32 * 1024;
-/// The time between two looks at the heap. What the process touches meanwhile gets small pages.
+/// The interval at which the heap size is polled. Memory touched in between gets small pages.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The same while the heap does not change.
+/// The poll interval while the heap size is unchanged.
 const LOOK_EVERY_IDLE: Duration = Duration::from_millis(500);
 
-/// Has the heap get small pages until it is large. The huge pages that it has by now stay, so call this early. Unlike a
-/// setting of the whole process, it does not reach the programs that tasks start.
+/// Uses small pages until the heap is large. Existing huge pages remain, so call this early. Unlike a process-wide
+/// setting, it is not inherited by the programs that tasks start.
 pub(super) fn use_until_heap_is_large() {
     // Reading the whole file at once would take another huge page.
     let Some(smaps) = os::proc::own_smaps() else { return };
@@ -36,11 +36,11 @@ pub(super) fn use_until_heap_is_large() {
         }
         drop(pages);
     };
-    // Without the thread, the pages are huge again at once.
+    // If the thread cannot be spawned, huge pages are re-enabled immediately.
     let _ = std::thread::Builder::new().name("small-pages".to_owned()).spawn(watch);
 }
 
-/// The addresses for which the allocator has asked for huge pages. They get these again when this is dropped.
+/// The address ranges for which the allocator requested huge pages. Dropping this re-enables them.
 struct SmallPages(Vec<Range<usize>>);
 
 impl SmallPages {
@@ -59,7 +59,7 @@ impl Drop for SmallPages {
     }
 }
 
-/// The mappings that have the flag `hg`, by the text of `/proc/self/smaps`.
+/// Parses `/proc/self/smaps` for the mappings with the `hg` flag.
 fn asked_for_huge(smaps: impl BufRead) -> Vec<Range<usize>> {
     let address = |text: &str| usize::from_str_radix(text, 16).ok();
     let mut mapping = None;
@@ -76,7 +76,7 @@ fn asked_for_huge(smaps: impl BufRead) -> Vec<Range<usize>> {
     asked
 }
 
-/// The resident memory that belongs to no file.
+/// The anonymous resident memory, in KiB.
 fn heap_kib() -> Option<u64> {
     os::heap_bytes().map(|bytes| bytes / 1024)
 }

@@ -1,8 +1,8 @@
-//! Unmaps the pages of the program that its start has touched.
+//! Reduces RSS by unmapping the executable's pages that were touched only during startup.
 //!
-//! The loader reads all relocations once, and the options, the configuration and the join run once. Their pages would
-//! count as resident for ever, in `top` and for batch systems that add up the RSS of a job's processes. They stay in the
-//! page cache, and those that are needed again come back by a minor fault.
+//! The loader reads all relocations once, and option parsing, configuration and joining run once. Their pages would
+//! count as resident forever, in `top` and for batch systems that sum the RSS of a job's processes. They stay in the
+//! page cache, and a minor fault maps them again when needed.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ pub(super) fn release() {
     }
 }
 
-/// The read-only mappings of a file that have no private page, by the text of `/proc/self/smaps`.
+/// Parses `/proc/self/smaps` for a file's read-only mappings that have no private pages.
 fn unchanged_mappings(smaps: &str, file: &str) -> Vec<Range<usize>> {
     let address = |text: &str| usize::from_str_radix(text, 16).ok();
     let mut mapping = None;

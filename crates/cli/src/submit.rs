@@ -13,7 +13,7 @@ use super::connection::ConnectionOptions;
 use super::parse::parse_job_name;
 use super::{CliError, block_on, eprint_line, jobs, print};
 
-/// The longest wait for the cluster's confirmation that a task is cancelled.
+/// The timeout for the cluster's confirmation that a task is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of `node submit`.
@@ -42,7 +42,7 @@ pub(super) struct SubmitOptions {
 
 /// Runs `node submit`.
 pub(super) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
-    // Mistakes in the arguments are found before a connection is made.
+    // Validate the arguments before connecting.
     let call = Call::from_json(&options.task, &options.args)?;
     block_on(async {
         let cluster = connect_as(&options.connection, options.name.clone()).await?;
@@ -178,7 +178,7 @@ mod tests {
         assert!(matches!(outcome, Err(CliError::Interrupted)), "{outcome:?}");
         *MAY_END.0.lock().unwrap() = true;
         MAY_END.1.notify_all();
-        // The cluster goes on.
+        // The cluster still works.
         let after = run(&cluster, Call::from_json("lengths", r#"[["a"], 1]"#).unwrap(), pending()).await;
         assert_eq!(after.unwrap(), "[1]");
         cluster.shutdown().await;

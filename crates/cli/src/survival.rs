@@ -1,4 +1,4 @@
-//! The losses of nodes that a cluster survives, and those that it does not survive.
+//! Describes a cluster's fault tolerance: which node failures it survives, and which it does not.
 
 /// A node that votes on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub(super) struct Voter {
     pub(super) has_data: bool,
 }
 
-/// The losses that a cluster of these voters and workers does not survive, in sentences without full stops.
+/// Describes the failures that a cluster of these voters and workers does not survive, in sentences without full stops.
 pub(super) fn cannot_survive(voters: &[Voter], workers: &[String]) -> Vec<String> {
     let mut sentences = vec![of_voters(voters)];
     sentences.extend(of_memory(voters));
@@ -63,10 +63,10 @@ fn of_voters(voters: &[Voter]) -> String {
     }
 }
 
-/// A warning, if enough voters keep their log only in memory that stopping them loses it.
+/// Warns if so many voters keep their log only in memory that stopping them would lose it.
 fn of_memory(voters: &[Voter]) -> Option<String> {
     let in_memory = voters.iter().filter(|voter| !voter.has_data).count();
-    // Once this many voters are gone for good, there is no majority again.
+    // Permanently losing this many voters makes a majority impossible.
     let fatal = voters.len() - majority(voters).min(voters.len()) + 1;
     (voters.len() > 1 && in_memory >= fatal).then(|| {
         let without = names(voters, |voter| !voter.has_data);
@@ -106,8 +106,7 @@ fn word(number: usize) -> String {
 mod tests {
     use super::*;
 
-    /// Parses voters such as `A b C-`. A capital letter has a data directory; a `-` behind it says that the voter is
-    /// down.
+    /// Parses voters such as `A b C-`. A capital letter has a data directory, and a trailing `-` means that it is down.
     fn voters(text: &str) -> Vec<Voter> {
         let voters = text.split_whitespace().map(|voter| {
             let name = voter.trim_end_matches('-');

@@ -1,7 +1,7 @@
-//! Keeps text from data, errors and other nodes from giving orders to a terminal.
+//! Escapes control characters, so that text from data, errors and other nodes cannot inject terminal escape sequences.
 //!
-//! A control character is shown as `\u001b`. Inside a JSON string that means the same character, so printed JSON keeps its
-//! values. Line breaks and tabs stay.
+//! A control character is shown as `\u001b`. In a JSON string that denotes the same character, so printed JSON keeps
+//! its values. Newlines and tabs are not escaped.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ pub(super) fn escape_controls(text: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// Escapes the control characters of UTF-8 that is written in pieces.
+/// A writer that escapes control characters in a UTF-8 stream, which may be split at any byte.
 pub(super) struct EscapingWriter<W> {
     out: W,
     /// True if the last byte was [`C1_LEAD`], which is not written yet.

@@ -1,4 +1,4 @@
-//! Tickets among addresses and arguments: finds them, and keeps them out of messages and of other processes' arguments.
+//! Finds tickets among addresses and arguments, and redacts them from messages and from child processes' arguments.
 
 use std::ffi::OsString;
 
@@ -22,7 +22,7 @@ pub(super) fn addresses_of(ticket: &Ticket) -> Vec<String> {
     ticket.addrs().iter().map(ToString::to_string).collect()
 }
 
-/// The values of `join`, with its addresses in the place of a ticket.
+/// The values of `join`, with a ticket replaced by its addresses.
 pub(super) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
     let of_ticket = ticket_among(join)?.as_ref().map(addresses_of).unwrap_or_default();
     Ok(join
@@ -51,7 +51,7 @@ pub(super) fn take_from_args(args: impl IntoIterator<Item = OsString>) -> (Vec<O
     (plain, found)
 }
 
-/// The text without the credentials of tickets, whole or damaged.
+/// Redacts the credentials of tickets, including malformed ones.
 pub(super) fn hide_tickets(text: &str) -> String {
     let mut pieces = text.split(SCHEME);
     let first = pieces.next().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! Sizes and durations as people read them.
+//! Human-readable formatting of sizes and durations.
 
 use bytesize::ByteSize;
 

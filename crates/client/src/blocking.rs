@@ -1,9 +1,9 @@
-//! The client for programs without an asynchronous runtime: a plain `fn main`, a script, a test, a binding to another
-//! language.
+//! A blocking client, for programs without an async runtime: a synchronous `fn main`, a script, a test, or a binding to
+//! another language.
 //!
-//! A [`Cluster`] of this module owns a runtime with threads of its own. Each call runs the call of the same name of the
-//! asynchronous [`Cluster`](crate::Cluster) there, and waits for it. [`Cluster::run`] serves for calls that this module
-//! lacks.
+//! This module's [`Cluster`] owns a multi-threaded runtime. Each method runs the method of the same name of the async
+//! [`Cluster`](crate::Cluster) on that runtime and blocks on it. Use [`Cluster::run`] for methods that have no blocking
+//! version.
 
 use std::future::Future as StdFuture;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use crate::cluster::{Cluster as AsyncCluster, ConnectOptions, Detached};
 use crate::cluster_error::ClusterError;
 use crate::embed::{Embed, LocalOptions};
 
-/// The longest time for leaving the cluster when the last handle is dropped.
+/// The timeout for leaving the cluster when the last handle is dropped.
 const LEAVE: Duration = Duration::from_secs(5);
 
 /// The errors of a blocking client.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockingError {
-    /// The call was made on a thread of a tokio runtime. There it would stop other tasks, and could wait for one of
-    /// them. Nothing was done.
+    /// The call was made on a tokio runtime thread, where it would block other tasks and could deadlock. Nothing was
+    /// done.
     #[error(
         "a blocking call inside an asynchronous runtime could deadlock: use starling::Cluster and await there, or in \
          a task Cluster::current() with starling::block_on"
@@ -48,11 +48,11 @@ pub enum BlockingError {
     Client(#[from] ClientError),
 }
 
-/// A client of a cluster whose calls wait. Clones are the same client. When the last clone is dropped, the client
-/// leaves, its futures give no results any more, and an embedded cluster ends.
+/// A blocking cluster client. Clones share one client. When the last clone is dropped, the client disconnects, its
+/// futures stop returning results, and an embedded cluster shuts down.
 ///
-/// On a thread of a tokio runtime, every call that waits fails with [`BlockingError::InsideRuntime`]. The threads of
-/// `spawn_blocking` and of Starling's tasks are such threads, too.
+/// Every blocking call fails with [`BlockingError::InsideRuntime`] on a tokio runtime thread. That includes the threads
+/// of `spawn_blocking` and those that run Starling tasks.
 ///
 /// ```no_run
 /// # use starling_runtime::task::Call;
@@ -105,8 +105,8 @@ fn wait_for(runtime: &Runtime, future: LocalBoxFuture<'_, ()>) {
 }
 
 impl Cluster {
-    /// As [`local`](AsyncCluster::local): starts a cluster inside this process, one scheduler node and `workers` worker
-    /// nodes.
+    /// Like [`local`](AsyncCluster::local): starts a cluster inside this process, one scheduler node and `workers`
+    /// worker nodes.
     pub fn local<N>(workers: usize) -> Result<Cluster, BlockingError>
     where
         AsyncCluster: Embed<N>,
@@ -114,7 +114,7 @@ impl Cluster {
         Cluster::local_with(LocalOptions::new(workers))
     }
 
-    /// As [`Cluster::local`], with options.
+    /// Like [`Cluster::local`], with options.
     pub fn local_with<N>(options: LocalOptions) -> Result<Cluster, BlockingError>
     where
         AsyncCluster: Embed<N>,
@@ -122,12 +122,12 @@ impl Cluster {
         Cluster::start(AsyncCluster::local_with(options))
     }
 
-    /// As [`connect`](AsyncCluster::connect): connects to the cluster that the node at `addr` belongs to.
+    /// Like [`connect`](AsyncCluster::connect): connects to the cluster that the node at `addr` belongs to.
     pub fn connect(addr: &str) -> Result<Cluster, BlockingError> {
         Cluster::connect_with(addr, ConnectOptions::default())
     }
 
-    /// As [`Cluster::connect`], with options.
+    /// Like [`Cluster::connect`], with options.
     pub fn connect_with(addr: &str, options: ConnectOptions) -> Result<Cluster, BlockingError> {
         Cluster::start(AsyncCluster::connect_with(addr, options))
     }
@@ -138,14 +138,14 @@ impl Cluster {
         }
         let runtime = Builder::new_multi_thread().thread_name("starling-client").enable_all().build()?;
         let started = runtime.block_on(Box::pin(starting));
-        // From here on this value owns the runtime, so that the runtime ends in the same way if there is no cluster.
+        // `inner` owns the runtime from here on, so the runtime is shut down properly even if connecting fails.
         let mut inner = ClientRuntime { cluster: None, runtime: Some(runtime) };
         inner.cluster = Some(started?);
         Ok(Cluster { inner: Arc::new(inner) })
     }
 
-    /// Runs work with the asynchronous client on this client's runtime, and waits for it. This serves for calls that
-    /// the blocking client lacks.
+    /// Runs `work` with the async client on this client's runtime, and blocks on it. Use this for methods that have no
+    /// blocking version.
     ///
     /// ```no_run
     /// # use starling_client::blocking::{BlockingError, Cluster};
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::run`], for work that fails with a [`ClientError`].
+    /// Like [`Cluster::run`], for work that fails with a [`ClientError`].
     fn ask<T, F: StdFuture<Output = Result<T, ClientError>>>(
         &self,
         work: impl FnOnce(AsyncCluster) -> F,
@@ -177,7 +177,7 @@ impl Cluster {
         Ok(self.run(work)??)
     }
 
-    /// The asynchronous client. Its calls that do not wait may be used on any thread.
+    /// The async client. Its non-blocking methods may be called on any thread.
     pub fn client(&self) -> Option<&AsyncCluster> {
         self.inner.cluster.as_ref()
     }
@@ -188,7 +188,7 @@ impl Cluster {
     /// Submits a call without waiting. If the submission fails, [`Cluster::result`] returns the error.
     ///
     /// # Errors
-    /// Fails only while the client is ending.
+    /// Fails only while the client is shutting down.
     pub fn submit<R>(&self, call: impl IntoCall<R>) -> Result<Future<R>, BlockingError> {
         Ok(self.client().ok_or_else(lost)?.submit(call))
     }
@@ -198,7 +198,7 @@ impl Cluster {
         self.client().map(|client| client.map(calls)).unwrap_or_default()
     }
 
-    /// As [`submit_all`](AsyncCluster::submit_all): submits very many calls, as fast as the scheduler takes them.
+    /// Like [`submit_all`](AsyncCluster::submit_all): submits very many calls, as fast as the scheduler takes them.
     pub fn submit_all<R>(&self, calls: impl IntoIterator<Item = Call<R>>) -> Result<Vec<Future<R>>, BlockingError> {
         self.run(|cluster| async move { cluster.submit_all(calls).await })
     }
@@ -230,7 +230,7 @@ impl Cluster {
         self.ask(|_| future.result())
     }
 
-    /// As [`Cluster::result`], but shares the output instead of copying it if it is in this process.
+    /// Like [`Cluster::result`], but shares the output instead of copying it if it is in this process.
     pub fn shared<T: Data>(&self, future: &Future<T>) -> Result<Arc<T>, BlockingError> {
         self.ask(|_| future.shared())
     }
@@ -251,8 +251,7 @@ impl Cluster {
         )
     }
 
-    /// Iterates over the results in the order in which they finish. Each comes with the place of its future in
-    /// `futures`.
+    /// Iterates over the results in completion order, each with the index of its future in `futures`.
     ///
     /// ```no_run
     /// # use starling_runtime::task::Call;
@@ -271,7 +270,7 @@ impl Cluster {
         Completed { cluster: self.clone(), waiting: waits.collect() }
     }
 
-    /// Puts a value on one of the workers, in turn. The returned future can be an argument of tasks.
+    /// Sends a value to one worker, chosen round-robin. The returned future can be an argument of tasks.
     pub fn scatter<T: Data>(&self, value: T) -> Result<Future<T>, BlockingError> {
         self.ask(|cluster| async move { cluster.scatter(value).await })
     }
@@ -312,7 +311,7 @@ impl Cluster {
         self.ask(|cluster| async move { cluster.rebalance().await })
     }
 
-    /// Submits a call as a detached job, which goes on without this client.
+    /// Submits a call as a detached job, which continues without this client.
     pub fn submit_detached<R>(&self, call: Call<R>) -> Result<Detached<R>, BlockingError> {
         self.ask(|cluster| async move { cluster.submit_detached(call).await })
     }
@@ -356,7 +355,7 @@ impl Cluster {
         self.ask(|cluster| async move { cluster.unpublish(name).await })
     }
 
-    /// Waits until at least `workers` workers are there.
+    /// Waits until the cluster has at least `workers` workers.
     pub fn wait_for_workers(&self, workers: usize) -> Result<(), BlockingError> {
         self.ask(|cluster| async move { cluster.wait_for_workers(workers).await })
     }
@@ -366,7 +365,7 @@ impl Cluster {
         self.client().map_or(0, AsyncCluster::workers)
     }
 
-    /// The number of tasks that all workers together run at the same time.
+    /// The total number of worker threads.
     pub fn nthreads(&self) -> u32 {
         self.client().map_or(0, AsyncCluster::nthreads)
     }
@@ -381,7 +380,7 @@ pub struct Completed<T> {
 impl<T: Data> Iterator for Completed<T> {
     type Item = (usize, Result<T, BlockingError>);
 
-    /// Waits for the next result. Inside of a runtime it returns the error once, with the number of remaining futures,
+    /// Waits for the next result. Inside a runtime it returns the error once, with the number of remaining futures,
     /// and then ends.
     fn next(&mut self) -> Option<Self::Item> {
         let waiting = &mut self.waiting;

@@ -22,7 +22,7 @@ pub enum ClusterError {
     /// The client has no address of a node.
     #[error("a client needs a node to connect to: give an address, such as 10.12.0.10:8786")]
     NoAddress,
-    /// Nobody leads the cluster. The text gives the reason and the remedy.
+    /// The cluster has no leader. The text gives the reason and the remedy.
     #[error("{0}")]
     NoScheduler(String),
     /// The scheduler refused the client.

@@ -1,4 +1,5 @@
-//! Connects a client to the scheduler, over a mesh of its own or over that of the node whose tasks it serves.
+//! The client's connection to the scheduler, with reconnection after a failover. It uses the client's own mesh, or the
+//! node's mesh if the client serves that node's tasks.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
@@ -26,16 +27,16 @@ use starling_link::{
     remote_actors, why_nobody_leads,
 };
 
-/// The longest time in which the scheduler has to open a job.
+/// The timeout for the scheduler to open a job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time that a client looks for the scheduler of a mesh that it has just joined.
+/// The timeout for finding the scheduler after joining a mesh.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of [`ConnectOptions::patience`](crate::ConnectOptions::patience).
 pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The client's relation to its mesh.
+/// Who owns the client's mesh.
 pub(crate) enum MeshHold {
-    /// The client owns the mesh, which ends with it. The nodes of an embedded cluster end with it, too.
+    /// The client owns the mesh. The mesh and any embedded nodes shut down with the client.
     Own { events: mpsc::Receiver<MeshEvent>, nodes: Option<Box<dyn EmbeddedNodes>> },
     /// The mesh belongs to the node that the client runs on.
     Nodes,
@@ -117,7 +118,7 @@ pub(super) async fn open(
     Ok(client)
 }
 
-/// Fails all futures of the client if work on its link panics. Otherwise they would wait for ever.
+/// Fails all of the client's futures if the link task panics. Otherwise they would hang.
 async fn lose_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
     if AssertUnwindSafe(work).catch_unwind().await.is_err()
         && let Some(client) = client.upgrade()
@@ -168,7 +169,7 @@ impl SchedulerLink {
     }
 
     /// Opens or resumes a job. Returns the job's id, and the messages about workers that came before the answer.
-    /// A viewer has no job, and gets these messages by an empty question.
+    /// A viewer has no job, and triggers those messages with an empty request.
     async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ClientReply>), String> {
         let is_viewer = mesh.access() == Access::Viewer;
         self.send(if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
@@ -188,7 +189,7 @@ struct JobLink {
 }
 
 impl JobLink {
-    /// Serves one link after the other, until the client is dropped or no scheduler is found.
+    /// Serves the link and reconnects, until the client is dropped or no scheduler is found.
     async fn keep(self, mut connected: SchedulerLink) {
         loop {
             let Some(reason) = self.serve(connected).await else { return };
@@ -299,7 +300,7 @@ async fn job_opened(messages: &mut MessageReceiver<ClientReply>, peer: NodeId) -
     }
 }
 
-/// Handles the events of a client's own mesh. The client closes links that others open, and notes who leads.
+/// Handles the events of a client-owned mesh: closes incoming links and tracks the leader.
 async fn listen(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Leaders) {
     while let Some(event) = events.recv().await {
         match event {

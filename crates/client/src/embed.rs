@@ -16,7 +16,7 @@ pub use crate::connect::RECONNECT_TIMEOUT;
 #[doc(hidden)]
 pub use crate::job::EmbeddedNodes;
 
-/// The default limit of known tasks. Their records take 6 GB.
+/// The default limit on the number of tasks that the scheduler tracks. Their records take 6 GB.
 #[doc(hidden)]
 pub const TASKS_MAX: u64 = 20_000_000;
 
@@ -43,7 +43,7 @@ impl Cluster {
         Cluster::start_in_process(LocalOptions::new(workers)).await
     }
 
-    /// As [`Cluster::local`], with options.
+    /// Like [`Cluster::local`], with options.
     pub async fn local_with<N>(options: LocalOptions) -> Result<Cluster, ClusterError>
     where
         Cluster: Embed<N>,
@@ -51,7 +51,7 @@ impl Cluster {
         Cluster::start_in_process(options).await
     }
 
-    /// As [`Cluster::local`], with each worker in a process of its own. So a crash ends only one worker, and the
+    /// Like [`Cluster::local`], with each worker in a separate process. So a crash ends only one worker, and the
     /// workers share no memory. The processes end with the cluster.
     ///
     /// Each process runs this program again with the same arguments, and becomes a worker at this call. Everything
@@ -93,7 +93,7 @@ pub struct LocalOptions {
     pub memory: MemoryConfig,
     /// The abstract resources of each worker.
     pub resources: Resources,
-    /// The number of known tasks at which the scheduler lets further submissions wait; 0 for no limit.
+    /// The number of tracked tasks at which the scheduler delays further submissions; 0 for no limit.
     pub tasks_max: u64,
 }
 
@@ -122,7 +122,7 @@ pub enum ProcessesError {
     /// The program could not be started again.
     #[error("this program could not be started again as a worker: {0}")]
     Start(#[from] std::io::Error),
-    /// A process has ended before it became a worker.
+    /// A process exited before it became a worker.
     #[error(
         "a worker's process has ended at its start ({0}): it runs this program up to `local_processes`, so call that first in \
          `main`"

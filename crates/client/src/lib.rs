@@ -2,7 +2,7 @@
 //!
 //! - `cluster`: the handle. `coordination`, `embed`, `report` and `spawning` add methods to it.
 //! - `job`: the submitted tasks with their outcomes. `connect`: the link to the scheduler.
-//! - `access`: tickets and the secret of a running cluster. `visit`: a mesh without a job.
+//! - `access`: tickets and the secret of a running cluster. `visit`: joining a mesh without opening a job.
 //! - `node_client`: the client that the tasks and actors of a node share.
 //!
 //! Nodes have clients, but clients know nothing of nodes. Hidden items are for Starling's own crates.

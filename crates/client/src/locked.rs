@@ -1,5 +1,5 @@
-//! A lock that notifies waiting tasks only after it is free. Waking a task may run foreign code, which may drop futures
-//! of the same client, and dropping a future takes the lock again.
+//! A mutex guard that defers wake-ups until the lock is released. Waking a task may run arbitrary code, which may drop
+//! futures of the same client, and dropping a future acquires the lock again.
 
 use std::ops::{Deref, DerefMut};
 
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 /// Notifications that are sent when this value is dropped.
 #[derive(Default)]
 pub(crate) struct Notifications {
-    /// Tasks that only wait for something to happen.
+    /// Waiters that need a wake-up but no value.
     waiters: Vec<oneshot::Sender<()>>,
     others: Vec<Box<dyn FnOnce() + Send>>,
 }

@@ -58,12 +58,12 @@ impl NodeClient {
         NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener, worker_info }
     }
 
-    /// Sets the function that hears of the pins of the node's tasks. It must not block.
+    /// Sets the callback for pin changes by the node's tasks. It must not block.
     pub fn on_pin_change(&self, listener: impl Fn(PinChange) + Send + Sync + 'static) {
         self.pin_listener.get_or_init(|| Arc::new(listener));
     }
 
-    /// Lets the node's tasks see how their worker describes itself.
+    /// Makes the worker's description available to the node's tasks.
     pub fn set_worker_info(&self, info: &WorkerInfo) {
         self.worker_info.get_or_init(|| info.clone());
     }
@@ -112,12 +112,12 @@ impl NodeClient {
         self.slots.get_or_init(OnceLock::new)
     }
 
-    /// The client's name, for people.
+    /// The client's display name.
     pub(crate) fn label(&self) -> String {
         format!("tasks on {}", self.name)
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -142,13 +142,14 @@ impl CurrentNode {
         self.0.client()
     }
 
-    /// As [`Cluster::current`], on any thread that may block.
+    /// Like [`Cluster::current`], on any thread that may block.
     #[doc(hidden)]
     pub fn cluster(&self) -> Result<Cluster, ClusterError> {
         Ok(Cluster::of_node(self.client()?, self.0.label(), 0))
     }
 
-    /// A client for a short errand. Unlike the shared one, it leaves with its last handle.
+    /// Connects a separate, short-lived client. Unlike the shared client, it disconnects when its last handle is
+    /// dropped.
     #[doc(hidden)]
     #[inline(never)]
     pub fn connect_apart(&self) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
@@ -165,7 +166,7 @@ impl CurrentNode {
         self.0.mesh.node()
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.0.name

@@ -1,4 +1,4 @@
-//! The reasons why a node does not start. They are in this crate because a client can start an embedded cluster.
+//! Node startup errors. They are defined in this crate because a client can start an embedded cluster.
 
 use std::io;
 use std::path::PathBuf;

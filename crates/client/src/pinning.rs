@@ -1,4 +1,4 @@
-//! Lets a task tell its worker that its output stands for state on this node.
+//! Output pinning: lets a task declare that its output refers to state that lives on this node.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use starling_runtime::executor::current_task;
 
 use crate::node_client::CurrentNode;
 
-/// Passes changes of pins on to a worker, in order with the ends of its tasks. It does not block.
+/// Forwards pin changes to a worker, ordered with its task completions. It does not block.
 pub(crate) type PinListener = Arc<dyn Fn(PinChange) + Send + Sync>;
 
-/// Pins an output to its worker. Dropping this says that the state is gone: if the output is still needed, its task
-/// runs again.
+/// Pins an output to its worker. Dropping the pin signals that the state is gone: if the output is still needed, its
+/// task is recomputed.
 pub struct OutputPin {
     change: PinChange,
     listener: PinListener,

@@ -1,4 +1,4 @@
-//! Carries requests from Python clients to the hosts of Python on workers. They need neither the scheduler nor a slot.
+//! Direct requests from Python clients to a worker's Python host. They need neither the scheduler nor a slot.
 
 use std::sync::Weak;
 
@@ -11,14 +11,14 @@ use starling_runtime::mesh::{Link, Mesh, MeshError};
 
 use crate::node_client::{CurrentNode, NodeClient};
 
-/// Answers a request for the Python processes of a node. Only `starling-pyhost` understands both.
+/// The handler of requests to a node's Python processes. Requests and replies are opaque outside `starling-pyhost`.
 #[derive(Debug)]
 pub struct PythonAnswerer(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
 
 inventory::collect!(PythonAnswerer);
 
 impl PythonAnswerer {
-    /// Answers the request on this link. Without a host of Python in the program, the link is closed.
+    /// Serves the request on this link. If the program has no Python host, the link is closed.
     pub async fn serve(mut link: Link, node: &Weak<NodeClient>) {
         let Some(request) = receive_long(&mut link.rx).await else { return };
         let answerer = inventory::iter::<PythonAnswerer>.into_iter().next();
@@ -31,7 +31,7 @@ impl PythonAnswerer {
     }
 
     /// Sends a request to a node, and waits for the answer as long as the link is open. `None` if the link is closed
-    /// first: then the request may have been carried out.
+    /// first: then the request may have been executed.
     ///
     /// # Errors
     /// The node cannot be reached. Then it has not got the request.

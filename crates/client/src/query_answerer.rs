@@ -1,4 +1,4 @@
-//! Connects the host of Python clients with the query engine, neither of which imports the other.
+//! The interface between the Python host and the query engine, so that neither crate depends on the other.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> Answer<'s
 inventory::collect!(QueryAnswerer);
 
 impl QueryAnswerer {
-    /// That of `starling-frame`, if the program contains it.
+    /// Returns the handler that `starling-frame` registers, if that crate is linked in.
     pub fn linked() -> Option<&'static QueryAnswerer> {
         inventory::iter::<QueryAnswerer>.into_iter().next()
     }
@@ -46,7 +46,7 @@ pub trait StoredRows: Send + Sync {
     fn partitions(&self, layout: PartitionLayout) -> Answer<'_, Vec<Future<Value>>>;
 }
 
-/// What a client demands of the partitions of a result.
+/// The partitioning that a client requests for a result.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub struct PartitionLayout {
     /// The columns whose hash chooses the partition of a row, if any.

@@ -1,11 +1,11 @@
-//! Tells the host of Python when its worker has registered at a scheduler.
+//! Notifies the Python host when its worker has registered with a scheduler.
 
 use std::sync::Weak;
 
 use crate::node_client::{CurrentNode, NodeClient};
 
-/// Is called with the node and its number of threads after each registration, before the worker gets tasks. It runs on the
-/// async runtime, and must not block.
+/// A callback that receives the node and its thread count after each registration, before the worker gets tasks. It
+/// runs on the async runtime, and must not block.
 #[derive(Debug)]
 pub struct RegistrationListener(pub fn(CurrentNode, usize));
 

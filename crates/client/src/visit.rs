@@ -1,4 +1,4 @@
-//! A client's mesh without a job, for requests that need no scheduler.
+//! Joins a mesh as a client without opening a job, for requests that need no scheduler.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) async fn visit(
     let member = MemberInfo { name: name.to_owned(), role: Role::Client, room: 0, keeps: false };
     let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
     let (mesh, mut events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-    // This ends with the mesh.
+    // This task exits when the mesh shuts down.
     spawn(async move { while events.recv().await.is_some() {} });
     let mut errors = Vec::new();
     for addr in addrs {

@@ -1,5 +1,5 @@
-//! The timeouts of failure detection: when a silent member is probed, when it is suspected, and when a suspect is down.
-//! All times are the node's own (see `health`).
+//! The failure detector: when a silent member is probed, when it is suspected, and when a suspect is declared down. All
+//! times are in the node's own time, which excludes stalls (see `health`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,38 +11,38 @@ use crate::{Departure, State};
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The silence after which a peer is probed through others.
+/// The silence after which a peer is probed indirectly.
 const PROBE_AFTER: Duration = Duration::from_millis(1400);
 
 /// The silence after which a peer is suspected.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(2400);
 
-/// The factor on both for a member that is not connected, and so sends no heartbeats.
+/// The multiplier on both timeouts for a member that is not connected, and so sends no heartbeats.
 const UNCONNECTED_FACTOR: u32 = 3;
 
 /// The time that a suspect has to refute a confirmed suspicion, in a mesh of up to ten nodes.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for a suspect that has hung up.
+/// The suspicion timeout for a member that has closed its connection.
 const HANG_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// The number of accusers that confirm a suspicion. Each one that is lacking adds the timeout once more.
+/// The number of accusers that confirm a suspicion. Each missing accuser adds one more timeout.
 const ACCUSERS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct FailureDetector {
     watches: BTreeMap<NodeId, Watch>,
-    /// Has only live members, and holds for their present versions.
+    /// Suspicions of live members only, valid for their current versions.
     suspicions: BTreeMap<NodeId, Suspicion>,
 }
 
-/// A member from which this node expects to hear.
+/// A member that this node monitors.
 struct Watch {
     heard_at: Duration,
     probed_at: Duration,
-    /// As in the member's last heartbeat.
+    /// The slowness in the member's last heartbeat.
     slowness: u8,
-    /// The silence that does not count.
+    /// Additional silence that is tolerated.
     grace: Duration,
 }
 
@@ -61,9 +61,9 @@ struct Suspicion {
     /// Never empty.
     accusers: Vec<u64>,
     hung_up: bool,
-    /// The highest that any accuser knows of the suspect.
+    /// The highest slowness that any accuser reports for the suspect.
     slowness: u8,
-    /// True if no other accuser is waited for.
+    /// True if the suspicion needs no further accusers.
     is_conclusive: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Overdue {
 }
 
 impl FailureDetector {
-    /// Watches these members, each with its grace, and no others.
+    /// Replaces the set of monitored members, each with its grace period.
     pub(crate) fn watch(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
         let mut before = std::mem::take(&mut self.watches);
         for (node, grace) in nodes {
@@ -89,7 +89,7 @@ impl FailureDetector {
         self.watches.contains_key(&node)
     }
 
-    /// Notes a message of a member. That does not refute a suspicion, but starts its timeout again.
+    /// Records a message from a member. This restarts the timeout of a suspicion, but does not refute it.
     pub(crate) fn hear(&mut self, now: Duration, node: NodeId) {
         if let Some(watch) = self.watches.get_mut(&node) {
             watch.heard_at = now;
@@ -103,12 +103,12 @@ impl FailureDetector {
         self.watches.get(&node).map_or(0, |watch| watch.slowness)
     }
 
-    /// Notes the slowness of a peer, which is watched from now on if it was not.
+    /// Records a peer's slowness, and starts monitoring the peer if necessary.
     pub(crate) fn set_slowness(&mut self, now: Duration, node: NodeId, slowness: u8) {
         self.watches.entry(node).or_insert(Watch::new(now)).slowness = slowness;
     }
 
-    /// Begins or confirms a suspicion. Returns true if that is news for others.
+    /// Starts or confirms a suspicion. Returns true if the change should be gossiped.
     pub(crate) fn accuse(&mut self, now: Duration, node: NodeId, accuser: u64, hung_up: bool, slowness: u8) -> bool {
         let new = Suspicion { since: now, accusers: Vec::new(), hung_up, slowness, is_conclusive: false };
         let suspicion = self.suspicions.entry(node).or_insert(new);
@@ -121,7 +121,7 @@ impl FailureDetector {
         is_news
     }
 
-    /// Lets a suspicion do without further accusers.
+    /// Marks a suspicion as needing no further accusers.
     pub(crate) fn conclude(&mut self, node: NodeId) {
         if let Some(suspicion) = self.suspicions.get_mut(&node) {
             suspicion.is_conclusive = true;
@@ -160,7 +160,7 @@ impl FailureDetector {
         overdue
     }
 
-    /// The suspects whose time is over, in a mesh of `nodes` nodes.
+    /// The suspects whose timeout has expired, in a mesh of `nodes` nodes.
     pub(crate) fn expired(&self, now: Duration, slowness: u8, nodes: usize) -> Vec<(NodeId, Departure)> {
         let size_factor = (nodes as f64).log10().max(1.0);
         let accusers_expected = ACCUSERS_MAX.min(nodes.saturating_sub(1));

@@ -1,15 +1,15 @@
-//! Hashes that are the same on every node.
+//! Deterministic hashes of node ids, identical on every node.
 
 use starling_core::ids::NodeId;
 use starling_core::splitmix::mix;
 
-/// An id is a public key, so its first bytes are as good as all.
+/// An id is a public key, so its first bytes are already uniformly distributed.
 pub(crate) fn hash_node(node: NodeId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = node.0;
     mix(u64::from_le_bytes([a, b, c, d, e, f, g, h]))
 }
 
-/// A pseudorandom distance, the same in both directions.
+/// A symmetric pseudorandom distance, for rendezvous hashing.
 pub(crate) fn distance(one: NodeId, other: NodeId) -> u64 {
     mix(hash_node(one) ^ hash_node(other))
 }

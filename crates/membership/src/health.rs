@@ -1,9 +1,9 @@
-//! A node's awareness of its own slowness. A node that gets little CPU time cannot read the messages that it waits for,
-//! and must not blame their senders.
+//! Lifeguard's local health awareness. A node that is starved of CPU time cannot read incoming messages on time, and
+//! must not suspect their senders for it.
 
 use std::time::Duration;
 
-/// The lateness of a timer from which on the node counts as stalled.
+/// The timer delay above which the node counts as stalled.
 const LATENESS_MAX: Duration = Duration::from_millis(50);
 
 /// The length of a stall that raises the slowness.
@@ -14,12 +14,12 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 const SLOWNESS_MAX: u8 = 6;
 
-/// The slowness of a node that misses most of its peers. It is low, since they may really be gone.
+/// The slowness of a node that misses heartbeats from most peers. It is low, since they may really be down.
 const SLOWNESS_WHEN_DEAF: u8 = 2;
 
 #[derive(Default)]
 pub(crate) struct LocalHealth {
-    /// The length of all stalls so far.
+    /// The total duration of all stalls.
     stalled: Duration,
     /// Lifeguard's local health multiplier; 0 for a healthy node.
     slowness: u8,
@@ -27,7 +27,8 @@ pub(crate) struct LocalHealth {
 }
 
 impl LocalHealth {
-    /// The node's own time, on which all timeouts run. It stands still while the timer that was `due` is overdue.
+    /// The node's own time: real time minus stalls. All timeouts use it. It stops while the timer that was `due` is
+    /// overdue.
     pub(crate) fn own_time(&mut self, real_time: Duration, due: Duration) -> Duration {
         let stall = real_time.saturating_sub(self.real_time(due) + LATENESS_MAX);
         self.stalled += stall;
@@ -40,17 +41,17 @@ impl LocalHealth {
         now
     }
 
-    /// The moment at which an own time is reached, unless the node stalls before.
+    /// Converts own time to real time, assuming no further stall.
     pub(crate) fn real_time(&self, own_time: Duration) -> Duration {
         own_time + self.stalled
     }
 
-    /// Notes that the node has stalled, or was suspected.
+    /// Records that the node has stalled or was suspected.
     pub(crate) fn note_trouble(&mut self, now: Duration) {
         (self.slowness, self.changed_at) = ((self.slowness + 1).min(SLOWNESS_MAX), now);
     }
 
-    /// Notes that the heartbeats of most peers are overdue.
+    /// Records that the heartbeats of most peers are overdue.
     pub(crate) fn note_deafness(&mut self, now: Duration) {
         if self.slowness <= SLOWNESS_WHEN_DEAF {
             (self.slowness, self.changed_at) = (SLOWNESS_WHEN_DEAF, now);
@@ -62,7 +63,7 @@ impl LocalHealth {
     }
 }
 
-/// A timeout at this slowness: up to four times as long.
+/// Scales a timeout by the slowness, up to a factor of four.
 pub(crate) fn stretch(timeout: Duration, slowness: u8) -> Duration {
     timeout * u32::from(2 + slowness.min(SLOWNESS_MAX)) / 2
 }

@@ -1,4 +1,4 @@
-//! A node as gossip knows it.
+//! The identity of a node in the gossip protocol.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ impl<P: Profile> Ident<P> {
         self.0.0
     }
 
-    /// The time when the node started, counted up whenever it has to come back or changes its profile. Of two
-    /// identities of one node the higher is the later.
+    /// The incarnation number. It starts as the node's start time, and is incremented whenever the node rejoins or
+    /// changes its profile. A higher incarnation supersedes a lower one.
     pub fn incarnation(&self) -> u64 {
         self.0.1
     }
@@ -38,20 +38,20 @@ impl<P: Profile> Ident<P> {
 
 /// The data that a node announces about itself.
 pub trait Profile: Clone {
-    /// The node's part in the mesh.
+    /// The node's role in the mesh.
     fn kind(&self) -> MemberKind;
 
     /// True if the node has an address.
     fn is_dialable(&self) -> bool;
 
-    /// True if the data keeps to its limits. Otherwise the node is not even remembered.
+    /// True if the data is within its size limits. Nodes with an invalid profile are ignored.
     fn is_valid(&self) -> bool;
 }
 
-/// A member's part in the mesh, in the order of preference for hubs.
+/// A member's role in the mesh, in order of preference as a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberKind {
-    /// Leads before all others.
+    /// Preferred as leader.
     Scheduler,
     /// May be elected to lead.
     Candidate,

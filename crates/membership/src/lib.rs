@@ -1,9 +1,9 @@
-//! The members of a mesh, as a pure machine: [`Membership`] decides who is a member, who is down, and with whom a node
-//! stays connected. It never touches a socket or a clock.
+//! Gossip membership and failure detection, as a pure state machine. [`Membership`] decides who is a member, who is
+//! down, and which connections a node maintains. It never touches a socket or a clock.
 //!
-//! Every node knows all members and is connected with a few, its *peers* (`overlay`). Peers exchange heartbeats and
-//! pass on news. Checksums in the heartbeats show when news was lost, and the two tables are then repaired (`table`).
-//! Failures are detected as in SWIM with Lifeguard (`detector`, `health`), but along the connections.
+//! Every node knows all members and is connected to a few, its *peers* (`overlay`). Peers exchange heartbeats and
+//! gossip updates. Checksums in the heartbeats reveal lost updates, which an anti-entropy sync then repairs (`table`).
+//! Failure detection follows SWIM with Lifeguard (`detector`, `health`), but runs over the existing connections.
 //!
 //! ```text
 //!          silence, or a closed connection             timeout
@@ -12,10 +12,10 @@
 //!     +------- the member raises its version ---+-----------------+
 //! ```
 //!
-//! Suspicions spread, and verdicts do not: each node runs its own timeout. So a node that is slow or cut off cannot
-//! remove a member from the tables of others.
+//! Suspicions are gossiped, but the decision that a member is down is not: each node runs its own timeout. So a slow or
+//! partitioned node cannot evict a member from other nodes' tables.
 //!
-//! Clients come and go by the thousand. A node knows a client only from the client itself, and tells nobody of it.
+//! Clients are numerous and short-lived, so they are never gossiped. A node knows only the clients connected to it.
 
 mod detector;
 mod hash;

@@ -1,11 +1,11 @@
-//! The messages between peers.
+//! The wire messages of the gossip protocol.
 
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
 use crate::{Ident, Profile};
 
-/// The largest number of reports in one message.
+/// The maximum number of reports in one message.
 pub(crate) const REPORTS_MAX: usize = 256;
 
 /// A message to a peer. Any but `Hello` may be lost.
@@ -17,16 +17,16 @@ pub enum Message<P> {
     Heartbeat {
         /// The checksum of the sender's members.
         checksum: u64,
-        /// The sender's own slowness, for which it gets more time.
+        /// The sender's slowness, by which the receiver extends its timeouts.
         slowness: u8,
     },
-    /// Changes of members.
+    /// Gossiped membership updates.
     News(Vec<Report<P>>),
-    /// Asks for the members in which the receiver's table differs. The answer is `News`, if any, and then `Synced`.
+    /// Requests the members in which the receiver's table differs. The reply is any `News`, followed by `Synced`.
     Sync(Digest),
     /// Ends the answer to `Sync`.
     Synced,
-    /// An indirect probe. A peer of both nodes passes it on.
+    /// An indirect probe, relayed by a peer of both nodes.
     Ping {
         /// The node that probes.
         from: NodeId,
@@ -58,12 +58,12 @@ pub struct Report<P> {
 }
 
 impl<P: Profile> Report<P> {
-    /// Of two reports about one node, the one with the higher stamp is the later.
+    /// The report's logical timestamp. Of two reports about one node, the higher supersedes the lower.
     pub(crate) fn stamp(&self) -> (u64, u32) {
         (self.ident.incarnation(), self.version)
     }
 
-    /// True if the profile keeps to its limits, and the numbers can still be counted up.
+    /// True if the profile is within its limits, and the counters can still be incremented.
     pub(crate) fn is_valid(&self) -> bool {
         self.ident.incarnation() < u64::MAX / 2 && self.version < u32::MAX && self.ident.profile().is_valid()
     }
@@ -72,9 +72,9 @@ impl<P: Profile> Report<P> {
 /// The state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// Nothing speaks against the member.
+    /// The member is not suspected.
     Alive,
-    /// A node misses the member.
+    /// A node suspects that the member has failed.
     Suspect {
         /// The hash of that node's id.
         accuser: u64,
@@ -83,17 +83,17 @@ pub enum State {
         /// The slowness in the member's last heartbeat.
         slowness: u8,
     },
-    /// The sender takes the member for down.
+    /// The sender has declared the member down.
     Down(Departure),
 }
 
 /// The way in which a member went down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Departure {
-    /// It does not answer, and may be alive behind a cut network.
+    /// It does not answer, and may be alive across a network partition.
     Silent,
     /// Its connections were closed, and it has not come back.
     Ended,
-    /// It has said that it leaves.
+    /// It left gracefully.
     Left,
 }

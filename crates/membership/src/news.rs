@@ -1,4 +1,4 @@
-//! Gathers news, so that a thousand nodes that join together cause few messages.
+//! Batches gossip updates, so that a thousand nodes joining at once cause few messages.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ impl<P: Profile> NewsQueue<P> {
         self.reports.is_empty()
     }
 
-    /// Sends all reports to the peers. Those from a hub do not go back to it, or it would get each from everybody.
+    /// Sends all reports to the peers. Reports from a hub are not echoed to it, or it would get each one from every
+    /// node.
     pub(crate) fn flush(
         &mut self,
         next_due: Duration,

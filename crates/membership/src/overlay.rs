@@ -1,5 +1,5 @@
-//! Chooses the members with which a node stays connected. The choice depends on the members alone, so nodes agree on
-//! it without a message, and a new member changes it for few of them.
+//! The overlay network: which members a node stays connected to. The choice depends only on the member list, so nodes
+//! agree on it without communicating, and a new member changes it for few nodes.
 
 use starling_core::ids::NodeId;
 
@@ -9,14 +9,14 @@ use crate::{Ident, MemberKind, Profile};
 /// The number of gossip peers that a node chooses.
 pub const GOSSIP_PEERS: usize = 6;
 
-/// The largest number of hubs.
+/// The maximum number of hubs.
 const HUBS_MAX: usize = 3;
 
 /// The members with which a node stays connected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overlay {
-    /// The members with which everybody is connected, so that they can relay between any two: the oldest that may lead,
-    /// or else the one oldest node. This node may be among them.
+    /// The members that every node connects to, so that they can relay between any two: the oldest members that may
+    /// lead, or else the single oldest node. May include this node.
     pub hubs: Vec<NodeId>,
     /// The nearest members by rendezvous hashing. They make a random graph, which stays connected without the hubs. A
     /// client has none, unless they would be the whole mesh.
@@ -45,13 +45,13 @@ impl Overlay {
         }
     }
 
-    /// The hubs and the gossip peers. A member that is both comes twice.
+    /// The hubs and the gossip peers. A member that is both appears twice.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.hubs.iter().chain(&self.gossip_peers).copied()
     }
 }
 
-/// Adds an item to a sorted list of the `count` least ones.
+/// Inserts an item into a sorted list that keeps the `count` smallest items.
 pub(crate) fn keep_least<T: Ord>(least: &mut Vec<T>, count: usize, item: T) {
     if least.len() < count || least.last().is_some_and(|last| item < *last) {
         least.insert(least.partition_point(|other| *other < item), item);

@@ -1,4 +1,4 @@
-//! The members that a node knows, itself included, and their checksums.
+//! The member table, including this node, with bucketed checksums for anti-entropy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use starling_core::splitmix::mix;
 use crate::hash::hash_node;
 use crate::{Departure, Digest, Ident, Profile, Report, State};
 
-/// The largest number of members that are remembered, those that went down lately included, and also the largest
-/// number of clients. Reports about more are ignored.
+/// The maximum number of members in the table, including those recently down. The same limit applies separately to
+/// clients. Reports beyond it are ignored.
 pub const MEMBERS_MAX: usize = 32_768;
 
 /// The number of checksums in a digest.
 const BUCKETS: usize = 64;
 
-/// The time for which a node that is down is remembered, and so is dialed after a cut.
+/// How long a down node stays in the table, so that it is redialed after a network partition.
 const NODE_REMEMBERED: Duration = Duration::from_secs(600);
 
-/// The time for which a client that is down is remembered: until its last messages have arrived.
+/// How long a down client stays in the table: long enough for its last messages to arrive.
 const CLIENT_REMEMBERED: Duration = Duration::from_secs(5);
 
 pub(crate) struct MemberTable<P> {
@@ -58,7 +58,7 @@ impl<P: Profile> MemberTable<P> {
         self.entries.values().filter(|entry| entry.departure.is_none()).map(|entry| &entry.ident)
     }
 
-    /// The members that went down without a farewell.
+    /// The members that went down without a leave message.
     pub(crate) fn lost(&self) -> impl Iterator<Item = &Ident<P>> {
         let down = self.forget_at.keys().filter_map(|node| self.get(*node));
         down.filter(|entry| entry.departure != Some(Departure::Left)).map(|entry| &entry.ident)
@@ -109,7 +109,7 @@ impl<P: Profile> MemberTable<P> {
         }
     }
 
-    /// Forgets the members that have been down for long. Returns true if there were any.
+    /// Removes the members that have been down past their retention time. Returns true if there were any.
     pub(crate) fn forget_expired(&mut self, now: Duration) -> bool {
         let expired: Vec<_> = self.forget_at.iter().filter(|(_, at)| **at <= now).map(|(node, _)| *node).collect();
         expired.iter().for_each(|node| self.remove(*node));

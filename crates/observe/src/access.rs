@@ -1,12 +1,13 @@
-//! Who may look: everybody on this machine, and others with a token. A private dashboard asks everybody for it.
+//! Dashboard authentication. Local requests are allowed, and remote requests need a token. A private dashboard always
+//! needs the token.
 //!
-//! In a cluster without a secret, everybody may look, but no page of another site. Such a page could point its own name
-//! to this machine, so a request must name the machine by an address or by its own name.
+//! A cluster without a secret allows all requests except cross-site ones. To prevent DNS rebinding, the `Host` header
+//! must then be an IP address or one of this machine's names.
 //!
-//! The token is derived from the cluster's secret, so every node knows it, and the secret cannot be computed from it. It
-//! only lets people look, and changes with the secret. The holder of a ticket gets a token of its own, which begins with
-//! the ticket's id and ends with the ticket. The page gets it behind the `#` of its address, which browsers send to nobody, and exchanges
-//! it for a cookie.
+//! The token is derived from the cluster's secret with an HMAC, so every node knows it and it does not reveal the
+//! secret. It grants read-only access, and changes with the secret. A ticket holder gets a separate token, which starts
+//! with the ticket's id and expires with the ticket. The page receives the token in the URL fragment, which browsers
+//! never send, and exchanges it for a cookie.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,15 +21,15 @@ use starling_runtime::mesh::Mesh;
 use starling_runtime::secret::{ClusterSecret, TicketId};
 use tokio::sync::Semaphore;
 
-/// The time that a wrong token costs.
+/// The delay before a wrong token is rejected.
 const WRONG_TOKEN_DELAY: Duration = Duration::from_secs(1);
-/// The number of wrong tokens that are refused in that time. Others wait for their turn.
+/// The number of wrong tokens that are rejected per delay. Further ones are queued.
 const WRONG_TOKENS_AT_ONCE: usize = 16;
 
 /// The length of a [`Token`] as text.
 const TOKEN_DIGITS: usize = 64;
 
-/// A token that lets its owner look at a cluster's dashboards.
+/// A token that grants read access to a cluster's dashboards.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token([u8; 32]);
 
@@ -39,7 +40,7 @@ impl fmt::Debug for Token {
 }
 
 impl fmt::Display for Token {
-    /// Writes the token as it stands in links.
+    /// Formats the token as it appears in URLs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -64,12 +65,12 @@ impl Token {
 pub(crate) enum Tokens {
     /// A secret that never changes.
     Fixed(ClusterSecret),
-    /// The present secret of a mesh, which also knows the revoked tickets.
+    /// The current secret of a mesh, which also knows the revoked tickets.
     OfMesh(Mesh),
 }
 
 impl Tokens {
-    /// The token for the holder of a ticket, or else for those of the secret. `None` if the ticket has ended.
+    /// The token for a ticket holder, or else for holders of the secret. `None` if the ticket is no longer valid.
     pub(crate) fn text_for(&self, ticket: Option<TicketId>) -> Option<String> {
         let secret = match self {
             Tokens::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
@@ -81,7 +82,7 @@ impl Tokens {
         })
     }
 
-    /// True if `text` is a valid token. The time does not tell how much of it is right.
+    /// True if `text` is a valid token. The comparison takes constant time.
     fn accept(&self, text: &str) -> bool {
         let ticket = text.len().checked_sub(TOKEN_DIGITS).and_then(|end| text.get(..end)?.parse().ok());
         self.text_for(ticket).is_some_and(|own| {
@@ -90,29 +91,29 @@ impl Tokens {
     }
 }
 
-/// The answer to a request for something that not everybody may see.
+/// The authorization decision for a protected route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Admitted,
     /// There is no token.
     NoToken,
     WrongToken,
-    /// A page of another site has sent the request.
+    /// The request is cross-site.
     OtherSite,
-    /// The request names a host that may belong to another site.
+    /// The `Host` header is not one of this machine's names, which may be DNS rebinding.
     OtherName,
 }
 
-/// Decides who may look.
+/// The access policy of a dashboard.
 #[derive(Debug)]
 pub(crate) struct Access {
-    /// `None` in a cluster without a secret, where everybody may do everything.
+    /// `None` in a cluster without a secret, where no authentication is needed.
     tokens: Option<Tokens>,
     /// The name of the cookie. Browsers share cookies between the ports of a host, so it names the port.
     cookie: String,
     /// The names of this machine in lower case.
     names: Vec<String>,
-    /// True if people on this machine need the token, too.
+    /// True if local requests need the token too.
     is_private: bool,
     refusing: Semaphore,
 }
@@ -138,7 +139,7 @@ impl Access {
         }
     }
 
-    /// True for names that no other site can point to this machine.
+    /// True for host names that are safe from DNS rebinding.
     fn is_own(&self, host: &str) -> bool {
         is_here(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
     }
@@ -150,18 +151,18 @@ impl Access {
         bearer.map(str::trim).or_else(|| named.next())
     }
 
-    /// The cookie that lets a browser look from now on. `None` for a request without the token: people on this machine
-    /// may look without it, but do not get it.
+    /// The session cookie for a browser. `None` for a request without the token: local requests are allowed without it,
+    /// but must not learn it.
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
         let tokens = self.tokens.as_ref()?;
         let token = self.given(headers).filter(|given| tokens.accept(given))?;
-        // A proxy such as JupyterHub's has other people's servers under other paths, which must not get the token.
-        // Without a path, the cookie holds for the folder of the request as the browser sees it: `PREFIX/api`.
+        // A proxy such as JupyterHub's serves other users' servers under other paths, which must not receive the token.
+        // Without a path, the cookie applies to the request's directory as the browser sees it: `PREFIX/api`.
         let path = if is_forwarded(headers) { "" } else { "; Path=/" };
         Some(format!("{}={token}{path}; Max-Age=31536000; HttpOnly; SameSite=Strict", self.cookie))
     }
 
-    /// Lets a wrong token wait for its refusal.
+    /// Delays the rejection of a wrong token, to slow down guessing.
     pub(crate) async fn slow_down(&self) {
         let _turn = self.refusing.acquire().await;
         tokio::time::sleep(WRONG_TOKEN_DELAY).await;
@@ -172,7 +173,7 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The host that a request names, in lower case and without its port. Empty if there is none.
+/// The request's host, in lower case and without the port. Empty if there is none.
 fn host_of(headers: &HeaderMap) -> String {
     let host = text_of(headers, HOST.as_str()).unwrap_or_default();
     let name = match host.strip_prefix('[') {
@@ -182,19 +183,19 @@ fn host_of(headers: &HeaderMap) -> String {
     name.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// True for the names that every machine gives itself.
+/// True for loopback host names.
 fn is_here(host: &str) -> bool {
     let is_address = || host.parse::<IpAddr>().is_ok_and(|addr| addr.is_loopback());
     host == "localhost" || host.ends_with(".localhost") || is_address()
 }
 
-/// True if a program on this machine has sent the request for itself. A proxy sends requests for others, and a name that
-/// another site has pointed to this machine lets that site's pages send them.
+/// True for a direct request from this machine. Proxied requests and DNS rebinding also come from a local address, but
+/// on behalf of someone else.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
     peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_here(&host_of(headers))
 }
 
-/// True if a proxy has named itself.
+/// True if the request has proxy headers.
 fn is_forwarded(headers: &HeaderMap) -> bool {
     let tells_proxy =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
@@ -229,7 +230,7 @@ mod tests {
         headers.collect()
     }
 
-    /// The verdict in a cluster without a secret about a request for this host.
+    /// The decision on a request for this host, in a cluster without a secret.
     fn judge_open(host: &str) -> Verdict {
         access(None).judge(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
     }

@@ -1,4 +1,4 @@
-//! The files of the page.
+//! The static assets of the dashboard.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
@@ -6,7 +6,7 @@ use starling_page::{INDEX, SCRIPT, STYLE};
 
 const OPENAPI: &str = include_str!("../openapi.json");
 
-/// A file that is part of this program. Browsers ask for it again each time, since another release may have another one.
+/// Serves an embedded file. Browsers must revalidate it each time, since it may change with the release.
 fn file(content_type: &'static str, text: &'static str) -> Response {
     ([(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-cache")], text).into_response()
 }

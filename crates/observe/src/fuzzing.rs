@@ -1,4 +1,4 @@
-//! The headers that decide who may look, with any content.
+//! A fuzz target for the request headers that authentication reads.
 
 use std::net::IpAddr;
 

@@ -1,7 +1,7 @@
-//! The dashboard of a node: a page for people, metrics, and the API that both use.
+//! A node's dashboard: the web page, Prometheus metrics, and the JSON API.
 //!
-//! A [`Dashboard`] is a small web server beside a [`Node`](starling_actors::Node). It asks the cluster as any client
-//! does, so every node that may lead can serve it, whoever leads. It changes nothing in the cluster.
+//! A [`Dashboard`] is a small web server that runs next to a [`Node`](starling_actors::Node). It queries the cluster
+//! like any client, so every node that may lead can serve it, whichever is the leader. It is read-only.
 //!
 //! ```text
 //! source   <-  watcher      <-  server   <-  page, Prometheus, programs
@@ -9,14 +9,14 @@
 //!               changes)         access)
 //! ```
 //!
-//! - `source`: the questions to the cluster. Tests answer them without one.
-//! - `watcher`: asks twice a second while somebody looks, and sends the changes. It derives bars, speeds and events
+//! - `source`: the trait for querying the cluster, which tests implement without one.
+//! - `watcher`: polls twice a second while there are viewers, and broadcasts changes. It derives bars, rates and events
 //!   with the modules of `starling-page`, which performance reports use too.
-//! - [`api`]: the types of the answers, which `openapi.json` describes. They and the page are in the crate
-//!   `starling-page`. `metrics` writes the answers for Prometheus.
-//! - `access`: who may look. `names`: the machine's own names. `listener`: the limits of connections.
-//! - `viewer`: the same for a program that shows the cluster itself, as `node top` does.
-//! - `server`: the routes. `assets`: the files of the page.
+//! - [`api`]: the response types, which `openapi.json` describes. They and the page are in the crate
+//!   `starling-page`. `metrics` formats the data for Prometheus.
+//! - `access`: authentication. `names`: this machine's host names. `listener`: connection limits and timeouts.
+//! - `viewer`: the same data for a program that renders it itself, like `node top`.
+//! - `server`: the routes. `assets`: the static files.
 
 mod access;
 mod assets;

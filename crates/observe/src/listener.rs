@@ -1,5 +1,5 @@
-//! The connections of the dashboard. Their number and the time for each request are limited, so that nobody can use up
-//! the node's open files or keep others out.
+//! The dashboard's TCP listener. It limits the number of connections and the time per request, so that a client cannot
+//! exhaust the node's file descriptors or lock others out.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The largest number of connections. Further ones wait until one of them ends.
+/// The maximum number of connections. Further connections wait until one closes.
 const CONNECTIONS_MAX: usize = 256;
-/// The longest time in which a request must arrive and its answer begin, and the longest pause in an answer. An idle
-/// connection ends after this time, too. All answers take less, and the live stream gives keep-alives.
+/// The timeout for receiving a request and starting its response, and for a pause within a response. It is also the
+/// idle timeout. All responses take less, and the live stream sends keep-alives.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 
-/// Accepts connections as long as there are places.
+/// A listener that accepts a connection only when a permit is free.
 pub(crate) struct LimitedListener {
     listener: TcpListener,
     places: Arc<Semaphore>,
@@ -38,7 +38,7 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (PlacedStream, SocketAddr) {
-        // The semaphore is never closed, so there always is a place in the end.
+        // The semaphore is never closed, so this always yields a permit.
         let place = Arc::clone(&self.places).acquire_owned().await.ok();
         let (stream, addr) = Listener::accept(&mut self.listener).await;
         (PlacedStream::new(stream, place, QUIET_MAX), addr)
@@ -49,7 +49,7 @@ impl Listener for LimitedListener {
     }
 }
 
-/// The address of the program that asks.
+/// The remote address of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller(pub(crate) SocketAddr);
 
@@ -59,13 +59,13 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
     }
 }
 
-/// A connection that has one of the places. It fails once nothing has been sent to the caller for too long.
+/// A connection that holds a permit. It times out if nothing is written to it for too long.
 pub(crate) struct PlacedStream {
     stream: TcpStream,
     quiet_max: Duration,
-    /// Ends with the time for the present request.
+    /// The deadline of the current request.
     deadline: Pin<Box<Sleep>>,
-    /// True from each answer until the next request begins, which gets the whole time.
+    /// True between a response and the next request, which resets the deadline.
     has_answered: bool,
     _place: Option<OwnedSemaphorePermit>,
 }
@@ -80,7 +80,7 @@ impl PlacedStream {
         self.deadline.as_mut().reset(deadline);
     }
 
-    /// Turns a wait that takes too long into an error.
+    /// Turns `Pending` into a timeout error once the deadline has passed.
     fn in_time<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_pending() && self.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

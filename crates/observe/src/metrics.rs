@@ -1,4 +1,4 @@
-//! The metrics in the text format of Prometheus.
+//! Metrics in the Prometheus text exposition format.
 
 use std::fmt::Write;
 
@@ -71,7 +71,7 @@ fn worker_metrics(overview: &Overview, out: &mut Metrics) {
     }
 }
 
-/// Writes the accounts of the workers. Those that do not answer are left out.
+/// Writes the metrics that workers report themselves. Unresponsive workers are omitted.
 fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
     type Figure = fn(&VitalsView) -> Option<f64>;
     let families: [(&str, &str, &str, Figure); 11] = [
@@ -148,7 +148,7 @@ fn by_state(counts: &Counts) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// The text so far. Writing to a string does not fail.
+/// The output buffer. Writing to a string cannot fail.
 struct Metrics(String);
 
 impl Metrics {

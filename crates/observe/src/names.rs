@@ -1,9 +1,9 @@
-//! The names of this machine, by which people may open its dashboard.
+//! The host names under which this machine's dashboard may be opened.
 
 use std::fs;
 
-/// The names of this machine in lower case: the one that it has, the short one, and those with the domains that its
-/// resolver adds.
+/// This machine's host names in lower case: the configured name, its short form, and the short form with each of the
+/// resolver's search domains.
 pub(crate) fn own_names() -> Vec<String> {
     names_of(&starling_runtime::os::host_name(), &fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
@@ -15,7 +15,7 @@ fn names_of(host: &str, resolver: &str) -> Vec<String> {
         return Vec::new();
     }
     let listed = resolver.lines().filter_map(|line| line.strip_prefix("search").or(line.strip_prefix("domain")));
-    // Machines announce themselves in `local` without a server.
+    // `local` is the mDNS domain, which needs no DNS server.
     let domains = listed.flat_map(str::split_whitespace).chain(["local"]);
     let domains = domains.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
     let mut names: Vec<String> =

@@ -1,4 +1,4 @@
-//! The questions that the dashboard asks the cluster.
+//! The dashboard's data source: the queries that it makes to the cluster.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
 use starling_runtime::task::ClientError;
 
-/// The reasons why a question has no answer.
+/// The errors of a query.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SourceError {
     #[error(transparent)]
@@ -44,12 +44,12 @@ impl From<ClientError> for SourceError {
     }
 }
 
-/// Answers questions about a cluster.
+/// The queries that the dashboard needs from a cluster.
 #[async_trait]
 pub(crate) trait Source: Send + Sync + 'static {
     /// The state of the cluster as this node sees it. Does not need a leader.
     fn status(&self) -> NodeStatus;
-    /// The losses that a cluster with this status does not survive, in sentences.
+    /// Describes the failures that a cluster with this status would not survive, in sentences.
     fn losses(&self, status: &NodeStatus) -> Vec<String>;
     async fn info(&self) -> Result<SchedulerInfo, SourceError>;
     async fn demand(&self) -> Result<Demand, SourceError>;
@@ -58,7 +58,7 @@ pub(crate) trait Source: Send + Sync + 'static {
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
     async fn has_what(&self) -> Result<HasWhat, SourceError>;
-    /// Has the scheduler record ended tasks until the value is dropped.
+    /// Records the task stream at the scheduler until the returned guard is dropped.
     async fn record(&self) -> Result<Box<dyn Any + Send>, SourceError>;
     async fn stream(&self, since: u64) -> Result<StreamPage, SourceError>;
     async fn explain(&self, task: TaskId) -> Result<Explanation, SourceError>;
@@ -70,9 +70,9 @@ pub(crate) trait Source: Send + Sync + 'static {
     ) -> Result<(Vec<(TaskId, String)>, bool), SourceError>;
     async fn graph(&self, job: JobId, tasks_max: u32) -> Result<JobGraph, SourceError>;
     async fn actors(&self) -> Result<Vec<ActorStatus>, SourceError>;
-    /// The accounts of the workers that answer. Does not ask the scheduler.
+    /// The metrics of the workers that respond. Does not involve the scheduler.
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError>;
-    /// The last warnings and errors of those of these nodes that answer. Does not need a leader.
+    /// The recent warnings and errors of these nodes, omitting unresponsive nodes. Does not need a leader.
     async fn logs(&self, nodes: &[NodeId], lines_max: u32) -> Vec<NodeLog>;
     /// Samples the stacks of running tasks for some seconds, on one node or on all.
     async fn profile(&self, node: Option<NodeId>, seconds: f32) -> Result<Profile, SourceError>;
@@ -81,14 +81,14 @@ pub(crate) trait Source: Send + Sync + 'static {
 /// The outputs that each node holds, with their sizes.
 pub(crate) type HasWhat = BTreeMap<NodeId, Vec<(TaskId, u64)>>;
 
-/// Tells the losses that a cluster with this status does not survive.
+/// A function that describes the failures that a cluster with a given status would not survive.
 pub type Losses = Box<dyn Fn(&NodeStatus) -> Vec<String> + Send + Sync>;
 
-/// The cluster that answers.
+/// The handle through which the cluster is queried.
 pub(crate) enum Asked {
-    /// The cluster of a node, whose own client asks it and follows the leader.
+    /// A node, whose own client runs the queries and follows the leader.
     Node(NodeHandle),
-    /// The cluster of a client, with the last status of one of its nodes.
+    /// A client, with the last known status of one of the cluster's nodes.
     Client(Cluster, Arc<RwLock<NodeStatus>>),
 }
 

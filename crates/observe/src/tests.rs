@@ -1,4 +1,4 @@
-//! Tests of a running dashboard, whose cluster the test plays.
+//! Tests of a running dashboard against a fake cluster.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -113,7 +113,7 @@ impl Source for PlayedCluster {
             nbytes: 0,
             outcome: TaskOutcome::Failed,
         };
-        // Five tasks have ended before anybody looked, of which the last is remembered.
+        // Five tasks finished before the first poll, and only the last is retained.
         let is_new = since <= 4;
         Ok(StreamPage {
             term: Term(3),
@@ -207,7 +207,7 @@ async fn request(addr: SocketAddr, path: &str) -> TcpStream {
     stream
 }
 
-/// The status and the text of an answer.
+/// The status and body of a response.
 async fn get(dashboard: &Dashboard, path: &str) -> (u16, String) {
     let mut answer = String::new();
     request(dashboard.addr(), path).await.read_to_string(&mut answer).await.unwrap();
@@ -399,7 +399,7 @@ async fn a_viewer_sees_tasks_that_end() {
     let cluster = PlayedCluster { has_leader: true };
     let status = cluster.status();
     let viewer = Viewer::of_source(Box::new(cluster), status).await;
-    // The first bar comes with the second look.
+    // The first bar arrives with the second poll.
     while viewer.overview().await.bars.rows.is_empty() {
         tokio::task::yield_now().await;
     }

@@ -1,4 +1,4 @@
-//! The cluster as the dashboard shows it, for a program that shows it in its own way.
+//! The dashboard's data without the web server, for programs that render it themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use crate::api::Overview;
 use crate::source::{Asked, ClusterSource, Losses, Source};
 use crate::watcher::{Message, Watcher};
 
-/// The longest wait for the scheduler.
+/// The timeout for the scheduler.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Looks at a cluster until it is dropped.
+/// Polls a cluster until it is dropped.
 pub struct Viewer {
     watcher: Arc<Watcher>,
     status: Arc<RwLock<NodeStatus>>,
-    /// The watcher looks as long as there is a receiver.
+    /// The watcher polls only while it has a receiver.
     _messages: broadcast::Receiver<Message>,
-    /// The watcher ends with this sender.
+    /// Dropping this sender stops the watcher.
     _open: watch::Sender<()>,
 }
 
 impl Viewer {
-    /// Looks at the cluster of a client from now on, on the current tokio runtime. `status` is that of one of its
-    /// nodes, and `losses` tells the losses that a cluster with this status does not survive.
+    /// Starts polling a client's cluster on the current tokio runtime. `status` comes from one of its nodes, and
+    /// `losses` describes the failures that a cluster with a given status would not survive.
     pub async fn start(cluster: Cluster, status: NodeStatus, losses: Losses) -> Viewer {
         Viewer::begin(status, |status| Box::new(ClusterSource { asked: Asked::Client(cluster, status), losses })).await
     }
@@ -47,7 +47,7 @@ impl Viewer {
         Viewer { watcher, status, _messages: messages, _open: open }
     }
 
-    /// Replaces the status, which a client has to ask for.
+    /// Updates the node status, which a client must request separately.
     pub fn set_status(&self, status: NodeStatus) {
         *self.status.write() = status;
     }

@@ -1,4 +1,4 @@
-//! The types of the API's answers. `openapi.json` describes them, and the page in `dashboard/` has the same types.
+//! The response types of the dashboard API. `openapi.json` describes them, and the page in `dashboard/` mirrors them.
 //!
 //! Times are in milliseconds since 1970 by the clock of the node that serves the dashboard, durations in microseconds,
 //! sizes in bytes.
@@ -12,9 +12,9 @@ use starling_core::task_stream::{TaskOutcome, TaskRecord};
 /// The whole state of a cluster. The live stream begins with it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Overview {
-    /// The time of the last answers.
+    /// The time of the last poll.
     pub at_ms: u64,
-    /// The nodes, and who leads them.
+    /// The nodes and the leader.
     pub cluster: ClusterView,
     /// The workers by numbers that this node gave them. A worker keeps its number when another node leads.
     pub workers: BTreeMap<u32, WorkerView>,
@@ -35,35 +35,35 @@ pub struct Overview {
 /// The data of a performance report: what a cluster did during some work.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Recorded {
-    /// The functions, metrics, events, bars and transfers of the work, and each worker at its fullest.
+    /// The functions, metrics, events, bars and transfers of the recording, and each worker at its peak memory.
     pub overview: Overview,
-    /// The sums of each worker's tasks, like those of a function.
+    /// Task totals per worker, in the same form as per function.
     pub by_worker: BTreeMap<u32, FunctionView>,
-    /// The times in which each worker has fetched or spilled outputs, oldest first.
+    /// The intervals in which each worker fetched or spilled outputs, oldest first.
     pub moves: BTreeMap<u32, Vec<Move>>,
     /// True if tasks are missing that ended before another scheduler took over.
     pub is_partial: bool,
 }
 
-/// A time in which a worker has fetched or spilled outputs.
+/// An interval in which a worker fetched or spilled outputs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Move {
-    /// The time at which it begins.
+    /// The start time.
     pub from: u64,
-    /// The time at which it ends.
+    /// The end time.
     pub to: u64,
-    /// The bytes in each second that the worker has fetched from other nodes.
+    /// The fetch rate, in bytes per second.
     pub fetch_rate: u64,
-    /// The bytes in each second that it has freed by writing outputs to disk.
+    /// The spill rate, in bytes per second.
     pub spill_rate: u64,
 }
 
 /// The changes since the last message of the live stream.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Update {
-    /// The time of the answers.
+    /// The time of the poll.
     pub at_ms: u64,
-    /// The nodes and who leads them, if that has changed.
+    /// The nodes and the leader, if they have changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterView>,
     /// The workers that have changed.
@@ -88,7 +88,7 @@ pub struct Update {
 pub struct Changes<T> {
     /// New entries, and entries with new values.
     pub set: BTreeMap<u32, T>,
-    /// The keys of entries that are gone.
+    /// The keys of removed entries.
     pub gone: Vec<u32>,
 }
 
@@ -109,7 +109,7 @@ impl<T: Clone + PartialEq> Changes<T> {
     }
 }
 
-/// The nodes of a cluster, and who leads them.
+/// The nodes and leader of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterView {
     /// The name of the node that serves the dashboard.
@@ -118,20 +118,20 @@ pub struct ClusterView {
     pub version: String,
     /// The latest term.
     pub term: u64,
-    /// The leader's name; `None` if nobody leads.
+    /// The leader's name; `None` if there is no leader.
     pub leader: Option<String>,
-    /// The nodes, and voters that are away, ordered by name.
+    /// The nodes, including disconnected voters, ordered by name.
     pub nodes: Vec<NodeView>,
     /// Problems of the voters, and the reason why the scheduler does not answer.
     pub problems: Vec<String>,
-    /// The losses that the cluster does not survive.
+    /// The failures that the cluster would not survive.
     pub losses: Vec<String>,
 }
 
 /// A node of the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct NodeView {
-    /// The first digits of the node's id.
+    /// A prefix of the node's id.
     pub node: String,
     /// The node's name.
     pub name: String,
@@ -152,23 +152,23 @@ pub struct NodeView {
 pub struct WorkerView {
     /// The worker's name.
     pub name: String,
-    /// The first digits of the id of the worker's node.
+    /// A prefix of the id of the worker's node.
     pub node: String,
     /// The name of the worker's machine.
     pub host: String,
     /// The number of tasks that the worker runs at once.
     pub threads: u32,
-    /// The number of tasks that the worker has.
+    /// The number of tasks assigned to the worker.
     pub processing: u64,
-    /// The number of tasks that wait for room on this worker.
+    /// The number of tasks that wait for capacity on this worker.
     pub queued: u64,
     /// The expected time to do this worker's tasks on one thread.
     pub backlog_us: u64,
-    /// The part of the worker's threads that were busy since the last message, from 0 to 1.
+    /// The thread utilization since the last message, from 0 to 1.
     pub busy: f32,
     /// True if the worker starts no tasks because memory is short.
     pub is_paused: bool,
-    /// The number of threads that run tasks which have been given up.
+    /// The number of threads that still run abandoned tasks.
     pub threads_abandoned: u32,
     /// The memory limit; 0 for none.
     pub memory_limit: u64,
@@ -178,23 +178,23 @@ pub struct WorkerView {
     pub on_disk: u64,
     /// The number of outputs.
     pub outputs: u64,
-    /// The worker's own account; `None` if it does not answer.
+    /// The metrics that the worker reports itself; `None` if it does not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vitals: Option<VitalsView>,
 }
 
-/// A worker's own account of its process, its disk and its transfers.
+/// The process, disk and transfer metrics that a worker reports itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct VitalsView {
-    /// The resident memory of the worker's process and of those that it has started.
+    /// The resident memory of the worker's process and its child processes.
     pub process: u64,
     /// The CPU time of these processes, in percent of one core.
     pub cpu_percent: u32,
     /// The memory of these processes above which outputs go to disk; 0 for none.
     pub spill_at: u64,
-    /// The memory above which the worker begins no task; 0 for none.
+    /// The memory above which the worker starts no tasks; 0 for none.
     pub pause_at: u64,
-    /// The free room on the disk for outputs; `None` if the worker writes none.
+    /// The free disk space for spilling; `None` if the worker does not spill.
     pub disk_free: Option<u64>,
     /// The bytes of outputs that the worker has fetched from others since its start.
     pub received: u64,
@@ -202,15 +202,15 @@ pub struct VitalsView {
     pub sent: u64,
     /// The bytes that the worker has freed since its start by writing outputs to disk.
     pub spilled: u64,
-    /// The number of tasks that have given an output on the worker since its start.
+    /// The number of tasks that have succeeded on the worker since its start.
     pub finished: u64,
     /// The number of attempts that have failed there.
     pub failed: u64,
     /// The run time of all attempts that have ended there.
     pub run_us: u64,
-    /// The bytes that the worker has fetched in each second lately.
+    /// The recent fetch rate, in bytes per second.
     pub fetch_rate: u64,
-    /// The bytes that the worker has freed in each second lately by writing outputs to disk.
+    /// The recent spill rate, in bytes per second.
     pub spill_rate: u64,
 }
 
@@ -221,9 +221,9 @@ pub struct Transfer {
     pub from: String,
     /// The name of the node that fetched them.
     pub to: String,
-    /// The bytes since the start of the latter.
+    /// The total bytes since the fetching node started.
     pub nbytes: u64,
-    /// The bytes in each second lately.
+    /// The recent rate, in bytes per second.
     pub rate: u64,
 }
 
@@ -234,15 +234,15 @@ pub struct Counts {
     pub waiting: u64,
     /// Tasks that wait for a free worker.
     pub queued: u64,
-    /// Tasks that no present worker may run.
+    /// Tasks that no current worker may run.
     pub no_worker: u64,
-    /// Tasks that a worker has.
+    /// Tasks assigned to a worker.
     pub processing: u64,
     /// Tasks whose output is kept.
     pub memory: u64,
     /// Tasks that have failed.
     pub erred: u64,
-    /// Tasks whose output nobody needs any more.
+    /// Tasks whose output is no longer needed.
     pub released: u64,
 }
 
@@ -289,7 +289,7 @@ pub struct JobView {
     pub weight: u32,
     /// The number of threads that the job uses, estimated over about two seconds.
     pub threads: f64,
-    /// The run time of the job's tasks that have finished under the present leader.
+    /// The run time of the job's tasks that have finished under the current leader.
     pub run_us: u64,
     /// The job's tasks.
     pub counts: Counts,
@@ -304,7 +304,7 @@ pub struct FunctionView {
     pub name: String,
     /// The number of finished tasks.
     pub finished: u64,
-    /// The number of failed tries.
+    /// The number of failed attempts.
     pub failed: u64,
     /// The sum of the run times.
     pub run_us: u64,
@@ -317,7 +317,7 @@ pub struct FunctionView {
 }
 
 impl FunctionView {
-    /// Adds a try of a task.
+    /// Adds an attempt of a task.
     pub fn add(&mut self, record: &TaskRecord) {
         let is_failed = record.outcome != TaskOutcome::Finished;
         self.finished += u64::from(!is_failed);
@@ -330,12 +330,12 @@ impl FunctionView {
     }
 }
 
-/// The metrics of one moment.
+/// A sample of the cluster's metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Sample {
     /// The time.
     pub at_ms: u64,
-    /// The number of tasks that ended in each second.
+    /// The task completion rate, per second.
     pub rate: f32,
     /// The number of busy threads.
     pub busy: f32,
@@ -347,17 +347,17 @@ pub struct Sample {
     pub memory: u64,
     /// The outputs on disk.
     pub on_disk: u64,
-    /// The memory of the workers' processes, as far as they answer.
+    /// The total process memory of the workers that responded.
     pub process: u64,
-    /// True if tasks since the metrics before may be missing: nobody looked for too long, or nobody led.
+    /// True if tasks since the previous sample may be missing, because there was no viewer for too long, or no leader.
     pub is_after_gap: bool,
 }
 
-/// The importance of an event.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// Things go on as they should.
+    /// Normal operation.
     Info,
     /// Something may need a person's attention.
     Warning,
@@ -370,9 +370,9 @@ pub enum Level {
 pub struct EventView {
     /// The time.
     pub at_ms: u64,
-    /// The importance.
+    /// The severity.
     pub level: Level,
-    /// A sentence for people.
+    /// A human-readable message.
     pub text: String,
     /// The task that it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -382,11 +382,11 @@ pub struct EventView {
 /// Bars of the task stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Bars {
-    /// The time from which the bars count.
+    /// The time origin of the bars.
     pub from_ms: u64,
     /// The bars.
     pub rows: Vec<Bar>,
-    /// The number of ended tasks that no bar shows, because there were too many.
+    /// The number of finished tasks that were dropped from the stream because there were too many.
     pub forgotten: u64,
 }
 
@@ -397,9 +397,9 @@ pub struct Bar(
     pub u32,
     /// The thread, counted from 0.
     pub u32,
-    /// The begin, in microseconds after [`Bars::from_ms`].
+    /// The start, in microseconds after [`Bars::from_ms`].
     pub i64,
-    /// The time from the begin to the end.
+    /// The duration from start to end.
     pub u64,
     /// The number of the function that took most of this time.
     pub u32,
@@ -407,11 +407,11 @@ pub struct Bar(
     pub u32,
     /// The run time of these tasks.
     pub u64,
-    /// The number of failed tries among them.
+    /// The number of failed attempts among them.
     pub u32,
 );
 
-/// The places in their code where tasks were when they were sampled.
+/// A sampling profile of running tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ProfileView {
     /// The number of samples.
@@ -420,7 +420,7 @@ pub struct ProfileView {
     pub stacks: Vec<StackView>,
 }
 
-/// A stack that tasks had.
+/// A sampled stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StackView {
     /// The name of the task's function.
@@ -438,7 +438,7 @@ pub struct ExplanationView {
     pub task: String,
     /// The function's name.
     pub name: String,
-    /// The state and its reason, in lines for people.
+    /// A human-readable explanation of the state.
     pub text: String,
 }
 
@@ -465,7 +465,7 @@ pub struct TaskView {
 pub struct GraphView {
     /// The tasks, or the functions of a large job.
     pub nodes: Vec<GraphNodeView>,
-    /// The arrows: position of the input, position of the task that takes it, number of such pairs.
+    /// The edges: index of the dependency, index of the dependent, and number of such task pairs.
     pub edges: Vec<(u32, u32, u64)>,
 }
 
@@ -502,7 +502,7 @@ pub struct ActorView {
 pub struct LargestView {
     /// The outputs, the largest first.
     pub outputs: Vec<OutputView>,
-    /// True if none is listed, because the workers hold too many to look through.
+    /// True if the list is empty because the workers hold too many outputs to scan.
     pub are_too_many: bool,
 }
 
@@ -535,22 +535,22 @@ pub struct LogLineView {
     pub node: String,
     /// The time, by the clock of that node.
     pub at_ms: u64,
-    /// The importance.
+    /// The severity.
     pub level: Level,
     /// The message with its fields.
     pub text: String,
 }
 
-/// The time that a node took to answer the one that serves the dashboard.
+/// The round-trip time from the dashboard's node to another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RoundTrip {
-    /// The first digits of the node's id.
+    /// A prefix of the node's id.
     pub node: String,
     /// The time; `None` if the node did not answer.
     pub round_trip_us: Option<u64>,
 }
 
-/// An answer to a request that failed.
+/// The body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// The cause, and a remedy.

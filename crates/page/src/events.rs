@@ -7,7 +7,7 @@ use starling_core::ids::TaskId;
 
 use crate::api::{EventView, Level, NodeView, Overview};
 
-/// The events that lead from one state to the next, with the time of the next one.
+/// The events that describe the difference between two states, timestamped with the later one.
 pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     let mut events = Events { at_ms: new.at_ms, all: Vec::new() };
     let (was, is) = (&old.cluster, &new.cluster);
@@ -44,12 +44,12 @@ pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     events.all
 }
 
-/// The failure of a task. With the task's id, the page can ask the cluster about it.
+/// A task failure event. It includes the task's id, so that the page can request details.
 pub fn task_failure(at_ms: u64, message: String, task: Option<TaskId>) -> EventView {
     EventView { at_ms, level: Level::Error, text: message, task: task.map(|task| task.to_string()) }
 }
 
-/// A change of a worker.
+/// A change in a worker's state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WorkerEvent {
     Joined,

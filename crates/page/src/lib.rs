@@ -1,14 +1,14 @@
-//! The page that shows a cluster, the types of its data, and the code that derives this data.
+//! The dashboard's web page, its data types, and the code that derives the data.
 //!
-//! The dashboard serves the page, which then asks for the data. A performance report is one file that contains both.
-//! `dashboard/` has the sources of the page.
+//! The dashboard serves the page, which then fetches the data. A performance report is one file that contains both. The
+//! page's sources are in `dashboard/`.
 //!
 //! - [`api`]: the types of the data.
-//! - [`lanes`]: the bars of the task stream; [`vitals`]: memory, transfers and their speeds; [`events`]: what has
-//!   happened. The dashboard and reports both use these.
+//! - [`lanes`]: the bars of the task stream; [`vitals`]: memory, transfers and their rates; [`events`]: the event
+//!   log. The dashboard and reports both use these.
 //! - [`report`]: all data of a performance report.
 //!
-//! Nothing here polls a cluster or reads a clock. The callers pass the answers, with their times.
+//! Nothing here polls a cluster or reads a clock. Callers pass in timestamped data.
 
 pub mod api;
 pub mod events;
@@ -28,7 +28,7 @@ pub const STYLE: &str = include_str!("../dist/app.css");
 /// The elements of [`INDEX`] that load the other files.
 const LOADS_SCRIPT: &str = r#"<script type="module" crossorigin src="./app.js"></script>"#;
 const LOADS_STYLE: &str = r#"<link rel="stylesheet" crossorigin href="./app.css">"#;
-/// Keeps the page from loading anything, whatever its data contains.
+/// A content security policy that stops the page from loading anything, whatever its data contains.
 const POLICY: &str = r#"<meta http-equiv="Content-Security-Policy" content="default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:">"#;
 
 /// The page with this data inside, as one file that loads nothing.
@@ -45,7 +45,8 @@ pub fn with_data(data: &api::Recorded) -> serde_json::Result<String> {
     ))
 }
 
-/// Writes JSON that may stand in a `script` element. Only strings contain `<`, and it could end the element.
+/// Serializes JSON for embedding in a `script` element. It escapes `<`, which occurs only in strings, and could close
+/// the element.
 fn text_in_script(data: &impl Serialize) -> serde_json::Result<String> {
     Ok(serde_json::to_string(data)?.replace('<', "\\u003c"))
 }

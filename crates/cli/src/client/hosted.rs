@@ -1,4 +1,4 @@
-//! The cluster inside a companion: a scheduler with its dashboard, and the workers of a `LocalCluster`.
+//! The cluster hosted in a companion process: a scheduler with its dashboard, and the workers of a `LocalCluster`.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use crate::config::ConfigFile;
 use crate::dashboard::DashboardOptions;
 use crate::local_secret::PublishedSecret;
 
-/// The nodes of a companion. They end with its client.
+/// The nodes of a companion. They shut down with its client.
 pub(super) struct HostedCluster {
     /// The scheduler's addresses.
     pub(super) addrs: Vec<Multiaddr>,
     /// `None` if it could not be written. Then only the companion's own client can use the cluster.
     pub(super) published: Option<Arc<PublishedSecret>>,
-    /// The scheduler's mesh, which has the present secret.
+    /// The scheduler's mesh, which has the current secret.
     mesh: Mesh,
     /// The scheduler's node and its dashboard, until they have left.
     scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
-    /// The configuration of each worker, but for its name and secret.
+    /// The configuration shared by all workers, except for name and secret.
     worker: NodeConfig,
     /// A task for each worker, which owns its node.
     workers: Mutex<JoinSet<()>>,
@@ -65,7 +65,7 @@ impl HostedCluster {
         })
     }
 
-    /// Connects the client with which the nodes end.
+    /// Connects the client that owns the nodes' lifetime.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<Cluster, CliError> {
         let nodes = Box::new(Embedded(Arc::clone(self)));
         Ok(Cluster::connect_to(&self.addrs, self.mesh.secret(), "local".into(), Some(nodes), RECONNECT_TIMEOUT).await?)
@@ -83,7 +83,7 @@ impl HostedCluster {
                 _ = node.stopped() => {}
                 _ = is_closing.wait_for(|is_closing| *is_closing) => {}
             }
-            // This waits while a process is started, and must not hold up the gossip of the other nodes.
+            // This blocks while a process starts, and must not delay the other nodes' gossip.
             let id = node.id();
             let _ = tokio::task::spawn_blocking(move || slots.end_processes_of(id)).await;
             node.shutdown().await;

@@ -1,4 +1,5 @@
-//! `starling client`: the companion of a Python program. `starling.Client` starts it, and people have no use for it.
+//! `starling client`: the companion process that connects a Python program to the mesh. It is internal, and started by
+//! `starling.Client`.
 
 mod hosted;
 
@@ -62,8 +63,8 @@ pub(super) struct ClientOptions {
     #[arg(long, value_name = "ADDRESS")]
     dashboard_address: Option<String>,
 
-    /// The number of tasks that each of these workers runs at the same time; 0 for an equal share of the cores that this
-    /// process may use.
+    /// The number of tasks that each of these workers runs at the same time; 0 for an equal share of the cores that
+    /// this process may use.
     #[arg(long, value_name = "N", default_value_t = 1)]
     threads: u32,
 
@@ -92,7 +93,7 @@ pub(super) struct ClientOptions {
     threads_fd: Option<u16>,
 }
 
-/// Carries out the requests of the Python program until it ends.
+/// Serves the Python program's requests until it exits.
 pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
     super::signals::leave_to_parent();
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
@@ -163,7 +164,8 @@ impl ClientOptions {
         }
     }
 
-    /// The configuration of each worker. These many share the machine; or with 0, as many as its cores allow.
+    /// The configuration of each worker. The given number of workers share the machine; 0 derives it from the core
+    /// count.
     fn worker_config(&self, workers: usize) -> Result<NodeConfig, CliError> {
         let fitting = (LocalOptions::new(1).nthreads / self.threads.max(1)).max(1) as usize;
         let share = LocalOptions::new(if workers == 0 { fitting } else { workers });

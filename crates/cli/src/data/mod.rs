@@ -44,8 +44,8 @@ pub(super) struct PutFileOptions {
 /// The options of `node get`.
 #[derive(Debug, Args)]
 pub(super) struct GetFileOptions {
-    /// The file's path on the nodes, such as /data/posts.csv. A node's name or a prefix of its id and a colon
-    /// before it choose that node: worker-1:/data/posts.csv.
+    /// The file's path on the nodes, such as /data/posts.csv. To choose a node, prefix the path with its name or id
+    /// prefix and a colon: worker-1:/data/posts.csv.
     #[arg(value_name = "[NODE:]PATH")]
     from: String,
 
@@ -64,8 +64,8 @@ pub(super) struct GetFileOptions {
 /// The options of `node data`.
 #[derive(Debug, Args)]
 pub(super) struct DataOptions {
-    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, the data sets are
-    /// listed, and the files in the nodes' directories that have the path of the working directory here.
+    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, lists the data
+    /// sets, and the files that the nodes have under the path of the current working directory.
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
 
@@ -122,7 +122,7 @@ pub(super) fn get(options: &GetFileOptions) -> Result<(), CliError> {
     })
 }
 
-/// Splits `NODE:PATH`. A colon behind a slash belongs to the path.
+/// Splits `NODE:PATH`. A colon after a slash is part of the path.
 fn split_node(text: &str) -> (Option<&str>, &str) {
     match text.split_once(':') {
         Some((node, path)) if !node.is_empty() && !node.contains('/') => (Some(node), path),
@@ -137,7 +137,7 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
             return files(options, pattern, false).await;
         }
         let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
-        // Wrong addresses are found before a connection is made.
+        // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let report = sets::ask_first(&addrs, &connect).await?;
         if options.sets {

@@ -1,4 +1,4 @@
-//! Lists of data sets and other outputs, from the report of one node.
+//! Formats data sets and other outputs for `node data`, from one node's report.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub(super) fn summary(report: &DataReport) -> String {
         + &left_out_lines(report)
 }
 
-/// The partitions of all data sets as they are printed, with a line break at the end.
+/// Formats the partitions of all data sets, with a trailing newline.
 pub(super) fn partitions(report: &DataReport, output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => report.sets.iter().map(|set| Ok(json(report, set)? + "\n")).collect(),

@@ -1,11 +1,11 @@
-//! A finding of `node doctor`, and the table of all.
+//! The result of one `node doctor` check, and the table of all results.
 
 use super::super::listing::{Align, table};
 
-/// The largest number of nodes that a finding names for one value.
+/// The maximum number of nodes that a finding names for one value.
 const NAMED_MAX: usize = 8;
 
-/// The importance of a finding.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Good,
@@ -14,7 +14,7 @@ enum Verdict {
     Wrong,
 }
 
-/// Something that was looked at. The text of one that is not good has a remedy.
+/// The result of one check. Unless the check passed, the text includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     verdict: Verdict,
@@ -44,13 +44,13 @@ impl Finding {
     }
 }
 
-/// The first names, and the number of the others.
+/// Lists the first few names, followed by the count of the rest.
 pub(super) fn some_names(names: &[&str]) -> String {
     let more = if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
     names[..names.len().min(NAMED_MAX)].join(", ") + &more
 }
 
-/// All findings as they are printed, with a line break at the end.
+/// Formats all findings, with a trailing newline.
 pub(super) fn text(findings: &[Finding]) -> String {
     let rows: Vec<[String; 3]> = findings
         .iter()

@@ -1,4 +1,4 @@
-//! The facts about a machine that matter to a node on it, and the verdicts on them.
+//! Checks of a machine's resource limits: file descriptors, memory and disk space.
 
 use std::path::PathBuf;
 
@@ -10,23 +10,23 @@ use starling_runtime::task::Tasks;
 use super::super::units;
 use super::finding::Finding;
 
-/// The number of open files that a node of a large cluster may need: one for each connection, and those of its tasks.
+/// The file descriptors that a node of a large cluster may need: one per connection, plus those that its tasks open.
 const FILES_MIN: u64 = 4_096;
 /// The memory below which a worker spills nearly everything.
 const MEMORY_MIN: u64 = 512 << 20;
 /// The free disk space below which spilling and the cluster's log soon fail.
 const DISK_MIN: u64 = 1 << 30;
 
-/// The facts about a machine, as a program on it finds them.
+/// A machine's limits and clock, as seen by a process on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Machine {
     /// The release of the program.
     pub(super) version: String,
-    /// A number that programs with the same tasks have in common.
+    /// A fingerprint of the program's task functions.
     pub(super) tasks: u64,
     /// The time, in microseconds since 1970.
     pub(super) unix_us: u64,
-    /// The number of files that a node may open; `None` for no limit. A node raises its own limit up to this one.
+    /// The hard limit on open files, to which a node raises its soft limit; `None` for no limit.
     pub(super) open_files: Option<u64>,
     /// The memory that a process may use; `None` if nothing is known.
     pub(super) memory: Option<u64>,
@@ -35,7 +35,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Reads the facts. A directory that does not exist yet is judged by the first one above it that does.
+    /// Inspects this machine. For a directory that does not exist yet, its nearest existing ancestor is used.
     pub(super) fn read(directories: &[PathBuf]) -> Machine {
         let free = |directory: &PathBuf| {
             let disk = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
@@ -51,7 +51,7 @@ impl Machine {
         }
     }
 
-    /// The verdicts on the limits of this machine, which people know as `name`.
+    /// Checks the limits of this machine, which is called `name` in the findings.
     pub(super) fn verdicts(&self, name: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         findings.push(match self.open_files {
@@ -96,7 +96,7 @@ pub(super) fn unix_us() -> u64 {
 pub(super) mod tests {
     use super::*;
 
-    /// A machine on which everything is in order.
+    /// A machine that passes every check.
     pub(in super::super) fn healthy() -> Machine {
         Machine {
             version: "1.0.0".to_owned(),

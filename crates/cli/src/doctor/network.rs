@@ -11,10 +11,10 @@ use tokio::time::timeout;
 
 use super::finding::Finding;
 
-/// The longest time for a connection. A firewall that drops packets says nothing.
+/// The connect timeout. A firewall that drops packets sends no error.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The verdicts on the names of a cluster's nodes. Commands such as `node retire` take names.
+/// Checks for duplicate node names, since commands such as `node retire` select nodes by name.
 pub(super) fn names(members: &[MemberStatus]) -> Finding {
     let mut names: Vec<&str> =
         members.iter().filter(|member| member.role != Role::Client).map(|member| member.name.as_str()).collect();
@@ -44,7 +44,7 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
         match connected {
             Ok((_, Some(addr))) => answering.push(addr),
             Ok((name, None)) => silent.push(name),
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => {}
         }
     }
@@ -57,7 +57,7 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
         );
         Finding::note("ports there", text)
     }));
-    // An address of another machine says more about the way to this one.
+    // Prefer a remote address, which reveals this machine's outward-facing IP.
     answering.sort_unstable_by_key(|addr| (addr.ip().is_loopback(), *addr));
     (findings, answering.first().copied())
 }
@@ -81,7 +81,7 @@ fn socket_addr(addr: &Multiaddr) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// The address of this machine on the way to another one.
+/// The local IP address that is used to reach a remote address.
 pub(super) fn own_ip(other: SocketAddr) -> Option<IpAddr> {
     let any = if other.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     // The system chooses the address. Nothing is sent.
@@ -115,7 +115,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_cannot_be_reached_is_named() {
-        // Nodes tell IP addresses of theirs, so there is nothing to connect to.
+        // Nodes advertise only IP addresses, so there is nothing to connect to.
         let (findings, _) = ports_there(&[member("beta", vec!["/dns4/beta/tcp/8786".to_owned()])]).await;
         assert!(findings[1].text.starts_with("beta cannot be reached"), "{findings:?}");
     }

@@ -1,4 +1,4 @@
-//! The protocol versions that the nodes speak, which differ during an upgrade.
+//! Checks for mixed protocol versions, which occur during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::finding::{Finding, some_names};
 
-/// The longest wait for the answers of all nodes.
+/// The timeout for the answers of all nodes.
 const ANSWERS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest number of nodes that are asked at a time.
+/// The maximum number of nodes that are asked at a time.
 const ASKED_MAX: usize = 32;
 
 /// The latest protocol of each node that answers in time.
@@ -30,7 +30,7 @@ fn nodes(members: &[MemberStatus]) -> impl Iterator<Item = &MemberStatus> {
     members.iter().filter(|member| member.role != Role::Client)
 }
 
-/// The verdict on the nodes' protocols.
+/// Compares the nodes' protocol versions.
 pub(super) fn verdict(members: &[MemberStatus], protocols: &BTreeMap<NodeId, u32>) -> Finding {
     let mut names: BTreeMap<Option<u32>, Vec<&str>> = BTreeMap::new();
     for member in nodes(members) {

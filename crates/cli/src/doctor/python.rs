@@ -1,4 +1,4 @@
-//! The versions of Python that the workers run.
+//! Checks that all workers run the same Python version.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use starling_pyhost::python_of;
 
 use super::finding::{Finding, some_names};
 
-/// The verdict on the workers' versions. `None` if no worker runs Python.
+/// Compares the workers' Python versions. `None` if no worker runs Python.
 pub(super) fn versions(workers: &[WorkerInfo]) -> Option<Finding> {
     let mut names: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();
     for worker in workers {

@@ -1,4 +1,4 @@
-//! The addresses of a network interface.
+//! Resolves `--interface` to listen addresses.
 
 use std::net::IpAddr;
 
@@ -31,7 +31,7 @@ pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchE
     Ok(ips.iter().map(text).collect())
 }
 
-/// The addresses of an interface that other machines can use. An IPv6 address that holds only on its own link is none.
+/// The routable addresses of an interface, which excludes IPv6 link-local addresses.
 fn ips_of(name: &str, all: &[(String, IpAddr)]) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     all.iter().filter(|(interface, ip)| interface == name && is_usable(ip)).map(|(_, ip)| *ip).collect()

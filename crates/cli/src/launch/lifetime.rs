@@ -1,4 +1,4 @@
-//! The time after which a node leaves by itself, such as shortly before a batch system would kill it.
+//! `--lifetime`: a node leaves gracefully after a set time, for example just before a batch system would kill it.
 
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
@@ -11,15 +11,15 @@ use starling_runtime::secret::{ClusterSecret, SECRET_ENV, in_environment};
 use super::super::ticket_text::take_from_args;
 use super::LaunchError;
 
-/// A lifetime that is longer or shorter by up to `stagger`. `chance` is from 0 to 1.
+/// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `chance` is a random number from 0 to 1.
 pub(super) fn staggered(lifetime: Duration, stagger: Duration, chance: f64) -> Duration {
     lifetime.saturating_add(stagger.mul_f64(2.0 * chance)).saturating_sub(stagger)
 }
 
-/// Runs this process's command again in its place. Returns only if that fails. `present` is the node's last secret or
+/// Re-executes this process with the same arguments. Returns only on failure. `present` is the node's current secret or
 /// ticket, which a rotation may have changed.
 pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
-    // If an upgrade has replaced the program's file, the system names one that is gone, but the command still works.
+    // After an upgrade, `current_exe` may name a deleted file, while the original command still works.
     let own = std::env::current_exe().ok().filter(|program| program.exists()).map(PathBuf::into_os_string);
     match own.or_else(|| std::env::args_os().next()) {
         Some(program) => {
@@ -27,7 +27,7 @@ pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
             let unsaved = present.filter(|secret| secret.file().is_none()).map(|secret| secret.to_text().to_owned());
             let secret = unsaved.or(ticket.map(|ticket| ticket.to_text())).or_else(in_environment);
             let mut command = Command::new(program);
-            // `program` has no symlinks, so it may have another name than the command.
+            // `program` has its symlinks resolved, so its name may differ from the command's.
             command.arg0(std::env::args_os().next().unwrap_or_default());
             LaunchError::Restart(command.args(args).envs(secret.map(|text| (SECRET_ENV, text))).exec())
         }

@@ -1,4 +1,4 @@
-//! The begin and the end of a node's process: options that users of other systems know, around
+//! Process lifecycle options of a node (`--nworkers`, `--lifetime`, `--pid-file`, timeouts), as a wrapper around
 //! [`serve`](super::serve::serve).
 
 use std::ffi::OsString;
@@ -28,8 +28,8 @@ mod workers;
 /// The options for the process of a node.
 #[derive(Debug, Args)]
 pub(super) struct LaunchOptions {
-    /// Run N workers, each in a process of its own, until all have ended. They are called NAME-1, NAME-2 and so on, and
-    /// share the cores, unless --threads gives a number to each.
+    /// Run N workers, each in its own process, until all have exited. They are named NAME-1, NAME-2 and so on, and
+    /// share the cores, unless --threads sets the number for each.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
@@ -68,7 +68,7 @@ pub(super) struct LaunchOptions {
     pub(super) log_format: Option<LogFormat>,
 }
 
-/// The reasons why a process could not begin or end as the options say.
+/// The errors of launching or restarting a node's process.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaunchError {
     #[error("--interface and --listen both say where to listen: give one of them")]
@@ -92,7 +92,7 @@ pub(super) enum LaunchError {
 }
 
 impl LaunchError {
-    /// True for options that cannot work.
+    /// True for usage errors.
     pub(super) fn is_usage(&self) -> bool {
         matches!(
             self,
@@ -105,7 +105,7 @@ impl LaunchError {
 }
 
 /// Runs a node, or several workers, until they stop or are interrupted. `given` and `args` are the arguments from which
-/// the options were read.
+/// the options were parsed.
 pub(super) fn launch(
     options: &LaunchOptions,
     node: &NodeOptions,
@@ -144,19 +144,19 @@ pub(super) fn launch(
     }
 }
 
-/// The options of a node with the addresses of an interface for `--listen`.
+/// Reparses a node's options with an interface's addresses appended as `--listen`.
 fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<NodeOptions, CliError> {
     if ["listen", "no_listen"].iter().any(|id| given.value_source(id) == Some(ValueSource::CommandLine)) {
         return Err(LaunchError::TwoPlaces.into());
     }
     let addrs = interface::listen_addrs(name, NodePlacement::of(given)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
-    // The arguments were read before, and addresses of the system are right.
+    // The arguments have been parsed once already, and addresses from the system are valid.
     let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
     Ok(cli.node)
 }
 
-/// The options that say which node of a cluster this one is.
+/// The options that determine a node's role, address and directories.
 struct NodePlacement {
     connection: ConnectionOptions,
     file: ConfigFile,
@@ -164,7 +164,7 @@ struct NodePlacement {
     /// As on the command line.
     threads: Option<u32>,
     name: Option<String>,
-    /// True if the command line says where to listen, and the configuration file does not count.
+    /// True if the command line sets the listen address, overriding the configuration file.
     says_where: bool,
     no_data_dir: bool,
 }
@@ -186,7 +186,7 @@ impl NodePlacement {
         Ok(self.connection.entry(&self.file)?.is_none())
     }
 
-    /// The port of a node that is told none.
+    /// The node's default port.
     fn port(&self) -> Result<u16, CliError> {
         let is_known = self.role == Some(RoleOption::Scheduler) || self.is_first()?;
         Ok(if is_known { DEFAULT_PORT } else { 0 })
@@ -213,9 +213,8 @@ impl NodePlacement {
         (1..=count).map(of_worker).collect()
     }
 
-    /// The options of one of several workers in place of those in the configuration file that only one node can use.
-    /// The first worker takes the port of the file, and the others take free ones. Each has a folder of its own in the
-    /// data directory.
+    /// Per-worker overrides for the configuration file options that workers cannot share. The first worker uses the
+    /// configured port, and the others use free ports. Each gets its own subdirectory of the data directory.
     fn own_places(&self, number: u32) -> Result<Vec<String>, CliError> {
         let mut own = Vec::new();
         if number > 1 && !self.says_where && !self.file.no_listen {
@@ -232,7 +231,7 @@ impl NodePlacement {
     }
 }
 
-/// The address with a port that the system chooses.
+/// Replaces the address's port with 0, so that the system chooses one.
 fn on_free_port(addr: &Multiaddr) -> Multiaddr {
     addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
 }

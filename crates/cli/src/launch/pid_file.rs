@@ -1,4 +1,4 @@
-//! The file that names the process of a node.
+//! The PID file of a node.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use starling_runtime::whole_file;
 
 use super::LaunchError;
 
-/// A file with the number of this process. It is removed with this value, unless another process has replaced it.
+/// A file containing this process's PID. It is removed on drop, unless another process has replaced it.
 #[derive(Debug)]
 pub(super) struct PidFile {
     path: PathBuf,
@@ -25,7 +25,7 @@ impl PidFile {
 impl Drop for PidFile {
     fn drop(&mut self) {
         if std::fs::read_to_string(&self.path).is_ok_and(|text| text == self.text) {
-            // A file that stays names a process that is gone.
+            // If removal fails, a stale PID file is left behind.
             let _ = std::fs::remove_file(&self.path);
         }
     }

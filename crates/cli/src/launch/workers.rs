@@ -1,4 +1,4 @@
-//! Several workers under one command, each in a process of its own.
+//! `--nworkers`: supervises several workers, each in its own process.
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -17,16 +17,16 @@ use super::super::signals::{Interrupts, StopSignal, hastens, to_hasten};
 use super::super::{CliError, block_on, eprint_line};
 use super::LaunchError;
 
-/// The time between two keep-alives. A worker takes a minute without one for the end.
+/// The keep-alive interval. A worker exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of signals that a worker may not have got yet.
+/// The capacity of the channel that forwards signals to the workers.
 const SIGNALS_WAITING: usize = 4;
 
-/// The options that belong to the command as a whole.
+/// The options that apply to the supervisor, and are not passed on to workers.
 const OF_ALL: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
 
-/// An order for all workers. None of them is SIGINT: a worker may have got that already with all processes of its job,
-/// and would take another one for a second Ctrl-C.
+/// A stop request for all workers. It is never sent as SIGINT: a worker may already have received one along with its
+/// whole batch job, and would treat another as a second Ctrl-C.
 #[derive(Clone, Copy, Debug)]
 enum StopOrder {
     AfterTasks,
@@ -34,11 +34,11 @@ enum StopOrder {
     AtOnce,
 }
 
-/// Starts a worker with each of these lists of arguments, and returns when all have ended. Signals go to all of them.
-/// They get `secret` in their environment.
+/// Starts one worker per argument list, and returns when all have exited. Signals are forwarded to all of them. They
+/// receive `secret` in their environment.
 pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result<(), CliError> {
     let program = std::env::current_exe().map_err(LaunchError::StartWorker)?;
-    // `program` has no symlinks, so it may have another name than the command.
+    // `program` has its symlinks resolved, so its name may differ from the command's.
     let arg0 = std::env::args_os().next().unwrap_or_default();
     block_on(async move {
         let mut interrupts = Interrupts::listen()?;
@@ -71,7 +71,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
                             eprint_line(format_args!("the workers are leaving; {}", to_hasten(asked)));
                             StopOrder::Leave
                         };
-                        // An error means that all have ended.
+                        // An error means that all workers have exited.
                         let _ = stop.send(order);
                         signal = tokio::select! {
                             failed = ended.as_mut() => return failed,
@@ -86,7 +86,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
     })
 }
 
-/// Waits until all workers have ended. Returns the number of those that have failed.
+/// Waits for all workers to exit, and returns how many failed.
 async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usize {
     let mut failed = 0;
     while let Some(ended) = running.join_next().await {
@@ -102,9 +102,9 @@ async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usi
     failed
 }
 
-/// Gives a worker keep-alives and signals until it has ended.
+/// Sends keep-alives and forwards signals to a worker until it exits.
 async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> std::io::Result<ExitStatus> {
-    // It ends with this process, so that the worker does, too.
+    // The pipe closes when this process exits, which makes the worker exit too.
     let mut lifeline = worker.stdin.take();
     loop {
         tokio::select! {
@@ -119,7 +119,7 @@ async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> 
                     }
                 };
                 let pid = worker.id().and_then(|id| Pid::from_raw(id as i32));
-                // An error means that the worker has just ended.
+                // An error means that the worker has just exited.
                 let _ = pid.map(|pid| kill_process(pid, signal));
             }
             () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
@@ -131,8 +131,8 @@ async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> 
     }
 }
 
-/// The arguments of one worker: those of this command, with `own` in the place of `--nworkers N`. `None` if it is not
-/// among them, since a program may call the command with other arguments than it was called with itself.
+/// The arguments of one worker: this command's arguments, with `--nworkers N` replaced by `own`. `None` if that option
+/// is absent, which can happen when a program runs the command with arguments other than its own.
 pub(super) fn args_of_worker(args: &[OsString], own: &[String]) -> Option<Vec<OsString>> {
     let mut of_worker = Vec::new();
     let mut is_there = false;

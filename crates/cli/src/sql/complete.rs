@@ -1,4 +1,4 @@
-//! Completion in the shell, and the check whether an input is complete.
+//! Tab completion in the SQL shell, and detection of complete input.
 
 use rustyline::completion::{Completer, Pair};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
@@ -131,7 +131,7 @@ impl Validator for ShellHelper {
     }
 }
 
-/// True if Enter ends the input: it is a command of the shell, or statements up to a last semicolon.
+/// True if Enter submits the input: it is a shell command, or ends with a semicolon.
 fn is_whole(input: &str) -> bool {
     let input = input.trim();
     input.is_empty() || input.starts_with('\\') || {

@@ -33,7 +33,7 @@ use progress::ProgressLine;
 use statements::{StatementText, split};
 use tables::{NamedTable, TableArgError, apply_options, parse_tables};
 
-/// The number of rows that a shell shows of a table.
+/// The default number of rows that the shell displays.
 const SHOWN_INTERACTIVE: usize = 100;
 /// The number of workers of an embedded cluster.
 const WORKERS: usize = 2;
@@ -177,7 +177,7 @@ pub(super) enum SqlError {
 }
 
 impl SqlError {
-    /// True for wrong options and arguments, with which nothing was run.
+    /// True for usage errors, after which nothing was run.
     pub(super) fn is_usage(&self) -> bool {
         match self {
             SqlError::TableArg(_)
@@ -374,7 +374,7 @@ impl SqlSession {
             let state = self.frames.context().state_ref();
             let mut state = state.write();
             let config = state.config_mut().options_mut();
-            // Spans give errors their place in the statement. SHOW and DESCRIBE read the information schema.
+            // Spans locate errors in the statement. SHOW and DESCRIBE read the information schema.
             config.sql_parser.collect_spans = true;
             config.catalog.information_schema = true;
         }
@@ -386,7 +386,7 @@ impl SqlSession {
         Ok(())
     }
 
-    /// Runs a statement to its end. Ctrl-C cancels it.
+    /// Runs a statement to completion. Ctrl-C cancels it.
     async fn run_or_cancel(&self, statement: &StatementText, file: Option<&Path>) -> Result<(), SqlError> {
         let started = Instant::now();
         let outcome = tokio::select! {

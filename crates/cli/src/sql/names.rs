@@ -51,7 +51,7 @@ impl SessionNames {
     }
 }
 
-/// A name as SQL needs it: in double quotes if it would be read as another name without them.
+/// Double-quotes an identifier if SQL requires that.
 pub(super) fn quoted(name: &str) -> String {
     let is_plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
         && !name.starts_with(|c: char| c.is_ascii_digit())

@@ -1,6 +1,6 @@
 //! Writes rows as a table, CSV, JSON or Parquet, to standard output or to a file.
 //!
-//! Rows are written as they come. A file gets its name once all rows are in it.
+//! Rows are streamed. A file is written under a temporary name, and renamed once it is complete.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -28,7 +28,7 @@ use crate::terminal::{EscapingWriter, escape_controls};
 /// The format of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum RowFormat {
-    /// A table for people.
+    /// A human-readable table.
     Table,
     /// Comma-separated values, with a first line of column names.
     Csv,
@@ -39,7 +39,7 @@ pub(super) enum RowFormat {
 }
 
 impl RowFormat {
-    /// The format that a file's extension stands for.
+    /// Infers the format from a file's extension.
     pub(super) fn of_file(path: &Path) -> Option<RowFormat> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "csv" => Some(RowFormat::Csv),
@@ -102,7 +102,7 @@ impl RowTarget {
         }
     }
 
-    /// Ends the output, and gives a file its name.
+    /// Flushes the output, and renames a file to its final name.
     fn commit(mut self) -> Result<(), OutputError> {
         match self.flush() {
             Err(error) => Err(self.failure(error)),
@@ -130,7 +130,7 @@ impl Write for RowTarget {
     }
 }
 
-/// A file that gets its name once all rows are in it. If it is dropped before, it is removed.
+/// A temporary file that is renamed on commit. It is removed if dropped before that.
 pub(super) struct OutputFile {
     path: PathBuf,
     new: NewFile,
@@ -169,8 +169,8 @@ enum FormatWriter {
 }
 
 impl RowWriter {
-    /// Starts the output of a statement with these columns. Of a table the first `limit` rows are shown, and the others
-    /// are counted.
+    /// Starts the output of a statement with these columns. The table format shows the first `limit` rows, and counts
+    /// the rest.
     pub(super) fn new(
         output: RowFormat,
         out: RowTarget,
@@ -245,7 +245,8 @@ fn write_table(out: &mut RowTarget, schema: SchemaRef, batches: &[RecordBatch]) 
     writeln!(out, "{table}").map_err(|error| out.failure(error))
 }
 
-/// The names and values as strings without control characters. This comes before the layout, which needs their widths.
+/// Formats the names and values as strings without control characters. This precedes the layout, which needs their
+/// widths.
 fn escape_cells(batch: &RecordBatch, options: &FormatOptions<'_>) -> Result<RecordBatch, ArrowError> {
     let mut columns = Vec::new();
     for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {

@@ -1,4 +1,4 @@
-//! Errors of statements, with a mark at their place in the text and hints.
+//! SQL diagnostics: an error message, a marker under its location in the statement, and hints.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use starling_runtime::suggest::nearest;
 use super::names::{SessionNames, quoted};
 use super::statements::StatementText;
 
-/// An error of a statement, with its place and hints, if they are known.
+/// A statement's error, with its location and hints where known.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct Problem {
     message: String,
@@ -19,7 +19,7 @@ pub(crate) struct Problem {
     source: FrameError,
 }
 
-/// A place in a statement.
+/// A location in a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StatementPlace {
     line: usize,
@@ -33,7 +33,7 @@ struct StatementPlace {
 }
 
 impl Problem {
-    /// Finds the message, the place and hints in an error of `statement`.
+    /// Extracts the message, location and hints from an error of `statement`.
     pub(super) fn of(source: FrameError, statement: &StatementText, names: &SessionNames) -> Problem {
         let FrameError::Query(error) = &source else {
             return Problem { message: source.to_string(), place: None, hints: Vec::new(), source };
@@ -69,7 +69,7 @@ impl fmt::Display for Problem {
         if let Some(StatementPlace { line, column, text, before, len }) = &self.place {
             let number = line.to_string();
             margin = number.len();
-            // Tabs are kept, so that the mark stands below its place whatever their width is.
+            // Tabs are kept, so that the marker lines up whatever the tab width.
             let pad: String = text.chars().take(*before).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
             write!(f, "\n{:margin$}--> line {line}, column {column}", "")?;
             write!(f, "\n{:margin$} |\n{number} | {text}\n{:margin$} | {pad}{}", "", "", "^".repeat(*len))?;
@@ -82,7 +82,7 @@ impl fmt::Display for Problem {
 }
 
 impl StatementPlace {
-    /// The place at a line and column, both counted from 1. `None` if the statement has no such line.
+    /// The location at a 1-based line and column. `None` if the statement has no such line.
     fn of(statement: &StatementText, line: usize, column: usize, len: usize) -> Option<StatementPlace> {
         let text = statement.text.lines().nth(line.checked_sub(1)?)?.to_owned();
         let before = column.checked_sub(1)?.min(text.chars().count());
@@ -112,7 +112,7 @@ fn without_position(text: &str) -> (&str, Option<(usize, usize)>) {
     }
 }
 
-/// The line and column behind the last character.
+/// The line and column after the last character.
 fn end_of(statement: &StatementText) -> (usize, usize) {
     let last = statement.text.lines().last().unwrap_or_default();
     (statement.text.lines().count().max(1), last.chars().count() + 1)

@@ -23,7 +23,7 @@ impl ProgressLine {
         let active = ActiveBar::new(bar.clone(), "{msg}");
         let (mut progress, started) = (frames.progress(), Instant::now());
         let task = tokio::spawn(async move {
-            // The first value is that of the query before.
+            // The initial value belongs to the previous query.
             if progress.changed().await.is_err() {
                 return;
             }

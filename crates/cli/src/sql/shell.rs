@@ -84,7 +84,7 @@ pub(super) fn run(runtime: &Runtime, session: &mut SqlSession) -> Result<(), Sql
         }
         let input = match editor.readline(PROMPT) {
             Ok(input) => input,
-            // Ctrl-C drops the input, and the shell goes on.
+            // Ctrl-C drops the input, and the shell continues.
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -136,7 +136,7 @@ fn run_statements(runtime: &Runtime, session: &SqlSession, statements: &[Stateme
 const TABLES: &str = "SELECT table_catalog AS catalog, table_schema AS schema, table_name AS \"table\", table_type AS kind \
                       FROM information_schema.tables WHERE table_schema <> 'information_schema' ORDER BY 1, 2, 3";
 
-/// A name with quotes or dots is used as it is, so that errors are those of a query.
+/// A name with quotes or dots is passed through, so that it fails as it would in a query.
 fn columns_of(table: &str) -> String {
     let is_written_out = table.contains(['"', '.']);
     format!("DESCRIBE {}", if is_written_out { table.to_owned() } else { quoted(&table.to_lowercase()) })
@@ -163,7 +163,7 @@ fn editor_config() -> Result<Config, ReadlineError> {
     Ok(config.build())
 }
 
-/// Adds an input to the history, unless it begins with a space. Users keep secrets out of the history so.
+/// Adds an input to the history unless it starts with a space, which lets users keep secrets out of the history.
 fn add_to_history(history: &mut FileHistory, input: &str) -> Result<bool, ReadlineError> {
     history.add(input.trim_end())
 }

@@ -1,4 +1,4 @@
-//! Splits a text into statements.
+//! Splits a SQL script into statements.
 
 /// A statement without its semicolon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl SplitStatements {
     }
 }
 
-/// Splits a text at semicolons that are not in quotes or comments. Space and comments before a statement are left out.
+/// Splits a script at semicolons outside quotes and comments. Leading whitespace and comments are dropped.
 pub(super) fn split(text: &str) -> SplitStatements {
     let mut split = SplitStatements::default();
     let mut scan = StatementScanner { text, at: 0, line: 1, column: 1 };
@@ -86,7 +86,7 @@ impl StatementScanner<'_> {
         }
     }
 
-    /// Moves behind the next `end`, or to the end of the text.
+    /// Advances past the next `end`, or to the end of the text.
     fn skip_past(&mut self, end: &str) {
         let to = self.rest().find(end).map_or(self.text.len(), |found| self.at + found + end.len());
         self.step_to(to);
@@ -118,8 +118,8 @@ impl StatementScanner<'_> {
         true
     }
 
-    /// Moves behind a quoted string, or by one character. A doubled quote counts as two strings, which ends at the same
-    /// place.
+    /// Advances past a quoted string, or by one character. A doubled quote is scanned as two adjacent strings, which
+    /// gives the same end position.
     fn skip_token(&mut self, next: char) {
         match next {
             '\'' | '"' | '`' => {

@@ -1,4 +1,4 @@
-//! The tables that `--table` and `--option` describe.
+//! Parsing of the `--table` and `--option` arguments.
 
 use starling_frame::{OnBadRow, TableFormat, TableOptions, TableSource};
 
@@ -69,7 +69,7 @@ pub(super) fn apply_options(tables: &mut [NamedTable], options: &[String]) -> Re
     for option in options {
         let (key, value) = option.split_once('=').ok_or_else(|| TableArgError::NoValue(option.clone()))?;
         let (table, name) = match key.split_once('.') {
-            // `format.` begins DataFusion's own names of options, and names no table.
+            // `format.` is the prefix of DataFusion's own option names, and not a table name.
             Some(("format", _)) | None => (None, key),
             Some((table, name)) => (Some(table), name),
         };

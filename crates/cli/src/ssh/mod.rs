@@ -1,7 +1,7 @@
-//! `node ssh`, which runs a cluster on other machines for as long as the command runs.
+//! `node ssh`, which runs a cluster on remote hosts for as long as the command runs.
 //!
-//! One machine gets a scheduler, and the others get workers once it has told its addresses. Every node ends when its
-//! connection does, so nothing is left there when this command is killed.
+//! One host runs the scheduler, and the others start workers once it has reported its addresses. Every node exits when
+//! its connection closes, so nothing is left running if this command is killed.
 
 mod node;
 mod program;
@@ -53,7 +53,7 @@ pub(super) struct SshOptions {
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     ssh_arg: Vec<String>,
 
-    /// Continue without workers that do not start. Otherwise one of them ends the whole cluster.
+    /// Continue without workers that fail to start. Otherwise one such failure stops the whole cluster.
     #[arg(long)]
     keep_going: bool,
 
@@ -70,7 +70,7 @@ pub(super) struct SshOptions {
     worker_options: Vec<String>,
 }
 
-/// The reasons why `node ssh` has ended or not begun.
+/// The errors of `node ssh`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SshError {
     #[error("{0:?} is not a host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
@@ -103,7 +103,7 @@ pub(super) enum SshError {
 }
 
 impl SshError {
-    /// True for wrong arguments, with which nothing was started.
+    /// True for usage errors, after which nothing was started.
     pub(super) fn is_usage(&self) -> bool {
         matches!(self, SshError::Host(_) | SshError::NoWorkers(_) | SshError::LineBreak(_) | SshError::WorkerOptions(_))
     }
@@ -159,7 +159,7 @@ impl SshOptions {
         Ok((scheduler, hosts))
     }
 
-    /// Finds wrong options here, and not on every machine.
+    /// Validates the options locally, instead of failing on every host.
     fn check(&self) -> Result<(), CliError> {
         parse_addrs(&[&self.listen])?;
         let mut all = self.worker_options.iter().chain(&self.program).chain([&self.listen]);
@@ -193,13 +193,14 @@ impl SshOptions {
     }
 }
 
-/// True for a name that `ssh` takes for a host, and that means nothing to a shell in the user's configuration.
+/// True if `ssh` parses the name as a host, and it has no metacharacters for a shell run by the user's ssh
+/// configuration.
 fn is_host(text: &str) -> bool {
     let is_plain = |c: char| c.is_alphanumeric() || "._-:@[]/%+".contains(c);
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
 }
 
-/// The scheduler's number in events. Workers follow.
+/// The scheduler's index in events. The workers are numbered after it.
 const SCHEDULER: usize = 0;
 
 /// A cluster on other machines.
@@ -216,7 +217,7 @@ struct SshCluster<'a> {
 }
 
 impl SshCluster<'_> {
-    /// Starts the nodes, and reports those that end. Returns when the cluster cannot go on.
+    /// Starts the nodes, and reports those that exit. Returns when the cluster cannot continue.
     async fn run(&mut self, scheduler: &str, mut workers: Vec<&str>) -> Result<(), CliError> {
         let without = self.provide(scheduler, &workers).await?;
         workers.retain(|host| !without.contains(*host));
@@ -273,7 +274,7 @@ impl SshCluster<'_> {
         Ok(())
     }
 
-    /// Makes sure that all hosts have the program. Returns those of workers that cannot get it, if the cluster starts
+    /// Ensures that all hosts have the program. Returns the worker hosts on which that failed, if the cluster may start
     /// without them.
     async fn provide(&self, scheduler: &str, workers: &[&str]) -> Result<BTreeSet<String>, SshError> {
         let hosts: BTreeSet<&str> = workers.iter().copied().chain([scheduler]).collect();
@@ -304,7 +305,7 @@ impl SshCluster<'_> {
         RemoteNode::start(&self.ssh, host, &self.program.word(), args, &self.secret, number, self.events.clone())
     }
 
-    /// Ends the workers, and then the scheduler.
+    /// Stops the workers, and then the scheduler.
     async fn end(&mut self) {
         let mut workers: JoinSet<()> = self.workers.drain(..).map(RemoteNode::stop).collect();
         while workers.join_next().await.is_some() {}

@@ -1,5 +1,5 @@
-//! A node on another machine, at the other end of an `ssh`. It ends when its standard input does, and that ends with the
-//! connection, with this process, or when the node is told to stop.
+//! A remote node, run through an `ssh` child process. It exits when its standard input closes: when the connection
+//! drops, this process exits, or the node is stopped.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use super::SshError;
 use super::program::STARTED_BY;
 use super::shell::{Ssh, quoted, reason_of};
 
-/// The time between two keep-alives. A node takes a minute without one for the end.
+/// The keep-alive interval. A node exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest time that a node may take to end, before its connection is closed.
+/// How long a node may take to exit before its connection is closed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most bytes of a line. A longer one is printed in parts.
+/// The maximum line length in bytes. Longer lines are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// The most events of one node.
+/// The maximum number of events per node.
 pub(super) const EVENTS_MAX: usize = 2;
 
 /// A node's event, with the node's number.
@@ -42,11 +42,11 @@ pub(super) struct NodeEvent {
 pub(super) enum Happened {
     /// The node has started, and listens on these addresses.
     Ready(Vec<String>),
-    /// The node has ended, for this reason.
+    /// The node exited, for this reason.
     Ended(String),
 }
 
-/// A node on another machine. Its standard input ends with this value.
+/// A remote node. Dropping this closes its standard input.
 #[derive(Debug)]
 pub(super) struct RemoteNode {
     pub(super) host: String,
@@ -55,7 +55,7 @@ pub(super) struct RemoteNode {
 }
 
 impl RemoteNode {
-    /// Starts a node on a host, with this number in its events. `program` is a word of a script.
+    /// Starts a node on a host, tagging its events with this index. `program` is already shell-quoted.
     pub(super) fn start(
         ssh: &Ssh,
         host: &str,
@@ -81,7 +81,7 @@ impl RemoteNode {
         Ok(RemoteNode { host: host.to_owned(), lifeline, following })
     }
 
-    /// Ends the node, and waits for that.
+    /// Stops the node, and waits for it to exit.
     pub(super) async fn stop(self) {
         let RemoteNode { lifeline, mut following, .. } = self;
         drop(lifeline);
@@ -100,7 +100,7 @@ async fn keep_alive(mut stdin: ChildStdin, input: String, mut cut: oneshot::Rece
     }
 }
 
-/// Prints the lines of a node after its host's name, and reports its start and its end.
+/// Forwards a node's output, prefixed with its host name, and reports when it is ready and when it exits.
 async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
     let (mut addrs, mut last, mut bytes) = (Vec::new(), String::new(), Vec::new());
     let mut is_ready = false;
@@ -126,7 +126,7 @@ async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sende
     let _ = events.send(NodeEvent { node, happened: Happened::Ended(reason_of(status, &last)) }).await;
 }
 
-/// True for the line of a node that has started, and not for one of its log.
+/// True for a node's readiness message, but not for a log line.
 fn is_ready_line(line: &str) -> bool {
     ["scheduler ", "worker "].iter().any(|role| line.starts_with(role)) && line.contains(IS_READY)
 }

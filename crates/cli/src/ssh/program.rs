@@ -1,8 +1,8 @@
-//! The program that runs on the other machines: one that is there, or a copy of this one.
+//! Provides the executable on remote hosts: either one that is installed there, or an uploaded copy of this one.
 //!
-//! Each release of the program has a copy of its own, so old ones are deleted when a new one is made. The time of a copy's
-//! last change says when it was last used: `node ssh` sets it at the start of a node, and the node sets it again and
-//! again. So no copy goes that is in use, even on another machine with the same home directory.
+//! Each release has its own copy, so old copies are deleted when a new one is uploaded. A copy's mtime records its last
+//! use: `node ssh` touches it when starting a node, and the node touches it periodically. So a copy in use is never
+//! deleted, even from another host that shares the home directory.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -18,21 +18,21 @@ use super::super::eprint_line;
 use super::SshError;
 use super::shell::{Ssh, quoted};
 
-/// The folder of copies, in the home directory of each machine.
+/// The cache directory for copies, in each host's home directory.
 const FOLDER: &str = "\"$HOME\"/.cache/starling";
-/// The beginning of a copy's name.
+/// The prefix of a copy's file name.
 const PREFIX: &str = "node-";
 /// The time after which an unused copy is deleted, in minutes: 30 days.
 const UNUSED_MAX: u32 = 30 * 24 * 60;
-/// The size in bytes of all copies beyond which the oldest ones are deleted sooner.
+/// The total size of the copies, in bytes, above which old ones are deleted sooner.
 const BYTES_MAX: u64 = 2_000_000_000;
 /// The time after which an unused copy is deleted if there are too many, in minutes: a day.
 const UNUSED_MAX_IF_FULL: u32 = 24 * 60;
-/// The time after which a node marks its copy as used again.
+/// The interval at which a node touches its copy.
 const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The beginning of the line that names a machine's system. A login shell may print other lines.
+/// The prefix of the line that reports a host's platform. A login shell may print other lines.
 const SYSTEM: &str = "starling-system ";
-/// The line of a machine that has the copy.
+/// The line that a host prints if it already has the copy.
 const IS_THERE: &str = "starling-program";
 /// The variable with the name of the command that has started a node on another machine.
 pub(super) const STARTED_BY: &str = "STARLING_STARTED_BY";
@@ -46,14 +46,14 @@ pub(super) enum RemoteProgram {
     Copy(ProgramCopy),
 }
 
-/// A file of this machine that the others get.
+/// A local executable to upload to the hosts.
 #[derive(Debug)]
 pub(super) struct ProgramCopy {
     path: PathBuf,
     size: u64,
     /// The file's name on the other machines, with a hash of its content.
     name: String,
-    /// The system for which the file is, as `uname` names it. `None` if that is not known.
+    /// The executable's platform, as `uname` prints it. `None` if unknown.
     system: Option<String>,
 }
 
@@ -67,7 +67,7 @@ impl RemoteProgram {
         own.map(RemoteProgram::Copy).map_err(SshError::OwnProgram)
     }
 
-    /// The program as a word of a script.
+    /// The program's path, quoted for a shell script.
     pub(super) fn word(&self) -> String {
         match self {
             RemoteProgram::Named(named) => quoted(named),
@@ -123,7 +123,7 @@ impl ProgramCopy {
             return Ok(());
         }
         eprint_line(format_args!("{host}: copying the program, {} MB", size.div_ceil(1_000_000)));
-        // A copy that was cut off has another size, and never gets the name. Machines may share the home directory.
+        // A truncated upload has the wrong size, and is never renamed. Hosts may share the home directory.
         let keep = format!(
             "umask 077; part={FOLDER}/.{name}.$(uname -n).$$; mkdir -p {FOLDER} && cat > \"$part\" && \
              [ $(wc -c < \"$part\") -eq {size} ] && chmod 700 \"$part\" && mv \"$part\" {FOLDER}/{name} || \
@@ -135,7 +135,7 @@ impl ProgramCopy {
     }
 }
 
-/// The part of a script that deletes old copies, and what is left of copies that were cut off.
+/// The script fragment that deletes old copies and leftovers of interrupted uploads.
 fn delete_old() -> String {
     format!(
         "cd {FOLDER} && find . -name '.{PREFIX}*' -mmin +{UNUSED_MAX_IF_FULL} -exec rm -f {{}} + ; total=0; \
@@ -149,24 +149,24 @@ fn delete_old() -> String {
 pub(in super::super) async fn mark_own_copy() {
     let Some(own) = std::env::current_exe().ok().filter(|path| is_copy(path)) else { return };
     loop {
-        // Without the mark, the copy is deleted some day and made again.
+        // If this fails, the copy is eventually deleted and uploaded again.
         let _ = File::open(&own).and_then(|file| file.set_modified(SystemTime::now()));
         sleep(MARK_INTERVAL).await;
     }
 }
 
-/// The name of the command that has started `program`, if that is a copy. A copy's own name is of no use in a hint.
+/// The name of the command that started `program`, if `program` is a copy. Hints use it instead of the copy's name.
 pub(in super::super) fn starter_of_copy(program: &Path) -> Option<PathBuf> {
     std::env::var_os(STARTED_BY).filter(|_| is_copy(program)).map(PathBuf::from)
 }
 
-/// True for the path of a copy. The folder of caches may be a link to another place.
+/// True for the path of a copy. The cache directory may be a symlink.
 fn is_copy(path: &Path) -> bool {
     let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
     is_named_so && path.parent().is_some_and(|folder| folder.ends_with("starling"))
 }
 
-/// The system of this machine in the words of `uname`.
+/// This machine's platform, as `uname` prints it.
 fn system_here() -> Option<String> {
     let output = Command::new("uname").args(["-s", "-m"]).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -177,7 +177,7 @@ mod tests {
     use super::super::shell::tests::stand_in;
     use super::*;
 
-    /// A program of one line, in the folder of the homes.
+    /// Creates a one-line script in the directory that contains the hosts' home directories.
     fn program(homes: &tempfile::TempDir) -> ProgramCopy {
         let path = homes.path().join("program");
         std::fs::write(&path, "#!/bin/sh\necho ran\n").unwrap();

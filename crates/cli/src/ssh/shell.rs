@@ -1,7 +1,7 @@
-//! The user's `ssh`, and scripts for the machines that it reaches.
+//! Runs scripts on remote hosts through the user's `ssh`.
 //!
-//! The login shell there gets the same text each time, and that text starts `sh` with the first line of standard input
-//! as its script. So neither options nor the secret are on a command line, and the login shell need not be `sh`.
+//! The remote login shell always gets the same command, which starts `sh` with the first line of standard input as its
+//! script. So neither options nor the secret appear on a command line, and the login shell need not be `sh`.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,11 +14,11 @@ use tokio::process::Command;
 
 use super::SshError;
 
-/// The text for the login shell.
+/// The command for the remote login shell.
 const RUN_FIRST_LINE: &str = r#"exec sh -c 'IFS= read -r script; eval "$script"'"#;
 
-/// Options that go after the user's, since `ssh` takes the first value of an option. Without them a password would be
-/// asked for in the background, and a cut connection would go unnoticed.
+/// Default options. They follow the user's, since `ssh` uses the first value of an option. Without them `ssh` would
+/// prompt for a password in the background, and would not notice a dropped connection.
 const OPTIONS: [&str; 7] = ["-T", "-o", "BatchMode=yes", "-o", "ServerAliveInterval=15", "-o", "ServerAliveCountMax=3"];
 
 /// The command that reaches other machines.
@@ -80,11 +80,11 @@ async fn copy(path: &Path, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()>
     }
 }
 
-/// The reason why a command on another machine has ended, from its status and its last line of standard error.
+/// Describes why a remote command exited, from its status and its last line of standard error.
 pub(super) fn reason_of(status: Option<ExitStatus>, last_line: &str) -> String {
     let said = last_line.trim().trim_start_matches("error: ");
     let code = status.and_then(|status| status.code());
-    // The shell has found no program, or the loader no library that the program needs.
+    // The shell could not find the program, or the loader could not find a library.
     if matches!(code, Some(126 | 127)) || said.contains("GLIBC") {
         return format!(
             "{said}: the program does not run on that machine; build it there, or for its system, and name it with --program \
@@ -98,7 +98,7 @@ pub(super) fn reason_of(status: Option<ExitStatus>, last_line: &str) -> String {
     }
 }
 
-/// The text as one word of a POSIX shell.
+/// Quotes a string as one POSIX shell word.
 pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -109,8 +109,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// An `ssh` that runs the command here, as the server of another machine does there, with a folder for each host as
-    /// the home directory.
+    /// A fake `ssh` that runs the command locally, with a separate home directory for each host.
     pub(in super::super) fn stand_in(homes: &TempDir) -> Ssh {
         let script = homes.path().join("ssh");
         let text = format!(

@@ -1,5 +1,5 @@
-//! `node status`, which shows the leader, the voters and the nodes of a cluster, and the losses that it does not
-//! survive. `workers` has its list of workers.
+//! `node status`, which shows the leader, voters, nodes and fault tolerance of a cluster. The `workers` module
+//! implements `--workers`.
 
 mod workers;
 
@@ -22,13 +22,13 @@ use super::{CliError, block_on, print_text, scheduler_file};
 
 /// The default of `--timeout`, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
-/// The time between two questions of `--wait`.
+/// The poll interval of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The options of `node status`.
 #[derive(Debug, Args)]
 pub(super) struct StatusOptions {
-    /// Print text for people, or one JSON object.
+    /// Print human-readable text, or one JSON object.
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: ListFormat,
 
@@ -53,14 +53,14 @@ pub(super) struct StatusOptions {
 pub(super) struct StatusView {
     /// The latest term that the node knows of.
     pub(super) term: u64,
-    /// The leader's name. `None` if nobody leads.
+    /// The leader's name. `None` if there is no leader.
     pub(super) leader: Option<String>,
     pub(super) voters: Vec<VoterView>,
     /// The connected nodes in order of their names, without clients.
     pub(super) members: Vec<MemberView>,
     /// The problems of the quorum, in sentences.
     pub(super) problems: Vec<String>,
-    /// The losses that the cluster does not survive, from [`cannot_survive`](super::survival::cannot_survive).
+    /// The cluster's fault tolerance, from [`cannot_survive`](super::fault_tolerance::cannot_survive).
     pub(super) cannot_survive: Vec<String>,
 }
 
@@ -92,10 +92,10 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
         let begun = Instant::now();
         let file_timeout = options.wait.map_or(scheduler_file::WAIT_TIMEOUT, |_| limit);
         let (addrs, connect) = resolve_connection(&options.connection, file_timeout).await?;
-        // Wrong addresses are found before a connection is made.
+        // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let view = match options.wait {
-            // A time beyond what the clock can hold is no limit.
+            // A timeout that overflows the clock means no limit.
             Some(workers) => wait_for(&addrs, &connect, workers, begun.checked_add(limit)).await?,
             None => StatusView::of(&ask_first(&addrs, &connect).await?),
         };
@@ -109,7 +109,7 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
     })
 }
 
-/// Asks for the status until nothing is missing or the time is over. Returns the last status.
+/// Polls the status until the cluster is ready or the deadline passes. Returns the last status.
 async fn wait_for(
     addrs: &[String],
     connect: &ConnectOptions,
@@ -127,7 +127,7 @@ async fn wait_for(
         match asked.map(|status| status.map(|status| StatusView::of(&status))) {
             Some(Ok(view)) if view.missing(workers).is_none() => return Ok(view),
             Some(Err(error)) if is_refusal(&error) => return Err(error),
-            // A node that does not answer any more says less than its last answer.
+            // If the node stops answering, its last status is more informative than the error.
             Some(Err(_)) if matches!(last, Some(Ok(_))) => {}
             Some(answer) => last = Some(answer),
             None => {}
@@ -139,7 +139,7 @@ async fn wait_for(
     }
 }
 
-/// True if the same question would be refused again.
+/// True if the error is permanent, so that retrying is pointless.
 fn is_refusal(error: &CliError) -> bool {
     matches!(error, CliError::Cluster(error) if matches!(**error, ClusterError::Mesh(MeshError::Refused { .. })))
 }
@@ -220,7 +220,7 @@ impl StatusView {
         }
     }
 
-    /// The part of a leader and this number of workers that is not there, in words.
+    /// Describes what is still missing: a leader, or some of the required workers.
     fn missing(&self, workers: usize) -> Option<String> {
         let present = self.members.iter().filter(|member| matches!(member.role, Role::Auto | Role::Worker)).count();
         match (&self.leader, present < workers) {
@@ -231,7 +231,7 @@ impl StatusView {
         }
     }
 
-    /// The status as it is printed, with a line break at its end.
+    /// Formats the status, with a trailing newline.
     pub(super) fn text(&self, output: ListFormat) -> Result<String, CliError> {
         match output {
             ListFormat::Table => Ok(self.table_text()),

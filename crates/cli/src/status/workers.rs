@@ -1,4 +1,4 @@
-//! The workers' accounts of themselves, for `node status --workers`.
+//! Per-worker metrics for `node status --workers`.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,12 @@ struct WorkerJson<'a> {
     memory_outputs: u64,
     disk_outputs: u64,
     disk_free: Option<u64>,
-    /// The fetched bytes by the node that they came from.
+    /// The bytes fetched, by source node.
     received: BTreeMap<String, u64>,
     sent: u64,
 }
 
-/// Asks all workers of the cluster about themselves, and prints their answers.
+/// Queries all workers for their metrics, and prints them.
 pub(super) async fn print_workers(
     addrs: &[String],
     connect: ConnectOptions,
@@ -36,7 +36,7 @@ pub(super) async fn print_workers(
 ) -> Result<(), CliError> {
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
     let asked = async {
-        // A client hears of the workers a moment after it has connected.
+        // A client receives the worker list shortly after connecting.
         cluster.settled_workers().await?;
         cluster.vitals().await
     };
@@ -45,7 +45,7 @@ pub(super) async fn print_workers(
     print_text(&show(&vitals?, output)?)
 }
 
-/// The list as it is printed below the status, with a line break at its end.
+/// Formats the list that follows the status, with a trailing newline.
 fn show(workers: &[WorkerVitals], output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => workers.iter().map(|worker| Ok(json(worker)? + "\n")).collect(),

@@ -1,4 +1,4 @@
-//! Draws a page of `node top`.
+//! Renders a page of `node top`.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout};
@@ -13,11 +13,11 @@ use super::{Seen, line};
 
 /// The number of problems that are shown.
 const PROBLEMS_MAX: usize = 3;
-/// The height of the curve of finished tasks.
+/// The height of the sparkline of finished tasks.
 const CURVE: u16 = 3;
 const KEYS: &str = "q quit   arrows pages and rows   s sort by the next column   r reverse";
 
-/// The colours, or none as `NO_COLOR` asks.
+/// The colour scheme, which `NO_COLOR` disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Colours {
     are_on: bool,
@@ -86,7 +86,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &mut View, seen: &Seen, colours:
     frame.render_widget(Paragraph::new(KEYS), keys);
 }
 
-/// The titles of all pages, of which the chosen one stands out.
+/// The tab bar, with the selected page highlighted.
 fn titles(chosen: Page) -> Line<'static> {
     let title = |page: Page| {
         let modifier = if page == chosen { Modifier::REVERSED } else { Modifier::empty() };

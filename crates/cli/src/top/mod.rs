@@ -1,5 +1,5 @@
-//! `node top`, which shows a cluster at work in a terminal, or as plain lines elsewhere. The metrics are those of the
-//! dashboard.
+//! `node top`, a live cluster monitor for the terminal. Without a terminal it prints plain lines. It shows the same
+//! metrics as the dashboard.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ mod screen;
 mod timeline;
 mod view;
 
-/// The time between two polls.
+/// The poll interval.
 const EVERY: Duration = Duration::from_secs(1);
-/// The number of polls between two questions for what changes slowly.
+/// Slowly changing data is refreshed once in this many polls.
 const SELDOM: u64 = 5;
-/// The longest wait for a node's status.
+/// The timeout for a node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The options of `node top`.
@@ -43,7 +43,7 @@ pub(super) struct TopOptions {
     connection: ConnectionOptions,
 }
 
-/// The metrics of one moment.
+/// A snapshot of the metrics.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     overview: Overview,
@@ -87,7 +87,7 @@ async fn watch_cluster(
     }
 }
 
-/// Looks at the cluster until the future is dropped.
+/// Polls the cluster until the future is dropped.
 async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, sender: watch::Sender<Arc<Seen>>) {
     let mut outputs = sender.borrow().outputs.clone();
     for turn in 1_u64.. {
@@ -97,7 +97,7 @@ async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, se
             // The secret may have been rotated since the start.
             let secret = cluster.mesh().secret();
             let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
-            // If no node answers, the last status stays, and the metrics have the problem.
+            // If no node answers, keep the last status. The metrics report the problem.
             if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, ask_first(&addrs, &connect)).await {
                 viewer.set_status(status);
             }
@@ -107,7 +107,7 @@ async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, se
     }
 }
 
-/// Prints a line for each poll, `count` of them or without an end.
+/// Prints one line per poll, `count` times or indefinitely.
 async fn print_lines(mut seen: watch::Receiver<Arc<Seen>>, count: Option<u64>) -> Result<(), CliError> {
     let mut printed = 0;
     while count.is_none_or(|count| printed < count) {

@@ -13,12 +13,12 @@ use super::draw::Colours;
 use super::timeline::{CELLS, Cell, timelines};
 use super::view::{Page, Sorting};
 
-/// The width of a bar of progress or memory.
+/// The width of a progress or memory bar.
 const BAR: usize = 20;
-/// The largest number of notes.
+/// The maximum number of notes.
 const NOTES_MAX: usize = 5;
 
-/// The place of a row by one of its columns. The largest number comes first.
+/// A row's sort key for one column. Numbers sort in descending order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Number(Reverse<u64>),
@@ -33,9 +33,9 @@ fn text(text: &str) -> Rank {
     Rank::Text(text.to_lowercase())
 }
 
-/// A row that stays together when rows are sorted.
+/// A group of lines that is sorted as one row.
 struct Entry {
-    /// The ranks by the columns.
+    /// The sort key of each column.
     ranks: Vec<Rank>,
     lines: Vec<Vec<Line<'static>>>,
 }
@@ -43,7 +43,7 @@ struct Entry {
 /// A page's content.
 pub(super) struct Content {
     pub(super) columns: Vec<(&'static str, Constraint)>,
-    /// The number of the column by which the rows are sorted.
+    /// The index of the sort column.
     pub(super) sorted_by: usize,
     pub(super) rows: Vec<Vec<Line<'static>>>,
     pub(super) notes: Vec<Line<'static>>,
@@ -194,7 +194,7 @@ fn name_of(worker: &WorkerView, colours: Colours) -> Line<'static> {
     Line::styled(name, colours.of(Color::Yellow, worker.is_paused))
 }
 
-/// A bar that is full if `part` is `all`. If `all` is 0, there is no bar.
+/// A bar filled to `part / all`. Empty if `all` is 0.
 fn bar(part: u64, all: u64) -> String {
     if all == 0 {
         return String::new();

@@ -1,4 +1,4 @@
-//! The terminal of `node top`: draws, and reads keys.
+//! The terminal event loop of `node top`: rendering and key input.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::Seen;
 use super::draw::{Colours, draw};
 use super::view::View;
 
-/// The number of keys that may wait. The thread that reads them waits, too, if there are more.
+/// The capacity of the key event channel. The reader thread blocks when it is full.
 const KEYS_WAITING: usize = 64;
 
-/// Gives the terminal back when it is dropped.
+/// Restores the terminal on drop.
 struct Restored;
 
 impl Drop for Restored {
@@ -23,7 +23,7 @@ impl Drop for Restored {
     }
 }
 
-/// Shows the metrics until the user leaves.
+/// Shows the metrics until the user quits.
 pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), CliError> {
     let mut interrupts = Interrupts::listen()?;
     let colours = Colours::of_environment();
@@ -37,7 +37,7 @@ pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), Cli
         tokio::select! {
             event = events.recv() => match event {
                 Some(Event::Key(key)) if !view.press(key) => return Ok(()),
-                // Another size needs another drawing.
+                // A resize needs a redraw.
                 Some(_) => {}
                 None => return Ok(()),
             },
@@ -47,7 +47,7 @@ pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), Cli
     }
 }
 
-/// Reads the terminal's events on a thread of its own, which a blocked read keeps until the process ends.
+/// Reads terminal events on a dedicated thread, which may stay blocked until the process exits.
 fn events() -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(KEYS_WAITING);
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! The last minute of each worker as a row of cells.
+//! Per-worker activity timelines: the last minute as a row of cells.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use starling_observe::api::Overview;
 
 /// The number of cells in a row.
 pub(super) const CELLS: usize = 30;
-/// The time of a cell, in microseconds.
+/// The duration of a cell, in microseconds.
 const CELL_US: i64 = 2_000_000;
 
-/// A part of a worker's time.
+/// One time bucket of a worker's timeline.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Cell {
-    /// The time that threads were busy, by the numbers of functions.
+    /// The busy thread time, by function index.
     busy_us: BTreeMap<u32, f64>,
 }
 
 impl Cell {
-    /// A block that is the fuller, the more of the threads were busy.
+    /// A block character whose fill shows the thread utilization.
     pub(super) fn symbol(&self, threads: u32) -> char {
         let busy_us: f64 = self.busy_us.values().sum();
         match busy_us / (CELL_US as f64 * f64::from(threads.max(1))) {

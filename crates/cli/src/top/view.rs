@@ -1,14 +1,14 @@
-//! The user's choices in `node top`.
+//! The UI state of `node top`: selected page, sort order and scroll position.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 /// The number of rows that a page key moves.
 const PAGE_ROWS: usize = 20;
 
-/// The questions that the pages answer.
+/// The pages (tabs) of `node top`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Page {
-    /// Is the cluster healthy, and how far is it?
+    /// Cluster health and job progress.
     #[default]
     Overview,
     /// The work of each worker.
@@ -32,17 +32,17 @@ impl Page {
 /// The order of a page's rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sorting {
-    /// A number of a column. Numbers beyond the last begin again at the first.
+    /// The column index, modulo the number of columns.
     pub(super) column: usize,
     pub(super) is_reversed: bool,
 }
 
-/// The page and its place.
+/// The selected page and its scroll position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) page: Page,
     sortings: [Sorting; 3],
-    /// The number of rows above the first one that is shown. It may be too large for the rows that there are.
+    /// The scroll offset, in rows. It may exceed the number of rows.
     pub(super) scroll: usize,
 }
 
@@ -51,7 +51,7 @@ impl View {
         self.sortings[self.page as usize]
     }
 
-    /// Does what the key says. Returns false if the user wants to leave.
+    /// Handles a key press. Returns false if the user quits.
     pub(super) fn press(&mut self, key: KeyEvent) -> bool {
         let number = self.page as usize;
         let sorting = &mut self.sortings[number];
@@ -78,7 +78,7 @@ impl View {
         self.scroll = 0;
     }
 
-    /// Keeps the first row among `rows` rows, of which `room` fit.
+    /// Clamps the scroll offset, given `rows` rows of which `room` are visible.
     pub(super) fn limit_scroll(&mut self, rows: usize, room: usize) {
         self.scroll = self.scroll.min(rows.saturating_sub(room));
     }

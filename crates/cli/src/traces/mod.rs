@@ -1,11 +1,9 @@
-//! Sends the spans of a node's tasks to a collector of OpenTelemetry, by HTTP.
+//! Exports the spans of a node's tasks to an OpenTelemetry collector, as OTLP over HTTP.
 //!
-//! The spans go as JSON, which every collector of the protocol OTLP takes at its port for HTTP. The crate
-//! `opentelemetry-otlp` would add another version of the HTTP client and the types of gRPC to the program, for a form
-//! that takes a page of code ([`otlp`]).
+//! Spans are encoded as JSON, which every OTLP collector accepts on its HTTP port. The `opentelemetry-otlp` crate would
+//! add a second version of the HTTP client and the gRPC types, for an encoding that takes a page of code ([`otlp`]).
 //!
-//! A collector that does not answer costs spans, and nothing else: they wait in a queue with a bound, and the log has
-//! one warning.
+//! An unreachable collector only loses spans: they wait in a bounded queue, and one warning is logged.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -28,7 +26,7 @@ mod headers;
 mod otlp;
 
 const HEADERS_VARIABLE: &str = "OTEL_EXPORTER_OTLP_HEADERS";
-/// The longest time that a node that has stopped waits for the collector.
+/// How long a stopped node waits for its last spans to be exported.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The options of a node's traces.
@@ -109,7 +107,8 @@ impl TraceOptions {
     }
 }
 
-/// An invalid variable does not stop the node: it is for all programs of the machine, and some accept other forms.
+/// An invalid variable does not stop the node: it is shared by all programs on the machine, and some accept other
+/// forms.
 fn warn_if_invalid<T>(variable: &str, parsed: Result<T, impl Display>) -> Option<T> {
     parsed
         .inspect_err(|problem| {
@@ -119,7 +118,7 @@ fn warn_if_invalid<T>(variable: &str, parsed: Result<T, impl Display>) -> Option
 }
 
 impl TracePlan {
-    /// Has the nodes of this process describe their tasks, and sends that from now on under this name.
+    /// Enables task spans for the nodes of this process, and starts exporting them under this name.
     pub(super) fn start(self, name: &str) -> TraceExport {
         let Some((url, headers)) = self.0 else { return TraceExport(None) };
         match Collector::new(url, headers, name.to_owned()) {
@@ -140,12 +139,12 @@ impl TracePlan {
 pub(super) struct TraceExport(Option<JoinHandle<()>>);
 
 impl TraceExport {
-    /// Waits until the last spans of a node that has stopped are sent, but not for long.
+    /// Flushes the last spans of a stopped node, with a short timeout.
     pub(super) async fn finish(self) {
         if let Some(sending) = self.0 {
-            // The queue ends with its last user.
+            // The queue closes when its last sender is dropped.
             Spans::install(None);
-            // The process ends soon, in any case.
+            // The process is about to exit anyway.
             let _ = timeout(FINISH_TIMEOUT, sending).await;
         }
     }

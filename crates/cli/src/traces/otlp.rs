@@ -4,11 +4,11 @@
 use serde_json::{Value, json};
 use starling_runtime::spans::{Fact, Span};
 
-/// A span within the program, as opposed to one at its border.
+/// `SPAN_KIND_INTERNAL`: neither a client nor a server span.
 const KIND_INTERNAL: u32 = 1;
 const STATUS_ERROR: u32 = 2;
 
-/// The request that brings spans of the node `node` to a collector.
+/// Builds the export request for the spans of `node`.
 pub(super) fn request(node: &str, spans: &[Span]) -> Value {
     let resource = [("service.name", "starling"), ("service.version", env!("CARGO_PKG_VERSION"))];
     let resource = resource.into_iter().chain([("service.instance.id", node)]);
@@ -68,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// The JSON form of the failed first try of a task.
+    /// The JSON of a task's failed first attempt.
     fn json_of_try() -> Value {
         let span = Span {
             subject: Subject::Try(TaskId::new(JobId(7), 0), Attempt(1)),

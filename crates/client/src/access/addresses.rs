@@ -1,15 +1,15 @@
-//! Chooses the addresses that a ticket names.
+//! Selects the node addresses to embed in a ticket.
 
 use starling_link::socket_addr;
 use starling_runtime::mesh::{Member, Multiaddr, Protocol};
 
 use super::may_lead;
 
-/// The largest number of addresses in a ticket.
+/// The maximum number of addresses in a ticket.
 const ADDRS_MAX: usize = 8;
 
-/// The address at which the issuer has joined, and then those of the members that may lead, the oldest first. A mesh
-/// of services has none of these, and all its members count. Loopback addresses are used only if there are no others.
+/// Returns the address that the issuer joined, followed by those of the members that may lead, oldest first. If no
+/// member may lead (a mesh of services), all members are used. Loopback addresses are a last resort.
 pub(super) fn for_ticket(mut members: Vec<Member>, joined_at: Option<&Multiaddr>) -> Vec<Multiaddr> {
     if members.iter().any(may_lead) {
         members.retain(may_lead);

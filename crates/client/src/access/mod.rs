@@ -1,5 +1,5 @@
-//! Issues and revokes the tickets of a running cluster, and rotates its secret. The mesh spreads these changes; this
-//! folder checks beforehand that they are safe, and afterwards which members have them.
+//! Access control for a running cluster: issuing and revoking tickets, and rotating the secret. The mesh propagates
+//! each change. This module checks first that the change is safe, and afterwards which members have applied it.
 
 mod addresses;
 mod rotating;
@@ -36,7 +36,7 @@ use crate::visit::{Visit, visit};
 #[derive(Clone, Debug)]
 pub struct AccessControl {
     mesh: Mesh,
-    /// The address at which the mesh has joined, if it belongs to this value.
+    /// The address that was joined, if this value owns the mesh.
     joined_at: Option<Multiaddr>,
 }
 
@@ -56,14 +56,14 @@ pub enum AccessError {
     /// Never returned, since every supported protocol has rotations.
     #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
     EarlierProtocol(Vec<MemberProblem>),
-    /// These members or voters would miss a rotation. [`RotateOptions::force`] goes on without them.
+    /// These members or voters would miss a rotation. [`RotateOptions::force`] proceeds without them.
     #[error(
         "the secret was not rotated, since some nodes would be shut out: {}; bring them back, or rotate with --force and \
          copy the new secret to them",
         MemberProblem::list(.0)
     )]
     Unreachable(Vec<MemberProblem>),
-    /// Somebody else has rotated the secret at the same time, and the cluster has taken that secret.
+    /// A concurrent rotation won, and the cluster uses its secret.
     #[error("a concurrent rotation has won: take the secret from the file of a node")]
     Overtaken,
 }
@@ -84,8 +84,8 @@ impl AccessControl {
         AccessControl { mesh: mesh.clone(), joined_at: None }
     }
 
-    /// Joins a cluster at the first address that answers, even if nobody leads it. Call
-    /// [`shutdown`](AccessControl::shutdown) at the end.
+    /// Joins a cluster at the first address that answers, even if it has no leader. Call
+    /// [`shutdown`](AccessControl::shutdown) when done.
     ///
     /// # Errors
     /// There is no secret, or no node admits this one.
@@ -117,7 +117,7 @@ impl AccessControl {
     }
 
     /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are
-    /// disconnected. Members that miss the news get it when they are connected again.
+    /// disconnected. Unreachable members receive the revocation when they reconnect.
     ///
     /// # Errors
     /// This node lacks the secret, or too many tickets are revoked.
@@ -127,7 +127,7 @@ impl AccessControl {
         let has_expired = ticket.expires_at() <= SystemTime::now();
         let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
         let mut answers = survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
-        // The holders of the ticket are among those that are gone or refused, but not among those that may lead.
+        // A member that is gone or refused may be a holder of the ticket, unless it is eligible to lead.
         answers.retain(|(member, answer)| match answer {
             Err(NoReport::Down) => Access::needed_for(member.info.role) == Access::Full,
             Err(NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
@@ -141,13 +141,13 @@ impl AccessControl {
         self.members().iter().any(|member| may_lead(member) && member.info.keeps)
     }
 
-    /// The present secret. `what` names the action that needs it.
+    /// Returns the current secret. `what` names the operation that needs it, for the error message.
     fn secret(&self, what: &'static str) -> Result<ClusterSecret, MeshError> {
         self.mesh.access().require(Access::Full, what)?;
         self.mesh.secret().ok_or(MeshError::Insecure { what })
     }
 
-    /// All members but clients, which answer no questions.
+    /// All members except clients, which do not serve requests.
     fn members(&self) -> Vec<Member> {
         self.mesh.members().into_iter().filter(|member| member.info.role != Role::Client).collect()
     }

@@ -1,5 +1,5 @@
-//! Rotates a cluster's secret: checks that no member would be shut out, stores the new secret, announces it, and waits
-//! for the members' confirmations. The order matters: no node has a secret that is not on a disk.
+//! Secret rotation: check that no member would be locked out, store the new secret, announce it, and wait for the
+//! members to confirm. The order matters: the secret is on disk before any node uses it.
 
 use std::path::{Path, PathBuf};
 
@@ -19,14 +19,14 @@ pub struct RotateOptions {
 }
 
 impl RotateOptions {
-    /// Takes the new secret from this file, which is made if it is missing. The default is a generated secret.
+    /// Reads the new secret from this file, creating it if necessary. By default a secret is generated.
     #[must_use]
     pub fn new_secret_file(mut self, path: impl Into<PathBuf>) -> RotateOptions {
         self.new_secret_file = Some(path.into());
         self
     }
 
-    /// Rotates even if members or voters cannot be reached. They are shut out until somebody gives them the new secret.
+    /// Rotates even if members or voters are unreachable. They are locked out until they are given the new secret.
     #[must_use]
     pub fn force(mut self, force: bool) -> RotateOptions {
         self.force = force;
@@ -40,22 +40,22 @@ impl RotateOptions {
 pub struct Rotation {
     /// The file on this machine that holds the new secret.
     pub file: PathBuf,
-    /// True if that is the file from which the old secret came, which is now beside it as `FILE.previous`.
+    /// True if `file` is the old secret's file, whose former content is now in `FILE.previous`.
     pub is_in_place: bool,
     /// The members' answers.
     pub confirmation: Confirmation,
 }
 
 impl AccessControl {
-    /// Replaces the cluster's secret while jobs go on. Connected nodes and clients get the new secret, or their ticket
-    /// renewed. The old secret and all other tickets are refused from then on.
+    /// Replaces the cluster's secret without interrupting jobs. Connected nodes and clients receive the new secret or a
+    /// renewed ticket. The old secret and all other tickets are rejected from then on.
     ///
     /// Unless the options name a file, the new secret is first written to `FILE.new-XXXXXXXX` beside the old one, or
-    /// else in `~/.config/starling`. That file is removed once the old one is replaced. So it has the secret if this call
-    /// is cancelled, or its process is killed.
+    /// else in `~/.config/starling`. That file is removed once the old one is replaced. So it has the secret if this
+    /// call is cancelled, or its process is killed.
     ///
     /// # Errors
-    /// This node lacks the secret, a member would be shut out, or the new secret cannot be stored. Members that fail
+    /// This node lacks the secret, a member would be locked out, or the new secret cannot be stored. Members that fail
     /// after the announcement are not an error, but are listed in the outcome.
     pub async fn rotate_secret(&self, options: RotateOptions) -> Result<Rotation, AccessError> {
         let old = self.secret("rotating the secret")?;
@@ -87,7 +87,7 @@ impl AccessControl {
 
         let replaced = old.file().filter(|path| ClusterSecret::read(path).is_ok_and(|stored| stored == new));
         if replaced.is_some() && options.new_secret_file.is_none() {
-            // A copy that stays is as private as the file itself.
+            // If removal fails, the leftover copy has the same permissions as the secret file.
             let _ = std::fs::remove_file(&stored_in);
         }
         Ok(Rotation { file: replaced.map_or(stored_in, Path::to_owned), is_in_place: replaced.is_some(), confirmation })
@@ -112,7 +112,8 @@ impl AccessControl {
         if missing.is_empty() || force { Ok(missing) } else { Err(AccessError::Unreachable(missing)) }
     }
 
-    /// The voters that are no members, but are expected back. A member that cannot lead knows only the last leader.
+    /// Returns the voters that have left the mesh but are expected back. A member that cannot lead knows only the last
+    /// leader.
     async fn absent_voters(&self, asked: &Member) -> Vec<MemberProblem> {
         let voters: Vec<_> = match question::ask(&self.mesh, asked.node, &Hello::Status).await {
             Ok(NodeStatus { quorum: Some(quorum), .. }) => {
@@ -132,7 +133,7 @@ impl AccessControl {
     }
 }
 
-/// Generates a secret in a new file beside the old one, or else beside the user's default place.
+/// Writes a new secret to a file next to the old one, or else next to the user's default secret file.
 fn store_new(old: Option<&Path>) -> Result<(ClusterSecret, PathBuf), SecretError> {
     let beside = |path: &Path| {
         let path = path.with_added_extension(format!("new-{:08x}", rand::random::<u32>()));

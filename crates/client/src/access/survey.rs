@@ -1,4 +1,4 @@
-//! Asks the members of a cluster for their secret and revocations.
+//! Polls the members of a cluster to confirm that they have applied a secret rotation or a revocation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,26 +10,26 @@ use starling_link::{Hello, question};
 use starling_runtime::mesh::{AccessReport, Member, Mesh, MeshError};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time for which members that have not confirmed are asked again.
+/// How long unconfirmed members are polled.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
-/// The longest wait for one answer, with its connection.
+/// The timeout for one request, including the time to connect.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two rounds of questions.
+/// The interval between polling rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of members that are asked at a time.
+/// The maximum number of concurrent requests.
 const ASKED_AT_ONCE: usize = 64;
-/// The largest number of members that a message names for one problem.
+/// The maximum number of members that a message lists for one problem.
 const NAMED_MAX: usize = 20;
 
 /// The members' answers to a revocation or a rotation. Clients are not asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Confirmation {
-    /// The number of members that have the change.
+    /// The number of members that have applied the change.
     pub confirmed: usize,
-    /// The members that may not have it.
+    /// The members that have not confirmed the change.
     pub unconfirmed: Vec<MemberProblem>,
-    /// The members that have it, but will not find it at their next start.
+    /// The members that have applied the change but could not persist it.
     pub not_saved: Vec<MemberProblem>,
 }
 
@@ -41,7 +41,7 @@ pub struct MemberProblem {
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// The problem, for people.
+    /// A human-readable description of the problem.
     pub problem: String,
 }
 
@@ -61,8 +61,8 @@ pub(super) enum NoReport {
 pub(super) type Answer = (Member, Result<AccessReport, NoReport>);
 type IsExpected<'a> = &'a (dyn Fn(&AccessReport) -> bool + Sync);
 
-/// Asks each member until its report is the expected one, and at least once. No round begins later than `time_limit`
-/// after the first has ended. Members that leave in order meanwhile are left out.
+/// Polls each member, at least once, until its report is as expected. No round starts later than `time_limit` after the
+/// first one has finished. Members that leave gracefully in the meantime are omitted.
 pub(super) async fn survey(
     mesh: &Mesh,
     mut members: Vec<Member>,
@@ -121,7 +121,7 @@ impl MemberProblem {
         MemberProblem { node: member.node, name: member.info.name.clone(), problem: problem.to_string() }
     }
 
-    /// The members in one line for people, grouped by their problems: `a, b (it is down); c (it does not answer)`.
+    /// Formats the members on one line, grouped by problem: `a, b (it is down); c (it does not answer)`.
     pub fn list(members: &[MemberProblem]) -> String {
         let mut by_problem: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for member in members {

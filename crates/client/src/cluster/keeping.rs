@@ -11,8 +11,8 @@ use starling_runtime::task::{Call, ClientError, Future, Graph, ResultSource};
 use super::Cluster;
 use crate::job::KeptResults;
 
-/// A job that goes on without its client. The cluster keeps the results, each an `R`, until the job is forgotten.
-/// Dropping this value changes nothing: [`Cluster::detached`] gives the results to any client that knows the job's id.
+/// A handle on a job that continues without its client. The cluster keeps the results, of type `R`, until the job is
+/// forgotten. Dropping the handle has no effect: any client that knows the job id can call [`Cluster::detached`].
 pub struct Detached<R> {
     job: JobId,
     result: PhantomData<fn() -> R>,
@@ -42,13 +42,13 @@ impl<R> fmt::Debug for Detached<R> {
 }
 
 impl Cluster {
-    /// Submits a call as a detached job, which goes on without this client. When this resolves, the cluster has
-    /// recorded the job. Then neither the end of the client nor the loss of the scheduler ends it, as long as a
-    /// majority of the voters comes back. The voters record everything that is needed to compute the result, the
-    /// arguments included. That may take up to 8 MiB.
+    /// Submits a call as a detached job, which continues without this client. Once this resolves, the job is in the
+    /// ledger and survives the exit of the client and the loss of the scheduler, provided that a majority of the voters
+    /// recovers. The ledger entry holds everything needed to compute the result, including arguments, and is limited to
+    /// 8 MiB.
     ///
     /// If this future is dropped before it resolves, the job may be submitted or not. If the scheduler is lost
-    /// meanwhile, the whole job is submitted again at the next one.
+    /// in the meantime, the whole job is submitted again at the next one.
     ///
     /// ```no_run
     /// # use starling_client::{Cluster, ClusterError};
@@ -73,7 +73,7 @@ impl Cluster {
         self.submit_all_detached([call]).await
     }
 
-    /// As [`Cluster::submit_detached`], with many calls in one job. [`Cluster::detached`] returns the results in the
+    /// Like [`Cluster::submit_detached`], with many calls in one job. [`Cluster::detached`] returns the results in the
     /// order of the calls.
     ///
     /// # Errors
@@ -86,9 +86,9 @@ impl Cluster {
         Ok(Detached::new(self.client.detach_calls(self.name.to_string(), calls, self.priority).await?))
     }
 
-    /// As [`Cluster::submit_detached`], with a named graph, which is checked as a whole. The cluster keeps the outputs
-    /// of the `wanted` tasks, and [`Cluster::detached`] returns them in this order. Other outputs are dropped when no
-    /// task needs them any more.
+    /// Like [`Cluster::submit_detached`], with a named graph, which is checked as a whole. The cluster keeps the
+    /// outputs of the `wanted` tasks, and [`Cluster::detached`] returns them in this order. Other outputs are dropped
+    /// when no task needs them any more.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -223,7 +223,7 @@ impl Cluster {
         Ok(names)
     }
 
-    /// Withdraws a data set. Tasks of it that are still to run, and that nobody else needs, are cancelled.
+    /// Unpublishes a data set. Its unfinished tasks are cancelled unless something else needs them.
     ///
     /// # Errors
     /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::NotForgotten`] and
@@ -234,7 +234,7 @@ impl Cluster {
         if was_there { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
     }
 
-    /// As [`Cluster::publish`], also for tasks that have failed.
+    /// Like [`Cluster::publish`], also for tasks that have failed.
     #[doc(hidden)]
     pub async fn publish_outcomes<T>(&self, name: String, futures: &[Future<T>]) -> Result<(), ClientError> {
         self.check_ours(futures)?;

@@ -1,4 +1,4 @@
-//! The client's handle on a cluster. This folder imports `job` and `connect`. Other modules add methods to the handle.
+//! [`Cluster`], the public client handle. It builds on `job` and `connect`, and other modules add methods to it.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -42,9 +42,9 @@ pub use self::reporting::{SchedulerInfo, Scope};
 pub use self::scattering::ScatterOptions;
 pub use starling_core::task_stream::TaskStream;
 
-/// The largest number of calls of [`Cluster::submit_all`] that the scheduler may not have accepted yet.
+/// Backpressure for [`Cluster::submit_all`]: the maximum number of calls that the scheduler has not yet accepted.
 pub(crate) const UNACCEPTED_MAX: usize = 64 * 1024;
-/// The number of submitted calls between two checks of that.
+/// The number of calls submitted between two backpressure checks.
 pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 
 /// The options of connecting to a running cluster.
@@ -52,19 +52,19 @@ pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 pub struct ConnectOptions {
     /// The cluster's secret or a [ticket](Ticket::to_secret), if the program gives it.
     pub secret: Option<ClusterSecret>,
-    /// The file with the secret. The default is `STARLING_SECRET`, or the file in the default place.
+    /// The secret file. By default the secret comes from `STARLING_SECRET` or the default secret file.
     pub secret_file: Option<PathBuf>,
     /// True to connect without a secret, to a cluster that has none.
     pub insecure: bool,
-    /// The client's name, for people.
+    /// The client's display name.
     pub name: Option<String>,
-    /// The time that the client looks for another scheduler after it has lost one. Then its futures fail. The default
-    /// is one minute.
+    /// The reconnect timeout: how long the client looks for a new scheduler after losing one, before its futures fail.
+    /// The default is one minute.
     pub patience: Option<Duration>,
 }
 
 impl ConnectOptions {
-    /// The addresses that an address or a ticket stands for, and the options for them. A ticket replaces the secret.
+    /// Resolves an address or ticket to addresses and connection options. A ticket replaces the secret.
     pub(crate) fn at(self, addr: &str) -> Result<(Vec<Multiaddr>, ConnectOptions), MeshError> {
         if !Ticket::is_meant(addr) {
             return Ok((vec![parse_addr(addr)?], self));
@@ -83,14 +83,14 @@ impl ConnectOptions {
     }
 }
 
-/// A client's handle on a cluster. Clones are the same client. The client leaves when the last clone and the last
-/// [`Future`] are dropped, and then an embedded cluster ends.
+/// A client's handle on a cluster. Clones share one client. The client disconnects, and an embedded cluster shuts down,
+/// when the last clone and the last [`Future`] are dropped.
 #[derive(Clone)]
 pub struct Cluster {
     client: ClientHandle,
-    /// The client's name, for people.
+    /// The client's display name.
     name: Arc<str>,
-    /// The priority of calls without one.
+    /// The default priority of calls.
     priority: i32,
 }
 
@@ -135,25 +135,25 @@ impl Cluster {
     }
 
     /// Connects to the cluster of the node at `addr`, such as `/ip4/10.12.0.10/tcp/8786`, `10.12.0.10:8786` or
-    /// `10.12.0.10`. [`ClusterSecret::find`] says where the secret is looked for. The text of a [`Ticket`] stands for
-    /// both address and secret, here and wherever a client takes an address as a string.
+    /// `10.12.0.10`. See [`ClusterSecret::find`] for how the secret is located. A [`Ticket`] string supplies both the
+    /// address and the secret, and is accepted wherever a client takes an address as a string.
     pub async fn connect(addr: &str) -> Result<Cluster, ClusterError> {
         Cluster::connect_with(addr, ConnectOptions::default()).await
     }
 
-    /// As [`Cluster::connect`], with options.
+    /// Like [`Cluster::connect`], with options.
     pub async fn connect_with(addr: &str, options: ConnectOptions) -> Result<Cluster, ClusterError> {
         let (addrs, options) = options.at(addr)?;
         Cluster::connect_any(&addrs, options).await
     }
 
-    /// As [`Cluster::connect_with`], with the first of these addresses that answers.
+    /// Like [`Cluster::connect_with`], with the first of these addresses that answers.
     pub async fn connect_any(addrs: &[Multiaddr], options: ConnectOptions) -> Result<Cluster, ClusterError> {
         Cluster::connecting(addrs, options).await
     }
 
-    /// Does the work of [`Cluster::connect_any`], so that the crate that awaits it need not compile it. Other methods
-    /// of this crate are split for the same reason.
+    /// The implementation of [`Cluster::connect_any`], boxed so that it is not compiled again in the calling crate.
+    /// Other methods of this crate are split for the same reason.
     #[inline(never)]
     fn connecting(addrs: &[Multiaddr], options: ConnectOptions) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
         Box::pin(Cluster::connect_by(addrs, options))
@@ -168,7 +168,7 @@ impl Cluster {
         Cluster::connect_to(addrs, secret, name, None, options.patience.unwrap_or(RECONNECT_TIMEOUT)).await
     }
 
-    /// Connects by a mesh that the client owns. The mesh and the nodes of an embedded cluster end with the client.
+    /// Connects over a mesh that the client owns. The mesh and any embedded nodes shut down with the client.
     #[doc(hidden)]
     pub async fn connect_to(
         addrs: &[Multiaddr],
@@ -194,8 +194,8 @@ impl Cluster {
         Future::new(self.submit_parts(call.into_call().into_parts()), self.source())
     }
 
-    /// As [`submit`](Cluster::submit). `listener` hears once of the task's end, unless the future is dropped first. For
-    /// the host of Python.
+    /// Like [`submit`](Cluster::submit), and notifies `listener` once when the task finishes, unless the future is
+    /// dropped first. Used by the Python host.
     #[doc(hidden)]
     pub fn submit_heard<R>(&self, call: Call<R>, listener: Arc<dyn EndListener>, token: u64) -> Future<R> {
         let future = self.submit(call);
@@ -223,17 +223,16 @@ impl Cluster {
         tasks.first().copied().ok_or(ClientError::NoSuchKey(key))
     }
 
-    /// Submits many calls. The futures are in the order of the calls. [`submit_all`](Cluster::submit_all) suits very
-    /// many calls better, since it does not let them gather in this process.
+    /// Submits many calls, and returns their futures in order. For very many calls prefer
+    /// [`submit_all`](Cluster::submit_all), whose backpressure keeps them from piling up in this process.
     #[must_use = "dropping the futures cancels their tasks: hold them, or give each to `Cluster::fire_and_forget`"]
     pub fn map<R>(&self, calls: impl IntoIterator<Item = Call<R>>) -> Vec<Future<R>> {
         calls.into_iter().map(|call| self.submit(call)).collect()
     }
 
-    /// Submits very many calls. It waits while the scheduler has more than 65,536 of them still to accept, so that an
-    /// iterator with millions of calls runs only as fast as the scheduler accepts them. The futures are in the order of
-    /// the calls, and have the errors. If this is dropped, it submits no more calls, and releases those that were
-    /// submitted.
+    /// Submits calls with backpressure: it pauses while more than 65,536 of them are not yet accepted, so an iterator
+    /// of millions of calls advances only as fast as the scheduler accepts them. The futures are in call order and
+    /// carry any errors. Dropping this future stops submitting and releases the calls submitted so far.
     ///
     /// ```no_run
     /// # use starling_client::{Cluster, ClusterError};
@@ -262,7 +261,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The graph has a cycle, an input or a wanted name is not in the graph, or the cluster does not have one of the
-    /// functions. Then nothing was submitted. If `T` is not the type of an output, its future says so.
+    /// functions. In that case nothing was submitted. If `T` is not the type of an output, its future says so.
     pub fn submit_graph<T>(
         &self,
         graph: Graph,
@@ -274,7 +273,7 @@ impl Cluster {
         Ok(places.into_iter().filter_map(|place| futures.get(place).cloned()).collect())
     }
 
-    /// Submits a graph. Returns the wanted tasks, each once, and for each wanted name the place of its task among them.
+    /// Submits a graph. Returns the distinct wanted tasks, and for each wanted name the index of its task.
     fn submit_named(&self, graph: Graph, wanted: Vec<String>) -> Result<(Vec<TaskId>, Vec<usize>), ClientError> {
         let mut names = wanted.clone();
         names.sort_unstable();
@@ -296,9 +295,8 @@ impl Cluster {
         Box::pin(ask_node(addr, options, Hello::Status))
     }
 
-    /// The data that the cluster holds, as far as one of its nodes has heard: data sets with their partitions, holders
-    /// and sizes, and other outputs that last and are worth a fetch. Any node can be asked, so this works without a
-    /// scheduler.
+    /// The data in the cluster according to one node's registry: data sets with their partitions, holders and sizes,
+    /// and other long-lived outputs that are worth fetching. Any node can answer, so this works without a scheduler.
     ///
     /// # Errors
     /// The node cannot be joined, or does not answer.
@@ -311,7 +309,7 @@ impl Cluster {
         Box::pin(ask_node(addr, options, Hello::Data))
     }
 
-    /// The nodes that hold each future's output, and its size in bytes. Futures without an output are left out.
+    /// The nodes that hold each future's output, and its size in bytes. Futures without an output are omitted.
     pub async fn who_has<'a, T: 'a>(
         &self,
         futures: impl IntoIterator<Item = &'a Future<T>>,
@@ -362,7 +360,7 @@ impl Cluster {
         self.client.explain(future.task()).await
     }
 
-    /// As [`Cluster::explain`], for any task of any client.
+    /// Like [`Cluster::explain`], for any task of any client.
     pub async fn explain_task(&self, task: TaskId) -> Result<Explanation, ClientError> {
         self.client.explain(task).await
     }
@@ -394,9 +392,8 @@ impl Cluster {
         self.client.rebalance().await
     }
 
-    /// Lets workers leave the cluster, each given by its name or by the beginning of its node's id. Outputs that only
-    /// they hold are moved to other workers, their tasks are finished, and then they stop. Waits for that, and returns
-    /// the number of moved outputs.
+    /// Retires workers gracefully, each given by name or node id prefix. Outputs that only they hold are moved to other
+    /// workers, their tasks finish, and then they stop. Waits for that, and returns the number of moved outputs.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -429,9 +426,8 @@ impl Cluster {
         self.client.shared()
     }
 
-    /// The client's value of this type, created by `make` if there is none. Collections keep their data for a client in
-    /// it. The value must not hold a [`Cluster`], which would keep the client alive for ever. Use
-    /// [`Cluster::downgrade`].
+    /// Returns the client's extension of type `T`, creating it with `make` on first use. Collections store per-client
+    /// state here. The value must not hold a [`Cluster`], which would be a reference cycle: use [`Cluster::downgrade`].
     pub fn extension<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         self.client.slots().get_or_init(make)
     }
@@ -450,8 +446,8 @@ impl Cluster {
         self.client.workers().into_values().collect()
     }
 
-    /// As [`Cluster::worker_infos`], for callers that need every worker. While the cluster has no scheduler, and until
-    /// its workers have registered at the next one, this waits, as tasks do. Empty if the cluster has no workers.
+    /// Like [`Cluster::worker_infos`], for callers that need every worker. While the cluster has no scheduler, and
+    /// until its workers have registered at the next one, this waits, as tasks do. Empty if the cluster has no workers.
     ///
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler is found within [`ConnectOptions::patience`].
@@ -464,7 +460,7 @@ impl Cluster {
         self.client.workers().len()
     }
 
-    /// The number of tasks that all workers together run at the same time.
+    /// The total number of worker threads.
     pub fn nthreads(&self) -> u32 {
         self.client.workers().values().map(|info| info.nthreads).sum()
     }
@@ -477,12 +473,12 @@ impl Cluster {
         limited.map(|info| info.memory_limit / u64::from(info.nthreads.max(1))).min()
     }
 
-    /// Waits until at least `workers` workers are there.
+    /// Waits until the cluster has at least `workers` workers.
     pub async fn wait_for_workers(&self, workers: usize) -> Result<(), ClientError> {
         self.client.wait_for_workers(workers).await
     }
 
-    /// The node whose scheduler this client has last heard to lead.
+    /// The last known leader.
     #[doc(hidden)]
     pub fn leader(&self) -> Option<NodeId> {
         self.route()?.leaders.known().map(|(_, node)| node)
@@ -493,7 +489,7 @@ impl Cluster {
         self.client.route()
     }
 
-    /// The nodes of an embedded cluster, which the client only keeps.
+    /// The nodes of an embedded cluster. The client only keeps them alive.
     #[doc(hidden)]
     pub fn embedded(&self) -> Option<&dyn EmbeddedNodes> {
         self.client.embedded()
@@ -507,7 +503,7 @@ impl Cluster {
     /// The address of the actor that holds a name, on whatever node it is: [`Actors::lookup`].
     ///
     /// # Errors
-    /// As [`Actors::lookup`].
+    /// See [`Actors::lookup`].
     pub async fn actor<A: actix::Actor>(&self, name: impl Into<String>) -> Result<RemoteAddr<A>, RemoteError> {
         self.actors().lookup(name).await
     }
@@ -522,14 +518,16 @@ impl Cluster {
         self.client.mesh()
     }
 
-    /// Has `listener` show the cluster's warnings in place of the log. It must not block, and returns false if it could not.
+    /// Sends the cluster's warnings to `listener` instead of the log. It must not block, and returns false if it could
+    /// not show the warning.
     #[doc(hidden)]
     pub fn listen_for_warnings(&self, listener: impl Fn(&str) -> bool + Send + Sync + 'static) {
         self.client.listen_for_warnings(Box::new(listener));
     }
 
-    /// Leaves the cluster, once that has taken the [fire-and-forget](Cluster::fire_and_forget) tasks. Futures that still exist fail from then on, and an embedded cluster ends. Does nothing on a
-    /// handle from [`Cluster::current`], which belongs to the node.
+    /// Disconnects, after the cluster has accepted all [fire-and-forget](Cluster::fire_and_forget) tasks. Remaining
+    /// futures fail from then on, and an embedded cluster shuts down. Does nothing on a handle from
+    /// [`Cluster::current`], which belongs to the node.
     pub async fn shutdown(self) {
         self.leaving().await;
     }
@@ -552,7 +550,7 @@ impl Cluster {
     }
 }
 
-/// Asks a node a question that it can answer without a scheduler.
+/// Sends a node a request that it can answer without a scheduler.
 async fn ask_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
     let (addrs, options) = options.at(addr)?;
     let Visit { mesh, node, .. } = visit(&addrs, options.secret()?, "status").await?;

@@ -1,4 +1,4 @@
-//! Waits for tasks that other tasks have submitted, and of which the client has no futures.
+//! Waiting for nested tasks: tasks submitted by other tasks, for which this client holds no futures.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,7 +14,7 @@ use starling_runtime::value::Value;
 
 use super::Cluster;
 
-/// The first and the longest pause between two questions for the number of unfinished tasks.
+/// The initial and maximum interval between polls for unfinished tasks.
 const ASKED_AFTER: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
 
 /// The task that runs [`submitted_by_tasks`]. Nodes know a task by its name and signature, so both have to stay the
@@ -38,15 +38,15 @@ fn run(_: &mut TaskArgs) -> Result<Value, FailureCause> {
 fn submitted_by_tasks() -> Result<(JobId, u32, bool), Box<dyn Error + Send + Sync>> {
     let cluster = Cluster::current()?;
     let (count, _) = cluster.client.submitted();
-    // The scheduler answers this question after everything that was sent before it.
+    // A round trip, so that the scheduler has processed every earlier message.
     block_on(cluster.jobs())?;
     let (_, are_accepted) = cluster.client.submitted();
     Ok((cluster.job(), count, are_accepted))
 }
 
 impl Cluster {
-    /// Waits until this client's tasks have ended, all tasks that those have submitted by [`Cluster::current`], and so
-    /// on. This is for work that finds more work. It does not report failures.
+    /// Waits for this client's tasks and, recursively, for all tasks that they submitted through [`Cluster::current`].
+    /// This suits work that discovers more work, like a crawl. It does not report failures.
     ///
     /// All tasks of a node share one client. So this also waits for tasks that the tasks of other clients submit, for
     /// as long as they do. It does not wait for detached jobs. It runs a small task on every worker at least twice.
@@ -63,7 +63,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::BadOptions`] inside of a task, which would wait for itself. [`ClientError::SchedulerLost`] if no
+    /// [`ClientError::BadOptions`] inside a task, which would wait for itself. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found. Otherwise the error of one of the small tasks.
     pub async fn wait_for_nested(&self) -> Result<(), ClientError> {
         if current_task().is_some() {
@@ -86,8 +86,8 @@ impl Cluster {
         }
     }
 
-    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost meanwhile is left out, because the job of its
-    /// tasks ends with it.
+    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost in the meantime is omitted, because the job of
+    /// its tasks ends with it.
     async fn submitted_by_tasks(&self) -> Result<BTreeMap<NodeId, (JobId, u32, bool)>, ClientError> {
         let mut all = BTreeMap::new();
         for (node, submitted) in self.run(Call::<(JobId, u32, bool)>::new(&SUBMITTED_BY_TASKS)).await? {
@@ -102,7 +102,7 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Returns when these jobs have no unfinished task.
+    /// Waits until these jobs have no unfinished tasks.
     async fn until_ended(&self, jobs: &[JobId]) -> Result<(), ClientError> {
         let [mut pause, longest] = ASKED_AFTER;
         while self.jobs().await?.iter().any(|job| jobs.contains(&job.job) && has_work(job)) {

@@ -1,4 +1,4 @@
-//! Profiles of running tasks. The client asks the workers themselves, which need no free thread for the answer.
+//! Sampling profiles of running tasks. The client queries workers directly, and they need no free thread to answer.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use starling_runtime::task::ClientError;
 use super::Cluster;
 use starling_link::{Hello, question};
 
-/// The longest time that a worker may take to name the functions after the last sample.
+/// The time that a worker is allowed for symbolizing stacks after the last sample.
 const NAMING_MAX: Duration = Duration::from_secs(60);
 
 /// The reasons why there is no profile. No task is affected.
@@ -19,7 +19,7 @@ pub enum ProfileError {
     /// The workers are not known, or the named one is none of them.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The time is out of its bounds.
+    /// The duration is out of range.
     #[error("a profile cannot last {0} s: give more than 0 and at most {max} s", max = DURATION_MAX.as_secs())]
     Seconds(f32),
     /// No worker has answered, for this reason.
@@ -28,11 +28,10 @@ pub enum ProfileError {
 }
 
 impl Cluster {
-    /// The functions in which running tasks spend their time, sampled for some seconds, at most 30. `node` is the node
-    /// of a worker, or `None` for all workers. Tasks of all clients count, also those that wait.
+    /// Samples the stacks of running tasks for up to 30 seconds. `node` selects one worker, and `None` all of them.
+    /// Tasks of all clients are sampled, including blocked tasks.
     ///
-    /// If a worker is being profiled already, its part is that of the profile that has begun before, which may last
-    /// longer or end earlier.
+    /// A worker that is already being profiled returns the profile in progress, which may be longer or shorter.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -66,7 +65,7 @@ impl Cluster {
                     answers += 1;
                     profile = profile.with(table.into_stacks());
                 }
-                // A worker may leave meanwhile.
+                // A worker may leave in the meantime.
                 Err(error) => problem = Some(error),
             }
         }
@@ -89,7 +88,7 @@ impl Cluster {
 }
 
 fn milliseconds(seconds: f32) -> Result<u32, ProfileError> {
-    // A time that is not a number is not within the bounds either.
+    // NaN fails this check too.
     let is_allowed = seconds > 0.0 && seconds <= DURATION_MAX.as_secs_f32();
     is_allowed.then_some(((seconds * 1000.0) as u32).max(1)).ok_or(ProfileError::Seconds(seconds))
 }

@@ -6,18 +6,18 @@ use starling_runtime::task::ClientError;
 use super::Cluster;
 use crate::job::PendingPage;
 
-/// A recording in progress. Dropping it ends it.
+/// A task stream recording in progress. Dropping it stops the recording.
 #[must_use = "a recording ends when it is dropped"]
 pub struct TaskRecording {
     cluster: Cluster,
-    /// The first page, which tells where the recording begins. `None` once the recording is finished.
+    /// The first page, which marks the start of the recording. `None` once the recording is finished.
     begin: Option<Result<PendingPage, ClientError>>,
 }
 
 impl Cluster {
-    /// Has the scheduler record where and when tasks run. The recording begins with the next submitted task, and ends
-    /// when it is [finished](TaskRecording::finish) or dropped. The scheduler remembers the last 100,000 tasks of all
-    /// clients while somebody records, and otherwise the last 4,096. Does not wait.
+    /// Starts recording where and when tasks run, from the next submitted task until the recording is
+    /// [finished](TaskRecording::finish) or dropped. The scheduler retains the last 100,000 tasks of all clients while
+    /// any client is recording, and otherwise the last 4,096. Does not wait.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;

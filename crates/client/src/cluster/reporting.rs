@@ -1,4 +1,4 @@
-//! Reports about the cluster's workers, tasks and outputs, and calls on every worker.
+//! Cluster introspection (workers, tasks and outputs), and running a call on every worker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Cluster {
     /// others wait there for a thread or for inputs.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn processing(&self, scope: Scope) -> Result<BTreeMap<NodeId, Vec<(TaskId, String)>>, ClientError> {
         let mut all = BTreeMap::new();
         for (worker, info) in self.client.workers() {
@@ -73,25 +73,25 @@ impl Cluster {
     /// scattered values. [`Cluster::who_has`] gives the sizes of single outputs.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn nbytes(&self, scope: Scope) -> Result<Vec<NbytesOf>, ClientError> {
         self.client.nbytes(self.job_of(scope)).await
     }
 
-    /// The number of tasks in each state, by job and function. The scheduler looks at every task for that, so
-    /// ask seldom if there are millions.
+    /// The number of tasks in each state, by job and function. The scheduler scans every task to answer, so call this
+    /// rarely if there are millions.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn progress(&self, scope: Scope) -> Result<Vec<FunctionProgress>, ClientError> {
         self.client.progress(self.job_of(scope)).await
     }
 
-    /// Some of the tasks that are in a state, of one job or of all, with the names of their functions. There are at
-    /// most `limit`. The second value is true if there are more.
+    /// Lists up to `limit` tasks in a state, from one job or all jobs, with their function names. The second value is
+    /// true if the list was truncated.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn tasks_in(
         &self,
         state: TaskState,
@@ -101,11 +101,11 @@ impl Cluster {
         self.client.tasks_in(state, job, limit).await
     }
 
-    /// The tasks of any job with their inputs. If the job has more than `tasks_max` tasks, or too many inputs, those of
-    /// one function are one node.
+    /// The task graph of any job. If the job has more than `tasks_max` tasks or too many edges, the tasks of each
+    /// function are collapsed into one node.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn job_graph(&self, job: JobId, tasks_max: u32) -> Result<JobGraph, ClientError> {
         self.client.graph(job, tasks_max).await
     }
@@ -113,7 +113,7 @@ impl Cluster {
     /// The workers, with their load and memory, and the jobs.
     ///
     /// # Errors
-    /// As [`Cluster::has_what`].
+    /// See [`Cluster::has_what`].
     pub async fn scheduler_info(&self) -> Result<SchedulerInfo, ClientError> {
         Ok(SchedulerInfo { workers: self.client.worker_reports().await?, jobs: self.client.jobs().await? })
     }
@@ -157,11 +157,11 @@ impl Cluster {
         self.run_at(call, self.client.workers().into_values().collect()).await
     }
 
-    /// As [`Cluster::run`], on some workers only, each given by its name or by the beginning of its node's id.
+    /// Like [`Cluster::run`], on some workers only, each given by name or node id prefix.
     ///
     /// # Errors
     /// As [`Cluster::run`]. [`ClientError::NoSuchWorker`] or [`ClientError::AmbiguousWorker`] if a name fits no worker
-    /// or several. Then nothing was run.
+    /// or several. In that case nothing was run.
     pub async fn run_on<R: Data>(
         &self,
         call: Call<R>,

@@ -1,4 +1,4 @@
-//! Results of many futures, and calls that run tasks again, let them run to their end, or drop them all.
+//! Operations on many futures: gather, compute, retry, fire-and-forget and restart.
 
 use std::pin::pin;
 
@@ -24,7 +24,7 @@ impl Cluster {
         all.map(|(result, future)| result.ok_or(ClientError::Unreachable(future.task()))).collect()
     }
 
-    /// As [`Cluster::gather`], but waits until all futures have ended, and returns each one's result or error.
+    /// Like [`Cluster::gather`], but waits until all futures have ended, and returns each one's result or error.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -52,12 +52,12 @@ impl Cluster {
         results
     }
 
-    /// As [`Cluster::gather_all`], without the futures that have failed.
+    /// Like [`Cluster::gather_all`], without the futures that have failed.
     pub async fn gather_ok<T: Data>(&self, futures: impl IntoIterator<Item = &Future<T>>) -> Vec<T> {
         self.gather_all(futures).await.into_iter().filter_map(Result::ok).collect()
     }
 
-    /// The outputs of these futures in the order in which they finish, with their places in the list.
+    /// Streams the outputs of these futures in completion order, with their indices.
     fn outputs<T: Data>(
         &self,
         futures: &[&Future<T>],
@@ -129,9 +129,8 @@ impl Cluster {
         }
     }
 
-    /// Runs failed and cancelled tasks again, together with the failed tasks that they need. Does not wait: the futures
-    /// are pending again from now on. Tasks that have not failed, or that could not be submitted, stay as they are. So
-    /// do other tasks that have failed because of these.
+    /// Retries failed and cancelled tasks, and their failed dependencies. Does not wait: the futures become pending
+    /// immediately. Tasks that have not failed or could not be submitted are unchanged, and so are failed dependents.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -153,10 +152,10 @@ impl Cluster {
         self.client.retry(futures.iter().map(|future| future.task()).collect::<Vec<TaskId>>())
     }
 
-    /// Lets a task run to its end without a future, even if this client leaves. Its inputs are kept until then, and a
-    /// failure is logged. Does not wait: [`Cluster::shutdown`] waits until the scheduler has the task, and so does
-    /// dropping the last handle outside of the tasks of a multi-threaded runtime. A cluster inside this process ends with
-    /// its client. [`Cluster::submit_detached`] is for tasks whose results are needed later.
+    /// Runs a task to completion without a future, even if this client disconnects. Its inputs are kept until then, and
+    /// a failure is logged. Does not wait. [`Cluster::shutdown`] waits until the scheduler has accepted the task, and
+    /// so does dropping the last handle outside the tasks of a multi-threaded runtime. An embedded cluster shuts down
+    /// with its client. Use [`Cluster::submit_detached`] if the result is needed later.
     ///
     /// # Errors
     /// [`ClientError::ForeignFuture`] if the future is not of this client's job. Tasks of detached jobs and data sets
@@ -167,7 +166,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Cancels all tasks of this client, and has the cluster drop their outputs, even if futures of them still exist.
+    /// Cancels all tasks of this client and releases their outputs, even if their futures still exist.
     /// These futures are cancelled. Resolves when the scheduler has forgotten the tasks. Later submissions, detached
     /// jobs, data sets and other clients are not affected. Workers are not restarted, since they keep nothing but
     /// outputs. Does nothing on a handle from [`Cluster::current`], which other tasks use as well.

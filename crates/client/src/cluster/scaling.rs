@@ -1,4 +1,4 @@
-//! The cluster's demand for workers, and the steps of an autoscaler.
+//! Adaptive scaling: the cluster's demand for workers, and one autoscaler step.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,11 +41,11 @@ impl Cluster {
         Ok(demand)
     }
 
-    /// Lets an autoscaler decide on the present demand, and begins to retire the workers that it chooses. The caller
-    /// starts and stops the groups of the plan. `now` reads a monotonic clock.
+    /// Runs one autoscaler step on the current demand, and starts retiring the workers that it selects. The caller
+    /// starts and stops the worker groups in the plan. `now` reads a monotonic clock.
     ///
     /// # Errors
-    /// As [`Cluster::demand`]. Then nothing was decided.
+    /// As [`Cluster::demand`]. In that case nothing was decided.
     pub async fn autoscale(
         &self,
         autoscaler: &mut Autoscaler,

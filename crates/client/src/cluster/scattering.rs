@@ -1,4 +1,4 @@
-//! Puts values of the client on workers.
+//! Scatter: sending values from the client to workers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use starling_runtime::value::{Data, Encoded};
 use super::Cluster;
 use crate::job::ResendableValue;
 
-/// The number of values that are sent at the same time.
+/// The maximum number of values in flight.
 const PUT_AT_ONCE: usize = 16;
-/// The number of times that a value is sent if its workers turn out to be leaving, and the pause in between.
+/// The maximum number of attempts when the chosen workers turn out to be retiring.
 const TRIES_MAX: usize = 20;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// The workers for a scattered value, and the number of copies. The default is one copy on one worker, in turn.
+/// The target workers and replica count of a scattered value. The default is one copy, placed round-robin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScatterOptions {
     workers: Vec<String>,
@@ -31,12 +31,12 @@ impl Default for ScatterOptions {
 }
 
 impl ScatterOptions {
-    /// Puts the value on one worker, in turn.
+    /// Puts the value on one worker, chosen round-robin.
     pub fn new() -> ScatterOptions {
         ScatterOptions::default()
     }
 
-    /// Puts the value only on these workers, each given by its name or by the beginning of its node's id. Other workers
+    /// Puts the value only on these workers, each given by name or node id prefix. Other workers
     /// get a copy only if a task needs it there.
     pub fn workers(mut self, workers: impl IntoIterator<Item = impl Into<String>>) -> ScatterOptions {
         self.workers.extend(workers.into_iter().map(Into::into));
@@ -55,14 +55,14 @@ impl ScatterOptions {
 }
 
 impl Cluster {
-    /// Puts a value on one of the workers, in turn. The returned future can be an argument of tasks. The cluster cannot
-    /// compute the value again: if its worker is lost, the value is lost, and tasks that need it fail.
+    /// Sends a value to one worker, chosen round-robin. The returned future can be an argument of tasks. The cluster
+    /// cannot recompute the value: if its worker is lost, tasks that need it fail.
     pub async fn scatter<T: Data>(&self, value: T) -> Result<Future<T>, ClientError> {
         self.scatter_with(value, ScatterOptions::default()).await
     }
 
-    /// As [`Cluster::scatter`], on several workers or on certain ones. The client sends the value to each named worker.
-    /// If none is named, it sends the value to one worker, and the others copy it from each other, as in
+    /// Like [`Cluster::scatter`], on several workers or on certain ones. The client sends the value to each named
+    /// worker. If none is named, it sends the value to one worker, and the others copy it from each other, as in
     /// [`Cluster::replicate`].
     ///
     /// ```no_run
@@ -83,11 +83,11 @@ impl Cluster {
         self.scatter_among(&value, &among, options.copies).await
     }
 
-    /// As [`Cluster::scatter`], with many values, which go to the workers in turn. The futures are in the order of the
-    /// values. The iterator is advanced as values are sent, so it need not hold all of them.
+    /// Like [`Cluster::scatter`], for many values, which are distributed round-robin. The futures are in the order of
+    /// the values. The iterator is consumed lazily, as values are sent.
     ///
     /// # Errors
-    /// The first error of [`Cluster::scatter`]. Then no value is kept.
+    /// The first error of [`Cluster::scatter`]. In that case no value is kept.
     pub async fn scatter_many<T: Data>(
         &self,
         values: impl IntoIterator<Item = T>,
@@ -95,10 +95,10 @@ impl Cluster {
         self.scatter_many_with(values, ScatterOptions::default()).await
     }
 
-    /// As [`Cluster::scatter_many`], with each value on several workers or on certain ones.
+    /// Like [`Cluster::scatter_many`], with each value on several workers or on certain ones.
     ///
     /// # Errors
-    /// The first error of [`Cluster::scatter_with`]. Then no value is kept.
+    /// The first error of [`Cluster::scatter_with`]. In that case no value is kept.
     pub async fn scatter_many_with<T: Data>(
         &self,
         values: impl IntoIterator<Item = T>,
@@ -110,8 +110,9 @@ impl Cluster {
         stream::iter(values.into_iter().map(put)).buffered(PUT_AT_ONCE).try_collect().await
     }
 
-    /// As [`Cluster::scatter_with`], without waiting: the future ends once a worker has the value. As long as the second
-    /// result exists, the client sends the value again whenever no worker has it. For the host of Python.
+    /// Like [`Cluster::scatter_with`], without waiting: the future resolves once a worker has the value. While the
+    /// returned [`ResendableValue`] exists, the client resends the value whenever all copies are lost. Used by the
+    /// Python host.
     ///
     /// # Errors
     /// The value cannot be encoded. The future has all other errors.
@@ -138,8 +139,8 @@ impl Cluster {
             // If this is dropped while it waits, the future releases the value.
             let future = Future::new(task, self.source());
             placed.await.map_err(|_| ClientError::NotPlaced("the client's runtime has ended".to_owned()))??;
-            // Only the scheduler knows whether it has let the worker go meanwhile. If so, it reports the loss before
-            // this answer. A value that waits behind a backlog of tasks has no holder yet, and has not failed.
+            // Only the scheduler knows whether the worker was retired in the meantime. If so, it reports the loss
+            // before this reply. A value queued behind a backlog of tasks has no holder yet, but has not failed.
             if self.client.who_has(&[task]).await?.is_empty() && future.wait().await.is_err() {
                 tokio::time::sleep(RETRY_AFTER).await;
                 continue;

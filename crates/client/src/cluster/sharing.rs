@@ -1,4 +1,4 @@
-//! Several clients on one cluster: their weights, their usage, and the cancellation of a job.
+//! Fair sharing between clients: weights, usage, and cancelling a job.
 
 use starling_core::ids::JobId;
 use starling_core::share::{JobShare, WeightError};
@@ -8,7 +8,8 @@ use super::Cluster;
 
 impl Cluster {
     /// Sets this client's weight, which is 1 at first. Jobs whose tasks have the same priority share the threads in
-    /// proportion to their weights. It applies to the client's queued and later tasks, and to jobs that it detaches later.
+    /// proportion to their weights. It applies to the client's queued and later tasks, and to jobs that it detaches
+    /// later.
     ///
     /// # Errors
     /// If `weight` is not from 1 to 1,000.
@@ -30,7 +31,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found. [`ClientError::NotForgotten`] if the voters may
-    /// still have a detached job. Then the job goes on, and may be cancelled again.
+    /// still have a detached job. Then the job continues, and may be cancelled again.
     pub async fn cancel_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         self.client.cancel_any_job(job).await
     }

@@ -1,4 +1,4 @@
-//! Asks the workers about themselves, each directly.
+//! Collects metrics directly from the workers.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use tokio::time::timeout;
 use super::Cluster;
 use starling_link::{Hello, WorkerVitals, question};
 
-/// The largest number of workers that are asked at the same time.
+/// The maximum number of concurrent requests.
 const ASKED_MAX: usize = 64;
-/// The longest wait for one worker.
+/// The timeout for one worker.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Cluster {
-    /// The workers' own accounts of their processes, transfers and disks, in the order of their names. The question
-    /// needs neither the scheduler nor a thread of a worker, so busy workers answer at once, too. Workers that do not
-    /// answer within 3 seconds are left out.
+    /// Each worker's process, transfer and disk metrics, ordered by worker name. The request needs neither the
+    /// scheduler nor a worker thread, so busy workers answer immediately too. Workers that do not answer within 3
+    /// seconds are omitted.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;

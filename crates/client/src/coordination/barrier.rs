@@ -1,4 +1,4 @@
-//! Barriers, at which several parties wait for each other: [`Barrier`].
+//! Distributed barriers: [`Barrier`].
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use starling_core::coordination::{Ask, Outcome};
 use super::CoordinationError;
 use crate::cluster::Cluster;
 
-/// A barrier of the cluster, at which a number of parties wait for each other, again and again: [`Cluster::barrier`].
+/// A reusable distributed barrier for a fixed number of parties: [`Cluster::barrier`].
 #[derive(Clone)]
 pub struct Barrier {
     cluster: Cluster,
@@ -16,10 +16,10 @@ pub struct Barrier {
     parties: u32,
 }
 
-/// The result of a meeting at which all parties were present.
+/// The result of passing a barrier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Passed {
-    /// The number of the meeting. It is the same for all parties, and greater for later meetings at the same barrier.
+    /// The barrier's generation. It is the same for all parties, and increases each time the barrier is passed.
     pub generation: u64,
     /// The number of this party, from 0. Exactly one party has the number 0.
     pub index: u32,
@@ -44,11 +44,11 @@ impl Barrier {
         }
     }
 
-    /// As [`Barrier::wait`], for at most this time. `None` if that was not enough: then this party no longer counts.
-    /// Takes longer if the scheduler is lost meanwhile.
+    /// Like [`Barrier::wait`], with a timeout. `None` on timeout: then this party no longer counts.
+    /// Takes longer if the scheduler is lost in the meantime.
     ///
     /// # Errors
-    /// As [`Barrier::wait`].
+    /// See [`Barrier::wait`].
     pub async fn wait_timeout(&self, wait: Duration) -> Result<Option<Passed>, CoordinationError> {
         self.wait_for(Some(wait)).await
     }

@@ -1,4 +1,4 @@
-//! The methods of [`Cluster`] that give locks, queues and other means of coordination.
+//! The [`Cluster`] methods that create locks, queues and other coordination primitives.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ impl Cluster {
         Lock::new(self.clone(), name.into())
     }
 
-    /// The semaphore of this name, with this number of leases for the whole cluster. All who use it at the same time
-    /// must give the same number.
+    /// The cluster-wide semaphore of this name, with the given number of leases. Concurrent users must all pass the
+    /// same number.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -50,7 +50,7 @@ impl Cluster {
         Semaphore::new(self.clone(), name.into(), leases)
     }
 
-    /// The event of this name, which is set or not.
+    /// The event of this name: a flag that clients and tasks can wait for.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -134,8 +134,9 @@ impl Cluster {
     /// removed.
     ///
     /// # Errors
-    /// [`CoordinationError::Json`] if the value has no JSON. [`Refused::TooLarge`](super::Refused::TooLarge) if the
-    /// JSON has more than 64 KiB. Otherwise another [`CoordinationError`].
+    /// [`CoordinationError::Json`] if the value cannot be serialized as JSON.
+    /// [`Refused::TooLarge`](super::Refused::TooLarge) if the JSON has more than 64 KiB. Otherwise another
+    /// [`CoordinationError`].
     pub async fn log_event(
         &self,
         topic: impl Into<String>,

@@ -1,4 +1,4 @@
-//! Events, which are set or not: [`Event`].
+//! Distributed events, which are flags that can be awaited: [`Event`].
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use starling_core::coordination::{Ask, Change, Outcome, Read};
 use super::CoordinationError;
 use crate::cluster::Cluster;
 
-/// An event of the cluster, which is set or not: [`Cluster::event`].
+/// A cluster-wide flag that can be awaited: [`Cluster::event`].
 #[derive(Clone)]
 pub struct Event {
     cluster: Cluster,
@@ -20,7 +20,7 @@ impl Event {
         Event { cluster, name }
     }
 
-    /// Sets the event. Everybody who waits for it goes on.
+    /// Sets the event, waking all waiters.
     ///
     /// # Errors
     /// [`CoordinationError`].
@@ -56,8 +56,8 @@ impl Event {
         Ok(())
     }
 
-    /// As [`Event::wait`], for at most this time. Returns whether the event is set. Takes longer if the scheduler is
-    /// lost meanwhile.
+    /// Like [`Event::wait`], with a timeout. Returns whether the event is set. Takes longer if the scheduler is
+    /// lost in the meantime.
     ///
     /// # Errors
     /// [`CoordinationError`].

@@ -1,4 +1,5 @@
-//! Keeps a session linked to the current scheduler, until the client leaves or no scheduler can be found.
+//! The connection task of a coordination session. It reconnects to the current scheduler until the client shuts down or
+//! no scheduler can be found.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use super::CoordinationError;
 use super::session::ClientSession;
 use starling_link::{Hello, LeaderRoute, MessageReceiver, Welcome, frame_with};
 
-/// The longest time in which the scheduler has to open a session.
+/// The timeout for the scheduler to open a session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps a session until it ends.
+/// Keeps a session connected until it ends.
 pub(super) async fn keep(session: Arc<ClientSession>, id: SessionId, route: LeaderRoute) {
     let ends = EndOnDrop(session);
     let session = &ends.0;
@@ -26,7 +27,7 @@ pub(super) async fn keep(session: Arc<ClientSession>, id: SessionId, route: Lead
     session.end(error);
 }
 
-/// Ends the session when its keeper ends, even if that is because the runtime does.
+/// Ends the session when its connection task exits, including at runtime shutdown.
 struct EndOnDrop(Arc<ClientSession>);
 
 impl Drop for EndOnDrop {
@@ -64,7 +65,7 @@ struct OpenedLink {
 }
 
 async fn keep_links(session: &ClientSession, id: SessionId, route: &LeaderRoute) -> CoordinationError {
-    // Until the session has heard that it is open, the scheduler has done nothing for it.
+    // Until the scheduler confirms that the session is open, it has executed none of its requests.
     let mut is_new = true;
     let mut reason = "none was found".to_owned();
     loop {

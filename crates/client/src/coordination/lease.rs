@@ -22,8 +22,8 @@ pub struct Lock {
 
 /// A semaphore of the cluster, which has a limited number of holders at a time: [`Cluster::semaphore`].
 ///
-/// Each lease costs two [rounds](super) of the voters. To limit how many tasks of a kind run at the same time,
-/// `Call::resource` is cheaper: the scheduler counts resources itself when it places a task.
+/// Each lease costs two [consensus rounds](super). To limit the concurrency of one kind of task, `Call::resource` is
+/// cheaper, since the scheduler accounts for resources when it places a task.
 #[derive(Clone)]
 pub struct Semaphore {
     leased: LeaseHandle,
@@ -56,7 +56,7 @@ impl LeaseHandle {
         }
     }
 
-    /// Waits until there is a lease.
+    /// Acquires a lease, without a timeout.
     async fn acquire_for_sure(&self) -> Result<LockGuard, CoordinationError> {
         loop {
             if let Some(guard) = self.acquire(None).await? {
@@ -87,11 +87,10 @@ impl Lock {
         self
     }
 
-    /// Waits until the lock is free, and takes it. If this is dropped before it resolves, the caller's place in the
-    /// line is given up.
+    /// Waits until the lock is free, and acquires it. Dropping this future removes the caller from the wait queue.
     ///
     /// # Errors
-    /// Any [`CoordinationError`]. Then the lock is not held, or is given back.
+    /// Any [`CoordinationError`]. Then the lock is not held, or is released.
     pub async fn acquire(&self) -> Result<LockGuard, CoordinationError> {
         self.leased.acquire_for_sure().await
     }
@@ -99,16 +98,16 @@ impl Lock {
     /// Takes the lock if it is free, and nobody waits for it.
     ///
     /// # Errors
-    /// As [`Lock::acquire`].
+    /// See [`Lock::acquire`].
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>, CoordinationError> {
         self.leased.acquire(Some(Duration::ZERO)).await
     }
 
-    /// As [`Lock::acquire`], for at most this time. `None` if that was not enough. Takes longer if the scheduler is
-    /// lost meanwhile.
+    /// Like [`Lock::acquire`], with a timeout. `None` on timeout. Takes longer if the scheduler is
+    /// lost in the meantime.
     ///
     /// # Errors
-    /// As [`Lock::acquire`].
+    /// See [`Lock::acquire`].
     pub async fn acquire_timeout(&self, wait: Duration) -> Result<Option<LockGuard>, CoordinationError> {
         self.leased.acquire(Some(wait)).await
     }
@@ -133,8 +132,7 @@ impl Semaphore {
         self
     }
 
-    /// Waits for a free lease, and takes it. If this is dropped before it resolves, the caller's place in the line is
-    /// given up.
+    /// Waits for a free lease, and acquires it. Dropping this future removes the caller from the wait queue.
     ///
     /// # Errors
     /// [`Refused::LimitDiffers`](super::Refused::LimitDiffers) if the holders have given another number of leases, or
@@ -146,16 +144,16 @@ impl Semaphore {
     /// Takes a lease if one is free, and nobody waits for one.
     ///
     /// # Errors
-    /// As [`Semaphore::acquire`].
+    /// See [`Semaphore::acquire`].
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>, CoordinationError> {
         self.leased.acquire(Some(Duration::ZERO)).await
     }
 
-    /// As [`Semaphore::acquire`], for at most this time. `None` if that was not enough. Takes longer if the scheduler
-    /// is lost meanwhile.
+    /// Like [`Semaphore::acquire`], with a timeout. `None` on timeout. Takes longer if the scheduler
+    /// is lost in the meantime.
     ///
     /// # Errors
-    /// As [`Semaphore::acquire`].
+    /// See [`Semaphore::acquire`].
     pub async fn acquire_timeout(&self, wait: Duration) -> Result<Option<LockGuard>, CoordinationError> {
         self.leased.acquire(Some(wait)).await
     }
@@ -169,7 +167,7 @@ impl Semaphore {
     }
 }
 
-/// A lock that is held, or one lease of a semaphore. If it is dropped, it is given back in the background.
+/// A held lock or semaphore lease. Dropping the guard releases it in the background.
 ///
 /// It can be lost: if the scheduler has not heard from the client for the length of the lease, others may get it.
 /// [`LockGuard::is_held`] is true only for the moment of the call. If two holders at once would do harm, the store that
@@ -197,11 +195,11 @@ impl LockGuard {
 
     /// Returns when the lock or lease is lost.
     pub async fn lost(&self) {
-        // The sender lives until the lock is given back, which takes the guard.
+        // The sender lives until the lock is released, which consumes the guard.
         let _ = self.lost.clone().wait_for(|lost| *lost).await;
     }
 
-    /// Gives the lock or lease back, and waits until others can have it. Returns whether it was held until then.
+    /// Releases the lock or lease, and waits until it is available to others. Returns whether it was still held.
     ///
     /// # Errors
     /// Any [`CoordinationError`]. Then others can have it when the lease ends.

@@ -16,8 +16,8 @@ pub struct Metadata {
     cluster: Cluster,
 }
 
-/// A place in the metadata. It is given by keys with dots between them (`"run.settings.rate"`), or by a list of keys,
-/// which may contain dots (`["run", "a.csv"]`). Without keys it is the whole tree.
+/// A path into the metadata: either dot-separated keys (`"run.settings.rate"`), or a list of keys, which may contain
+/// dots (`["run", "a.csv"]`). An empty path is the whole tree.
 pub trait IntoPath {
     /// The keys, from the outermost to the innermost.
     fn into_path(self) -> Vec<String>;
@@ -66,9 +66,10 @@ impl Metadata {
     /// it does not have are removed.
     ///
     /// # Errors
-    /// [`CoordinationError::Json`] if the value has no JSON. [`Refused::NotAnObject`](super::Refused::NotAnObject) if
-    /// the path leads through a number, a string or an array. [`Refused::TooLarge`](super::Refused::TooLarge) if a
-    /// string or array has more than 64 KiB. Otherwise another [`CoordinationError`].
+    /// [`CoordinationError::Json`] if the value cannot be serialized as JSON.
+    /// [`Refused::NotAnObject`](super::Refused::NotAnObject) if the path leads through a number, a string or an array.
+    /// [`Refused::TooLarge`](super::Refused::TooLarge) if a string or array has more than 64 KiB. Otherwise another
+    /// [`CoordinationError`].
     pub async fn set(&self, path: impl IntoPath, value: &(impl Serialize + ?Sized)) -> Result<(), CoordinationError> {
         let path = path.into_path();
         let value = serde_json::to_value(value).map_err(|error| no_json(&error))?;

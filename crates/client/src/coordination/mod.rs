@@ -1,25 +1,24 @@
-//! Means of coordination for programs and tasks: [`Lock`], [`Semaphore`], [`Event`], [`Queue`], [`SharedSet`],
+//! Coordination primitives for programs and tasks: [`Lock`], [`Semaphore`], [`Event`], [`Queue`], [`SharedSet`],
 //! [`Variable`], [`Barrier`], [`Metadata`], and topics of events.
 //!
-//! The voters record all of it, so it survives the loss of the scheduler's node. Each of these things has a name. It is
-//! created at its first use, is the same for all clients and tasks of the cluster, and is removed when nothing is left
-//! in it. Those who wait are served in the order in which the scheduler has heard of them. After a fail-over, that is
-//! the order in which the new scheduler hears of them.
+//! Their state is replicated to the voters, so it survives the loss of the scheduler's node. Each primitive is
+//! identified by a cluster-wide name, is created on first use, and is removed when it becomes empty. Waiters are served
+//! in the order in which their requests reach the scheduler, or the new scheduler after a failover.
 //!
-//! Each change costs a round of the voters. With three voters that is a message from the scheduler's node to another
-//! voter and back, and a synced write on two disks. So a lock or a semaphore costs two rounds, one to take it, which
-//! the caller waits for, and one to give it back. Requests that come during a round share the next one. Reading costs
-//! no round.
+//! Each change costs one consensus round: with three voters, a round trip from the scheduler's node to another voter,
+//! and a synced write on two disks. A lock or semaphore therefore costs two rounds: one to acquire it, which the caller
+//! waits for, and one to release it. Requests that arrive during a round are batched into the next. Reads cost no
+//! round.
 //!
-//! Inside of a task, use [`Cluster::current`](crate::Cluster::current), and wait by `starling::block_on` or in an
-//! `async` task. Then other tasks can use the task's slot while it waits.
+//! Inside a task, use [`Cluster::current`](crate::Cluster::current), and wait with `starling::block_on` or in an
+//! `async` task, so that other tasks can use the slot in the meantime.
 //!
 //! Locks and semaphores are leased. A lease ends when the scheduler has not heard from the client for the length of the
-//! lease ([`LEASE_DEFAULT`]), or when the client has left. If a request is repeated after a fail-over, it is still
-//! carried out only once.
+//! lease ([`LEASE_DEFAULT`]), or when the client has left. If a request is repeated after a failover, it is still
+//! executed only once.
 //!
-//! The modules `session` and `keeper` are the client's session at the coordinator. The others are what users see. This
-//! folder adds methods to the client's `cluster`.
+//! `session` and `session_link` implement the client's session with the coordinator. The other modules are the public
+//! API.
 
 mod barrier;
 mod cluster;
@@ -50,16 +49,16 @@ pub use starling_core::coordination::Refused;
 /// The errors of coordination.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CoordinationError {
-    /// The request was refused. Nothing has changed, except that [`Refused::Expired`] leaves this open.
+    /// The request was refused. Nothing has changed, except after [`Refused::Expired`], when the outcome is unknown.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// No scheduler was found before the client's timeout. The request may have been carried out or not.
+    /// No scheduler was found before the client's timeout. The request may have been executed or not.
     #[error("no scheduler could be reached: {0}; it is not known whether this was done")]
     SchedulerLost(String),
     /// The value cannot be encoded, or the stored value has another type.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The value has no JSON, or the stored value has another type.
+    /// The value cannot be serialized as JSON, or the stored value has another type.
     #[error("the value is not valid JSON, or has another type: {0}")]
     Json(String),
 }

@@ -1,4 +1,4 @@
-//! Queues of values: [`Queue`].
+//! Distributed FIFO queues: [`Queue`].
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use starling_runtime::value::{CodecError, Data, Encoded};
 use super::CoordinationError;
 use crate::cluster::Cluster;
 
-/// A queue of the cluster: [`Cluster::queue`]. Each value is taken out once. All who use the name must use the same
+/// A cluster-wide FIFO queue: [`Cluster::queue`]. Each value is delivered once. All users of a name must use the same
 /// type `T`.
 pub struct Queue<T> {
     cluster: Cluster,
@@ -56,16 +56,16 @@ impl<T: Data> Queue<T> {
     /// Adds a value if the queue is not full, and nobody else waits to add one. Returns whether it did.
     ///
     /// # Errors
-    /// As [`Queue::put`].
+    /// See [`Queue::put`].
     pub async fn try_put(&self, value: &T) -> Result<bool, CoordinationError> {
         self.put_for(value, Some(Duration::ZERO)).await
     }
 
-    /// As [`Queue::put`], for at most this time. Returns whether the value was added. Takes longer if the scheduler is
-    /// lost meanwhile.
+    /// Like [`Queue::put`], with a timeout. Returns whether the value was added. Takes longer if the scheduler is
+    /// lost in the meantime.
     ///
     /// # Errors
-    /// As [`Queue::put`].
+    /// See [`Queue::put`].
     pub async fn put_timeout(&self, value: &T, wait: Duration) -> Result<bool, CoordinationError> {
         self.put_for(value, Some(wait)).await
     }
@@ -75,8 +75,8 @@ impl<T: Data> Queue<T> {
         Ok(self.cluster.coordination()?.ask(Ask::Change(change), wait).await? == Outcome::Done)
     }
 
-    /// Takes the first value out, as soon as there is one. If this is dropped before it resolves, the value stays in
-    /// its place, unless the client dies at that moment.
+    /// Removes the first value, waiting until there is one. If this future is dropped, the value stays at the front of
+    /// the queue, unless the client dies at that moment.
     ///
     /// # Errors
     /// Any [`CoordinationError`]. A value that is not a `T` is lost.
@@ -91,16 +91,16 @@ impl<T: Data> Queue<T> {
     /// Takes the first value out if there is one, and nobody else waits for one.
     ///
     /// # Errors
-    /// As [`Queue::get`].
+    /// See [`Queue::get`].
     pub async fn try_get(&self) -> Result<Option<T>, CoordinationError> {
         self.get_for(Some(Duration::ZERO)).await
     }
 
-    /// As [`Queue::get`], for at most this time. `None` if that was not enough. Takes longer if the scheduler is lost
-    /// meanwhile.
+    /// Like [`Queue::get`], with a timeout. `None` on timeout. Takes longer if the scheduler is lost
+    /// in the meantime.
     ///
     /// # Errors
-    /// As [`Queue::get`].
+    /// See [`Queue::get`].
     pub async fn get_timeout(&self, wait: Duration) -> Result<Option<T>, CoordinationError> {
         self.get_for(Some(wait)).await
     }

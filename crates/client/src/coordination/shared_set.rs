@@ -1,7 +1,7 @@
-//! Sets of values that the whole cluster shares: [`SharedSet`].
+//! Distributed sets: [`SharedSet`].
 //!
-//! Each value is a leaf of the cluster's metadata, and its JSON is in the keys of the leaf's path. So adding or
-//! removing a value does not touch the others, and all values can be read at once.
+//! Each value is a leaf of the cluster's metadata, with its JSON split into chunks that form the keys of the leaf's
+//! path. So adding or removing a value does not touch the others, and one read returns all values.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -16,13 +16,13 @@ use crate::cluster::Cluster;
 
 /// The metadata key above all sets. The names of the sets' locks begin with it, too.
 const SETS: &str = "$sets";
-/// The first character of each piece of JSON, so that no piece equals the last key.
+/// The prefix of each JSON chunk, which keeps chunks distinct from the terminator key.
 const PIECE: char = '+';
-/// The last key of each value. Without it, the path of one value could lead through another.
+/// The terminator key of each value. Without it, one value's path could be a prefix of another's.
 const END: &str = "=";
-/// The largest piece of JSON in one key, in bytes.
+/// The maximum size of a JSON chunk, in bytes.
 const PIECE_BYTES: usize = NAME_BYTES_MAX - PIECE.len_utf8();
-/// The largest size of a value's JSON, in bytes. A piece ends up to three bytes early, so as not to divide a character.
+/// The maximum size of a value's JSON, in bytes. A chunk may be three bytes short, to end on a character boundary.
 const VALUE_BYTES_MAX: usize = (PATH_PARTS_MAX - 3) * (PIECE_BYTES - 3);
 
 /// A set of values that the whole cluster shares: [`Cluster::shared_set`]. Values are equal if their JSON is.
@@ -33,8 +33,8 @@ pub struct SharedSet<T> {
 }
 
 impl Cluster {
-    /// The set of this name. Each value is added only once, even if several clients or tasks add it. This suits work of
-    /// which no part should be done twice.
+    /// The set of this name. Each value is added only once, even by concurrent clients or tasks, which makes the set
+    /// useful for deduplicating work.
     ///
     /// The set lasts until it is [cleared](SharedSet::clear). It is a part of the cluster's
     /// [metadata](Cluster::metadata), below `$sets`, and shares the limit of 16 MiB. That is enough for about a hundred
@@ -59,8 +59,8 @@ impl Cluster {
 impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// Adds a value. Returns whether it is new. If several add it at the same time, only one of them gets `true`.
     ///
-    /// If the value is in the set already, this costs a question to the scheduler's node. A new value costs three
-    /// rounds of the voters, and the caller does not wait for the last of these.
+    /// An existing value costs one request to the scheduler's node. A new value costs three consensus rounds, of which
+    /// the caller waits for two.
     ///
     /// # Errors
     /// [`Refused::TooLarge`] if the value has more than about 7 KB of JSON. [`Refused::OutOfRoom`] if the metadata has
@@ -178,7 +178,7 @@ fn text_of(path: &[String]) -> String {
     path.iter().skip(2).filter_map(|key| key.strip_prefix(PIECE)).collect()
 }
 
-/// Divides a text into pieces of at most `nbytes` bytes, without dividing characters. `nbytes` is at least 4.
+/// Splits a string at character boundaries into chunks of at most `nbytes` bytes. `nbytes` is at least 4.
 fn pieces(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {

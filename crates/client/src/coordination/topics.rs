@@ -1,4 +1,4 @@
-//! Topics, which collect events and send them to subscribers.
+//! Publish/subscribe topics of structured events.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -95,9 +95,9 @@ impl Cluster {
     }
 }
 
-/// The events of a topic as they are logged: [`Cluster::subscribe`]. It asks for further events only after it has
-/// returned the last ones, so that a slow reader delays nobody. A fail-over loses no events. But a topic keeps only its
-/// last thousand events, so a reader that is further behind misses some. Gaps in the numbers show that.
+/// A subscription to a topic: [`Cluster::subscribe`]. It is pull-based, so a slow subscriber delays no one, and a
+/// failover loses no events. A topic retains only its last thousand events, so a subscriber that lags further misses
+/// some, which shows as a gap in the event numbers.
 pub struct Subscription {
     cluster: Cluster,
     topic: String,

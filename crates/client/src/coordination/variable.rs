@@ -1,4 +1,4 @@
-//! Variables: [`Variable`].
+//! Distributed variables: [`Variable`].
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use super::CoordinationError;
 use super::queue::{decode, encode};
 use crate::cluster::Cluster;
 
-/// A variable of the cluster: [`Cluster::variable`]. All who use the name must use the same type `T`.
+/// A cluster-wide variable: [`Cluster::variable`]. All users of a name must use the same type `T`.
 pub struct Variable<T> {
     cluster: Cluster,
     name: String,
@@ -54,8 +54,8 @@ impl<T: Data> Variable<T> {
         self.get_for(Some(Duration::ZERO)).await
     }
 
-    /// As [`Variable::get`], for at most this time. `None` if that was not enough. Takes longer if the scheduler is
-    /// lost meanwhile.
+    /// Like [`Variable::get`], with a timeout. `None` on timeout. Takes longer if the scheduler is
+    /// lost in the meantime.
     ///
     /// # Errors
     /// [`CoordinationError`].

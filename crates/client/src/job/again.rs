@@ -1,4 +1,4 @@
-//! Runs a client's failed tasks again, and drops all of the client's tasks.
+//! Retrying failed tasks, and restarting a job by dropping all of its tasks.
 
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::TaskId;
@@ -12,7 +12,7 @@ use super::sending::Queued;
 use super::{IDS_MAX, JobClient, JobState, Question, UNSENT_FROM};
 
 impl JobClient {
-    /// Has the failed ones among these tasks run again. Does not wait: their futures are pending from now on.
+    /// Retries those of these tasks that have failed. Does not wait: their futures become pending immediately.
     pub(crate) fn retry(&self, tasks: impl IntoIterator<Item = TaskId>) -> Result<(), ClientError> {
         let mut state = self.lock();
         state.check_not_lost()?;
@@ -26,8 +26,7 @@ impl JobClient {
                 }
             }
             let message = ClientMessage::from(FromClient::Retry { token, tasks: tasks.to_vec() });
-            // Nobody waits for the answer. But the question is recorded, so that it is asked again over the next link
-            // until it is answered.
+            // The reply is not awaited, but registering the request ensures that it is resent after a reconnect.
             let (answer, _) = oneshot::channel();
             state.answers.insert(token, Question { message: message.clone(), answer });
             state.queue.push_back(Queued::Message(message));
@@ -37,7 +36,7 @@ impl JobClient {
         Ok(())
     }
 
-    /// Cancels all tasks of this client, and has the cluster drop their outputs. Resolves when that is done.
+    /// Cancels all of this client's tasks and releases their outputs. Resolves when the scheduler has done so.
     pub(crate) async fn restart(&self) -> Result<(), ClientError> {
         self.cancel_job();
         {
@@ -59,7 +58,7 @@ impl JobClient {
             state.watched.values_mut().for_each(|watched| watched.borrowed = None);
         }
         self.queued.notify_one();
-        // The scheduler answers this question after everything that was sent before it.
+        // A round trip, so that the scheduler has processed every earlier message.
         match self.ask(|token| FromClient::WhoHas { token, tasks: Vec::new() }).await? {
             ToClient::WhoHas { .. } => Ok(()),
             _ => Err(another_answer()),
@@ -68,8 +67,7 @@ impl JobClient {
 }
 
 impl JobState {
-    /// The reason why a task cannot be an argument. It could not be submitted, or a restart has dropped it. `None` if
-    /// the task can be one.
+    /// Returns an error if the task cannot be an argument, because it was never submitted or a restart dropped it.
     pub(super) fn unusable(&self, task: TaskId) -> Option<ClientError> {
         if self.forgotten.contains(&task.index) {
             return self.failure_of(task);
@@ -86,14 +84,14 @@ impl JobState {
         is_known && matches!(self.failure_of(task), Some(ClientError::Failed(_)))
     }
 
-    /// Records that the scheduler has had tasks run again. Failures from now on are new ones.
+    /// Records that the scheduler has acknowledged a retry. Later failures belong to the new attempts.
     pub(super) fn finish_retry(&mut self, token: u64) {
         if !self.retrying.is_empty() {
             self.retrying.retain(|_, of| *of != token);
         }
     }
 
-    /// Removes a task, since nobody holds its result. Returns true if a release was queued.
+    /// Removes a task whose result is no longer referenced. Returns true if a release was queued.
     pub(super) fn let_go(&mut self, task: TaskId) -> bool {
         if let Some(entry) = self.tasks.remove(&task.index) {
             self.notifications.wake(entry.waiters);

@@ -1,7 +1,7 @@
-//! Questions and orders to the scheduler: cancel and explain tasks, move outputs, let workers leave.
+//! Requests to the scheduler: cancelling and explaining tasks, moving outputs, and retiring workers.
 //!
-//! A question carries a token, and its answer has the same token. Questions go through the same queue as tasks, so that
-//! the scheduler knows every task that was submitted before.
+//! A token correlates each request with its reply. Requests share the queue with tasks, so the scheduler has seen every
+//! task submitted before a request.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use tokio::sync::oneshot;
 use super::sending::Queued;
 use super::{IDS_MAX, JobClient, Question, UNSENT_FROM};
 
-/// The largest number of workers that an error names.
+/// The maximum number of workers that an error names.
 const NAMED_MAX: usize = 16;
 
 pub(crate) type WhoHas = Vec<(TaskId, Vec<WorkerId>, u64)>;
 
-/// Removes a question when nobody waits for its answer any more.
+/// Unregisters a pending request when its caller stops waiting.
 struct QuestionGuard<'a> {
     client: &'a JobClient,
     token: u64,
@@ -30,18 +30,18 @@ struct QuestionGuard<'a> {
 impl Drop for QuestionGuard<'_> {
     fn drop(&mut self) {
         let question = self.client.lock().answers.remove(&self.token);
-        // This runs without the lock, because dropping the question may wake a task.
+        // Dropped outside the lock, because dropping the request may wake a task.
         drop(question);
     }
 }
 
 impl JobClient {
-    /// As [`JobClient::request`], for a released question with a released answer.
+    /// Like [`JobClient::request`], for a request and reply in the released wire format.
     pub(super) async fn ask(&self, message: impl FnOnce(u64) -> FromClient) -> Result<ToClient, ClientError> {
         released(self.request(|token| message(token).into()).await?)
     }
 
-    /// Sends a question with a token, and waits for its answer.
+    /// Sends a request with a new token, and waits for the reply.
     pub(super) async fn request(&self, message: impl FnOnce(u64) -> ClientMessage) -> Result<ClientReply, ClientError> {
         let token = self.lock().next_token();
         self.asking(token, message(token)).await
@@ -108,7 +108,7 @@ impl JobClient {
         all.into_result()
     }
 
-    /// Lets workers leave, and returns the number of outputs that were moved for that.
+    /// Retires workers, and returns the number of outputs that were moved off them.
     pub(crate) async fn retire(&self, names: &[String]) -> Result<u64, ClientError> {
         let workers = self.find(names)?;
         let mut all = MovedOutputs::default();
@@ -116,17 +116,17 @@ impl JobClient {
         all.into_result()
     }
 
-    /// Lets workers leave if that loses nothing. Does not wait.
+    /// Retires workers if no data would be lost. Does not wait.
     pub(crate) fn shrink(&self, nodes: Vec<NodeId>) {
         self.queue_messages([ClientMessage::Shrink { nodes }]);
     }
 
-    /// Finds workers, each by its name or by the beginning of its node's id.
+    /// Finds workers, each by name or node id prefix.
     pub(crate) fn find(&self, names: &[String]) -> Result<Vec<WorkerId>, ClientError> {
         find_workers(&self.workers(), names)
     }
 
-    /// The error for a worker that does not exist. It lists those that do.
+    /// The error for an unknown worker, which lists the known workers.
     pub(crate) fn no_such_worker(&self, name: &str) -> ClientError {
         ClientError::NoSuchWorker { name: name.to_owned(), known: list(self.workers().values()) }
     }
@@ -139,8 +139,8 @@ impl JobClient {
         self.queue_messages(tasks.chunks(IDS_MAX).map(|tasks| FromClient::Cancel { tasks: tasks.to_vec() }));
     }
 
-    /// Cancels all unfinished tasks. If the queue has to wait for a full scheduler, the tasks there are cancelled at
-    /// once, and those in the queue in their turn.
+    /// Cancels all unfinished tasks. If the queue is stalled by backpressure, tasks already at the scheduler are
+    /// cancelled immediately, and queued tasks after they are sent.
     pub(crate) fn cancel_job(&self) {
         let message = FromClient::CancelJob { job: self.job };
         let mut state = self.lock();
@@ -153,7 +153,7 @@ impl JobClient {
         self.queue_messages([message]);
     }
 
-    /// Queues messages that have no answer. A viewer's orders are left out: it has no tasks to cancel.
+    /// Queues one-way messages. They are dropped for a viewer, which has no tasks to cancel.
     pub(super) fn queue_messages(&self, messages: impl IntoIterator<Item: Into<ClientMessage>>) {
         let mut state = self.lock();
         if state.check_not_lost().is_err() {
@@ -166,7 +166,7 @@ impl JobClient {
     }
 }
 
-/// The sum of the answers to an order that was sent in several messages.
+/// The combined replies to a request that was split across several messages.
 #[derive(Default)]
 struct MovedOutputs {
     outputs: u64,
@@ -190,18 +190,17 @@ impl MovedOutputs {
     }
 }
 
-/// The released form of an answer, which the public methods return.
+/// Converts a reply to the released wire format, which the public methods return.
 pub(super) fn released(reply: ClientReply) -> Result<ToClient, ClientError> {
     reply.into_v10().ok_or_else(another_answer)
 }
 
-/// The error after an answer of the wrong kind. That is a fault of the scheduler, whose other messages cannot be relied
-/// on either.
+/// The error for a reply of the wrong type. That is a scheduler bug, so its other messages cannot be trusted either.
 pub(super) fn another_answer() -> ClientError {
     ClientError::SchedulerLost("its response did not match the request".to_owned())
 }
 
-/// Finds workers, each by its name or by the beginning of its node's id.
+/// Finds workers, each by name or node id prefix.
 fn find_workers(workers: &BTreeMap<WorkerId, WorkerInfo>, names: &[String]) -> Result<Vec<WorkerId>, ClientError> {
     let mut found = Vec::new();
     for name in names {

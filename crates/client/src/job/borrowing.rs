@@ -1,9 +1,9 @@
-//! Makes kept outputs of other jobs arguments of a client's tasks.
+//! Cross-job inputs: using an output of a detached job or data set (a kept output) as a task argument.
 //!
-//! The inputs of a task belong to its own job. So a task without inputs copies a kept output into the client's job. It
-//! watches the kept task as any client does, waits without using a slot, and returns the fetched output as its own. It
-//! runs near the kept output, if its place is known, and runs again if its own output is lost. Each kept output has at
-//! most one such task. It is created when a call first takes the output, and lasts as long as the output's futures.
+//! A task's inputs must belong to its own job, so a helper task without inputs copies the kept output into the client's
+//! job. The helper watches the kept task like any client, waits without occupying a slot, and returns the fetched
+//! output as its own. It runs near the kept output if the location is known, and is recomputed if its copy is lost.
+//! Each kept output has at most one helper, created on first use and released with the output's futures.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::sending::Queued;
 use super::{JobClient, JobState, KeptResults};
 use crate::node_client::CurrentNode;
 
-/// The largest number of holders near which the copying task may run.
+/// The maximum number of holders in the copy task's placement hint.
 const HOLDERS_MAX: usize = 8;
 
 pub(super) static KEPT_OUTPUT: TaskDef = TaskDef {

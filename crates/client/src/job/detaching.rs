@@ -1,12 +1,12 @@
-//! Submits detached jobs over the client's link. Each is opened, submitted as a whole, and then kept.
+//! Submission of detached jobs. Each job is opened, submitted in full, and then kept (recorded in the ledger).
 //!
 //! ```text
 //! Opening --JobOpened--> Submitting --the last Accepted--> Keeping --Done--> ended
 //! ```
 //!
-//! A detached job has tasks of its own, numbered from 0, and gets no further ones. Until the job is kept, all of its
-//! tasks are wanted, so that the scheduler drops none before the tasks that need it arrive. After a change of the link
-//! the whole job is sent again. The scheduler accepts repeated requests.
+//! A detached job has a fixed set of tasks, numbered from 0. Until the job is kept, all of them are marked as wanted,
+//! so that the scheduler drops none before its dependents arrive. After a reconnect the whole job is resent; the
+//! requests are idempotent.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -23,7 +23,7 @@ use super::{JobClient, JobState};
 
 /// A detached job that the cluster has not recorded yet.
 pub(super) struct Detaching {
-    /// The job's name, for people.
+    /// The job's display name.
     name: String,
     /// All tasks of the job, in the order of their indices.
     specs: Vec<TaskSpec>,
@@ -38,7 +38,7 @@ pub(super) struct Detaching {
 enum DetachStage {
     /// The scheduler was asked to open the job.
     Opening { token: u64 },
-    /// The tasks were sent in pieces. `unaccepted` has the tokens of the pieces without an answer.
+    /// The tasks were sent in batches. `unaccepted` holds the tokens of the unacknowledged batches.
     Submitting { job: JobId, unaccepted: BTreeSet<u64> },
     /// The scheduler was asked to keep the job.
     Keeping { job: JobId, token: u64 },
@@ -64,7 +64,7 @@ impl JobClient {
         let outcome = {
             let mut state = self.lock();
             let mut specs = Vec::with_capacity(calls.len());
-            // The calls outlive the lock even after an error, because dropping their futures takes it.
+            // The calls must outlive the lock guard, even on error, because dropping their futures acquires the lock.
             for (parts, index) in calls.iter_mut().zip(0..) {
                 if !parts.has_priority {
                     parts.options.priority = priority;
@@ -82,7 +82,7 @@ impl JobClient {
         outcome.await.map_err(|_| self.scheduler_lost())?
     }
 
-    /// As [`detach_calls`](JobClient::detach_calls), with a graph. Only the outputs of the `wanted` tasks are kept.
+    /// Like [`detach_calls`](JobClient::detach_calls), with a graph. Only the outputs of the `wanted` tasks are kept.
     pub(crate) async fn detach_graph(
         &self,
         name: String,
@@ -158,7 +158,7 @@ impl JobState {
         self.keep_if_submitted(at);
     }
 
-    /// Handles the acceptance of a piece, if it belongs to a detached job.
+    /// Handles an accepted batch, if it belongs to a detached job.
     pub(super) fn detached_is_accepted(&mut self, token: u64) {
         self.given_up.remove(&token);
         for at in 0..self.detaching.len() {
@@ -182,7 +182,7 @@ impl JobState {
         self.queue.push_back(Queued::Message(Released(FromClient::Keep { token, name, job, wanted })));
     }
 
-    /// Handles the refusal of a piece. Returns the error if the piece belongs to the client's own job.
+    /// Handles a rejected batch. Returns the error if the batch belongs to the client's own job.
     pub(super) fn detached_is_rejected(&mut self, token: u64, error: SubmitError) -> Option<SubmitError> {
         let at = self.detaching_at(
             |stage| matches!(stage, DetachStage::Submitting { unaccepted, .. } if unaccepted.contains(&token)),
@@ -192,7 +192,7 @@ impl JobState {
                 self.end_detaching(at, Err(ClientError::Rejected(error)));
                 self.given_up.remove(&token);
             }
-            // After a refused piece the later ones do not fit, and are refused as well.
+            // Once a batch is rejected, the later ones are out of sequence and are rejected too.
             None if self.given_up.remove(&token) => {}
             None => return Some(error),
         }
@@ -233,7 +233,7 @@ impl JobState {
         }
     }
 
-    /// The messages that restore the unfinished detached jobs over a new link.
+    /// The messages that restore the unfinished detached jobs after a reconnect.
     pub(super) fn restore_detaching(&mut self) -> Vec<ClientMessage> {
         let answers = &self.answers;
         self.queue.retain(|queued| match queued {
@@ -259,7 +259,7 @@ impl JobState {
         messages
     }
 
-    /// Adds messages that send the whole job again. Returns the tokens of its pieces.
+    /// Appends the messages that resend the whole job. Returns the tokens of its batches.
     fn restore_detached(
         &mut self,
         job: JobId,
@@ -271,7 +271,7 @@ impl JobState {
         messages.push(Released(FromClient::Resume { token: self.next_token(), job, name }));
         messages.extend(self.weight_message(job));
         let mut unaccepted = BTreeSet::new();
-        // There is always a last piece, which is empty and marks the end.
+        // An empty final batch always marks the end.
         for (tasks, end) in pieces(specs.into_iter()).map(|tasks| (tasks, None)).chain([(Vec::new(), Some(end))]) {
             let token = self.next_token();
             unaccepted.insert(token);

@@ -1,4 +1,4 @@
-//! Waits for tasks to end, and fetches their outputs from the workers that hold them.
+//! Fetching results: waits for a task to finish, then fetches its output from a worker that holds it.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -18,7 +18,7 @@ use super::{JobClient, JobState, TaskEntry};
 pub(crate) enum FutureOrigin {
     /// A task of the client's own job.
     Own,
-    /// A task whose output is kept, of any job.
+    /// A task of a detached job or data set.
     Kept,
 }
 
@@ -32,7 +32,7 @@ impl JobState {
 }
 
 impl JobClient {
-    /// Waits until the task has ended. Returns the place of its output.
+    /// Waits until the task has finished, and returns the location of its output.
     pub(super) async fn settled(&self, origin: FutureOrigin, task: TaskId) -> Result<ResultAt, ClientError> {
         loop {
             let waiting = {
@@ -45,7 +45,7 @@ impl JobClient {
                 }
                 lost?;
                 let (waiter, waiting) = oneshot::channel();
-                // Tasks that wait no longer are removed from the list when its length reaches a power of two.
+                // Abandoned waiters are pruned whenever the list's length reaches a power of two.
                 if entry.waiters.len() >= 8 && entry.waiters.len().is_power_of_two() {
                     entry.waiters.retain(|waiter| !waiter.is_closed());
                 }
@@ -76,8 +76,7 @@ impl JobClient {
                 let mut state = self.lock();
                 state.check_not_lost()?;
                 let Some(entry) = state.entry_of(origin, task) else { continue };
-                // If the scheduler has sent no newer place, the known one is out of date, and the client asks for
-                // another.
+                // The known location is stale. Request a new one, unless the scheduler has already sent it.
                 if !matches!(&entry.outcome, Some(Ok(now)) if *now == result) {
                     continue;
                 }
@@ -86,8 +85,8 @@ impl JobClient {
                     .queue
                     .push_back(Queued::Message(Released(FromClient::Unreachable { task, holders: holders.to_vec() })));
                 if origin == FutureOrigin::Kept {
-                    // The scheduler ignores the first message if the task was forgotten meanwhile, but always answers
-                    // this one.
+                    // The scheduler ignores the first message if the task was forgotten in the meantime, but always
+                    // answers this one.
                     state.queue.push_back(Queued::Message(Released(FromClient::Watch { tasks: vec![task] })));
                 }
             }

@@ -1,7 +1,7 @@
-//! Fire-and-forget tasks, which run to their end without a future, and after the client has left.
+//! Fire-and-forget tasks, which run to completion without a future, even after the client has disconnected.
 //!
-//! The client holds such a task until it has ended, so that it can report a failure and restore the task at the next
-//! scheduler. Before it leaves, it makes sure that the scheduler has the tasks and that workers have their values.
+//! The client holds such a task until it finishes, so that it can report a failure and resubmit the task after a
+//! failover. Before disconnecting, it waits until the scheduler has the tasks and workers have their scattered inputs.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use super::sending::Queued;
 use super::warnings::print_unless_logged;
 use super::{IDS_MAX, JobClient, JobState};
 
-/// The longest time that a leaving client waits for the cluster to take its fire-and-forget tasks.
+/// How long a disconnecting client waits for the cluster to accept its fire-and-forget tasks.
 pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time after which the client says why it waits.
+/// The delay before the client logs why it is waiting.
 const SILENT_WAIT: Duration = Duration::from_secs(3);
-/// The time between two checks whether workers have taken the values.
+/// The interval at which the client checks that workers have received the scattered values.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl JobClient {
-    /// Lets a task of this job run to its end, even if its futures are dropped and the client leaves.
+    /// Marks a task of this job to run to completion, even if its futures are dropped and the client disconnects.
     pub(crate) fn fire_and_forget(&self, task: TaskId) {
         let mut state = self.lock();
         match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
@@ -40,7 +40,7 @@ impl JobClient {
         self.warn_if_scheduler_is_old();
     }
 
-    /// Takes the protocol of the link to the next scheduler.
+    /// Records the protocol version of a new scheduler link.
     pub(crate) fn set_protocol(&self, protocol: u32) {
         self.lock().is_scheduler_old = protocol < V11;
         self.warn_if_scheduler_is_old();
@@ -88,7 +88,7 @@ impl JobClient {
 
     async fn confirm_fired(&self, task: TaskId) -> Result<(), ClientError> {
         loop {
-            // The scheduler answers after all that was queued before, and after it has asked for missing values.
+            // The scheduler replies after processing all earlier messages, and after requesting any missing values.
             self.who_has(&[task]).await?;
             let is_done = {
                 let state = self.lock();
@@ -102,7 +102,7 @@ impl JobClient {
     }
 }
 
-/// Reports that fire-and-forget tasks may be lost, if it is dropped while true.
+/// A guard that, if dropped while true, warns that fire-and-forget tasks may be lost.
 struct Unconfirmed(bool);
 
 impl Drop for Unconfirmed {
@@ -115,14 +115,14 @@ impl Drop for Unconfirmed {
     }
 }
 
-/// Logs an error that no caller can be given.
+/// Logs an error that cannot be returned to a caller.
 fn report(text: &str) {
     tracing::error!("{text}");
     print_unless_logged(text);
 }
 
-/// Reports the failure of a task that was fired and forgotten. Nobody waits for the task, so the failure is also
-/// written to stderr if the program logs nothing.
+/// Logs the failure of a fire-and-forget task. Since no one awaits the task, the failure also goes to stderr if the
+/// program has no log subscriber.
 fn report_fired_failure(task: TaskId, error: &ClientError) {
     if FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error {
         tracing::error!(%task, %error, "a fire-and-forget task has failed");
@@ -133,18 +133,18 @@ fn report_fired_failure(task: TaskId, error: &ClientError) {
 }
 
 impl JobState {
-    /// The messages that name the fire-and-forget tasks over a new link.
+    /// The messages that redeclare the fire-and-forget tasks after a reconnect.
     pub(super) fn fired_messages(&self) -> Vec<ClientMessage> {
         let tasks: Vec<TaskId> = self.fired.values().map(|(task, _)| *task).collect();
         tasks.chunks(IDS_MAX).map(|tasks| ClientMessage::FireAndForget { tasks: tasks.to_vec() }).collect()
     }
 
-    /// Records that the futures of a task are dropped. Returns true if the task has to run to its end nevertheless.
+    /// Records that a task's futures were dropped. Returns true if the task must still run to completion.
     pub(super) fn keeps_running(&mut self, index: u32) -> bool {
         self.fired.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
     }
 
-    /// Records that a task has ended. If it was fired and forgotten, the result is released.
+    /// Records that a task has finished, and releases its result if it is fire-and-forget.
     pub(super) fn end_fired(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
         let Some((task, is_dropped)) = self.fired.remove(&index) else { return };
         if let Err(error) = outcome {

@@ -1,4 +1,4 @@
-//! Fetches many outputs. Outputs on the same worker are fetched together.
+//! Gather: fetches many outputs, batched by worker.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use starling_runtime::value::{Encoded, Value};
 use super::JobClient;
 use super::fetching::{FutureOrigin, decode_inline};
 
-/// The largest number of outputs in a batch.
+/// The maximum number of outputs in a batch.
 const TOGETHER_MAX: usize = 1_024;
 /// The number of batches that are fetched at the same time.
 const BATCHES_MAX: usize = 4;
 
-/// The place of a future in the caller's list, and its task.
+/// A future's index in the caller's list, and its task.
 type WantedOutput = (usize, FutureOrigin, TaskId);
-/// The place of a future in the caller's list, and its output.
+/// A future's index in the caller's list, and its output.
 type GatheredOutput = (usize, Result<Value, ClientError>);
 
 impl JobClient {

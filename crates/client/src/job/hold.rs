@@ -1,12 +1,12 @@
-//! A handle on a client that hides its type.
+//! A type-erased handle on a client.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{JobClient, leaving};
 
-/// A reference-counted handle on a client. Only this crate compiles the code that drops a client. With an `Arc` of the
-/// client, every program that drops a `Cluster` would compile it.
+/// A reference-counted, type-erased handle on a client, so that the client's drop glue is compiled only in this crate.
+/// With `Arc<JobClient>`, every program that drops a `Cluster` would compile it again.
 #[derive(Clone)]
 pub(crate) struct ClientHandle(Arc<dyn AnyClient>);
 
@@ -17,7 +17,7 @@ trait AnyClient: Send + Sync {
     fn shared(&self) -> Arc<JobClient>;
 }
 
-/// The client of a handle and its clones. The program may end when the last of them is dropped.
+/// The client shared by a handle and its clones. The program may exit once the last of them is dropped.
 struct HeldClient(Arc<JobClient>);
 
 impl AnyClient for HeldClient {
@@ -37,7 +37,7 @@ impl Drop for HeldClient {
 }
 
 impl ClientHandle {
-    /// The client with its type.
+    /// Returns the concrete client.
     pub(crate) fn shared(&self) -> Arc<JobClient> {
         self.0.shared()
     }

@@ -1,4 +1,4 @@
-//! Detached jobs, data sets, and the outcomes of their tasks, which any client may have submitted.
+//! Kept tasks: listing, publishing, watching and forgetting the detached jobs and data sets of any client.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use super::{IDS_MAX, JobClient, JobState, TaskEntry, UNSENT_FROM};
 #[derive(Default)]
 pub(super) struct KeptTask {
     pub(super) entry: TaskEntry,
-    /// The number of groups of futures that were asked for separately.
+    /// The reference count: one for each separately requested group of futures.
     holds: usize,
     /// The task that copies the output into the client's own job, if a call takes the output as an argument.
     pub(super) borrowed: Option<u32>,
 }
 
-/// Gives futures of kept tasks their results. It is not the client itself, so that such futures differ from those of
-/// the client's own job.
+/// The result source for futures of kept tasks. It is a separate type from the client, so that these futures can be
+/// distinguished from those of the client's own job.
 pub(crate) struct KeptResults(pub(crate) Arc<JobClient>);
 
 impl ResultSource for KeptResults {
@@ -93,7 +93,7 @@ impl JobClient {
         }
     }
 
-    /// Has tasks of this client's job kept under a name.
+    /// Asks the scheduler to keep tasks of this client's job under a name.
     pub(crate) async fn keep_tasks(
         &self,
         name: KeptName,
@@ -122,7 +122,7 @@ impl JobClient {
         }
         let forget = name.clone();
         let problem = self.done(|token| FromClient::Forget { token, name: forget }).await?;
-        // If the scheduler was lost in between, the request was sent twice, and the second one found nothing.
+        // After a failover the request is resent, and the second attempt may find the job already forgotten.
         if problem.is_empty() || self.kept_tasks(name).await?.is_none() {
             return Ok(true);
         }
@@ -160,8 +160,8 @@ impl JobState {
         }
     }
 
-    /// True if this failure answers a request to watch a task that is not kept any more. Then it says nothing about a
-    /// task of the client's own job. The loss of a value is reported separately.
+    /// True if this failure is the reply to watching a task that is no longer kept. Such a failure does not apply to
+    /// the client's own task of the same id. The loss of a value is reported separately.
     pub(super) fn is_unknown_watch(&self, failure: &TaskFailure) -> bool {
         let is_unsettled = self.watched.get(&failure.task).is_some_and(|watched| watched.entry.outcome.is_none());
         is_unsettled && failure.cause == FailureCause::DataLost { input: failure.task }
@@ -173,7 +173,7 @@ impl JobState {
         }
     }
 
-    /// The messages that ask for the outcomes of watched tasks over a new link.
+    /// The messages that ask for the outcomes of watched tasks after a reconnect.
     pub(super) fn watch_messages(&mut self) -> Vec<FromClient> {
         self.queue.retain(|queued| !matches!(queued, Queued::Message(Released(FromClient::Watch { .. }))));
         let open = self.watched.iter().filter(|(_, watched)| watched.entry.outcome.is_none());

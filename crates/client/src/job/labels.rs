@@ -1,4 +1,4 @@
-//! The labels of a client's tasks. The scheduler hears of each once over each link, before the first task that has it.
+//! Task labels. Each label is sent to the scheduler once per link, before the first task that uses it.
 
 use starling_core::fixed::FixedMap;
 use starling_core::ids::KindId;
@@ -16,14 +16,14 @@ pub(super) struct TaskLabels {
 }
 
 impl TaskLabels {
-    /// The id that a task names: that of its label, or of its function if it has no label or there are too many.
+    /// Returns a task's kind id: its label's id, or its function's id if it has no label or the label limit is reached.
     pub(super) fn kind_of(&mut self, function: KindId, text: Option<&str>) -> KindId {
         let Some(text) = text else { return function };
         let kind = Label::kind_of(function, text);
         if self.all.contains_key(&kind) { kind } else { self.add(Label { function, text: text.to_owned() }) }
     }
 
-    /// Adds the labels of a graph. Tasks whose label is one too many get the id of their function.
+    /// Registers the labels of a graph. Tasks whose label exceeds the limit fall back to their function's id.
     pub(super) fn add_to(&mut self, tasks: &mut [TaskSpec], labels: Vec<Label>) {
         let ids = labels.into_iter().map(|label| (label.kind(), self.add(label)));
         let refused: FixedMap<KindId, KindId> = ids.filter(|(kind, id)| kind != id).collect();
@@ -54,7 +54,7 @@ impl TaskLabels {
         (!labels.is_empty()).then_some(FromClient::Labels { labels })
     }
 
-    /// The message that has to go before all tasks over a new link; `None` if there are no labels.
+    /// The message that has to go before all tasks after a reconnect; `None` if there are no labels.
     pub(super) fn take_all(&mut self) -> Option<FromClient> {
         self.unsent = self.all.values().cloned().collect();
         self.take_unsent()

@@ -1,7 +1,7 @@
-//! Leaves the cluster when the last handle on the client is dropped.
+//! Graceful disconnect when the last handle on the client is dropped.
 //!
-//! If a client says that it leaves, the scheduler drops its outputs at once. If it does not, the scheduler notices the
-//! closed connections a second later. So the message is not necessary, but frees memory sooner.
+//! If a client announces that it is leaving, the scheduler releases its outputs immediately. Otherwise the scheduler
+//! notices the closed connections a second later. The announcement is therefore optional, but frees memory sooner.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use starling_link::background::spawn_on;
 use super::JobClient;
 use super::fired::HAND_OVER_TIMEOUT;
 
-/// The longest delay of a program's end. Telling the others takes some milliseconds, unless nobody answers.
+/// The maximum delay of program exit. Notifying the peers takes milliseconds, unless they are unresponsive.
 const HELD_UP_MAX: Duration = Duration::from_millis(300);
 
-/// Tells the other nodes that the client leaves, and ends its mesh.
+/// Notifies the other nodes that the client is leaving, and shuts down its mesh.
 pub(super) fn take_leave(mesh: Mesh, runtime: &Handle) {
     run_before_exit(runtime, HELD_UP_MAX, async move { mesh.shutdown().await });
 }
 
-/// Has the cluster take the fire-and-forget tasks of a client that may leave now.
+/// Hands the fire-and-forget tasks over to the cluster, since the client may be about to disconnect.
 pub(super) fn hand_over(client: &JobClient) {
     if client.owns_mesh()
         && client.task_to_hand_over().is_some()
@@ -34,8 +34,8 @@ pub(super) fn hand_over(client: &JobClient) {
 
 /// Runs `work` on the runtime of the client's links.
 ///
-/// A program that returns from `main` drops its handles, then its runtime, and then ends. So outside of the runtime's
-/// tasks this waits for the work. Inside of a task it does not wait, since the runtime goes on.
+/// A program that returns from `main` drops its handles, then its runtime, and exits. So this blocks on the work when
+/// called outside the runtime's tasks. Inside a task it does not block, since the runtime keeps running.
 fn run_before_exit(runtime: &Handle, time_limit: Duration, work: impl Future<Output = ()> + Send + 'static) {
     let (done, is_done) = mpsc::sync_channel::<()>(1);
     // If the runtime has ended, the task is dropped at once, and the mesh closes.

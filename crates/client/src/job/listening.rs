@@ -1,4 +1,4 @@
-//! Tells listeners of the ends of tasks. For very many small tasks, that takes much less time than a wait for each.
+//! Task completion callbacks. For very many small tasks they are much cheaper than awaiting each future.
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use starling_runtime::value::Value;
 use super::fetching::decode_inline;
 use super::{JobClient, JobState};
 
-/// Hears of the ends of tasks.
+/// A callback for task completion.
 pub trait EndListener: Send + Sync {
-    /// Takes the end of the task with this token. The client is locked meanwhile, so this must not call it, must not
-    /// drop a future, and must not wait.
+    /// Called when the task with this token finishes. The client's lock is held, so this must not call the client, drop
+    /// a future, or block.
     fn hear(&self, token: u64, end: TaskEnd);
 }
 
-/// The end of a task.
+/// The outcome of a finished task.
 pub struct TaskEnd {
     task: TaskId,
     outcome: Result<ResultAt, Box<ClientError>>,
 }
 
 impl TaskEnd {
-    /// The output if it was small enough to come with the news that the task has ended.
+    /// Returns the output if it was small enough to be inlined in the completion message.
     ///
     /// # Errors
     /// The task has failed.
@@ -37,7 +37,7 @@ impl TaskEnd {
     }
 }
 
-/// The listener for a task that has not ended.
+/// The listener registered for an unfinished task.
 pub(super) struct Listening {
     task: TaskId,
     listener: Arc<dyn EndListener>,
@@ -45,7 +45,7 @@ pub(super) struct Listening {
 }
 
 impl JobClient {
-    /// Tells `listener` once of the end of a task of this job, unless the task is released first.
+    /// Notifies `listener` once when a task of this job finishes, unless the task is released first.
     pub(crate) fn listen(&self, task: TaskId, listener: Arc<dyn EndListener>, token: u64) {
         let mut state = self.lock();
         match state.tasks.get(&task.index).and_then(|entry| entry.outcome.clone()) {
@@ -56,7 +56,7 @@ impl JobClient {
 }
 
 impl JobState {
-    /// Tells the listener of a task that has ended, if there is one.
+    /// Notifies the listener of a finished task, if there is one.
     pub(super) fn tell_listener(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
         if let Some(Listening { task, listener, token }) = self.listening.remove(&index) {
             listener.hear(token, TaskEnd { task, outcome: outcome.clone().map_err(Box::new) });

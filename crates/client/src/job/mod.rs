@@ -1,17 +1,17 @@
-//! The client's record of its job: the submitted tasks, their outcomes, and the messages that are still to be sent.
+//! Client-side job state: the submitted tasks, their outcomes, and the outgoing message queue.
 //!
-//! Submitting never blocks. A task gets its number and a place in the queue, and one asynchronous task sends the queue.
-//! The scheduler receives messages in the order of the queue, so that it knows a task's inputs before the task, and
-//! hears of a release after the last use.
+//! Submitting never blocks. A task gets an index and is appended to the queue, which one async task drains. The
+//! scheduler receives messages in queue order, so it sees a task's inputs before the task, and a release after the last
+//! use.
 //!
-//! After a link is lost, another one is opened to the current leader ([`connect`](crate::connect)). The job
-//! continues there (`resuming`), and everything of it that may still be needed is sent again (`open_graph`).
+//! When the link is lost, [`connect`](crate::connect) reconnects to the current leader. The job is resumed there
+//! (`resume`), and everything that may still be needed is resent (`replay_log`).
 //!
-//! Work that outlives the client is submitted as a job of its own (`detaching`), kept from this job (`keeping`), or
-//! fired and forgotten (`fired`).
+//! Work that outlives the client is submitted as a separate job (`detach`), published from this job (`kept_tasks`), or
+//! marked as fire-and-forget (`fire_and_forget`).
 //!
-//! Besides `link` and `locked`, this folder imports `node_client` for a task of its own that is itself a client
-//! (`borrowing`).
+//! This module depends on `link` and `locked`, and on `node_client` for a helper task that acts as a client itself
+//! (`cross_job_inputs`).
 
 mod again;
 mod asking;
@@ -85,13 +85,13 @@ use self::resending::Resending;
 use self::sending::Queued;
 use self::warnings::WarningListener;
 
-/// The largest number of ids in one message.
+/// The maximum number of ids in one message.
 const IDS_MAX: usize = 64 * 1024;
-/// The largest size of a call's arguments, in bytes. They go through the scheduler, so large values should be
+/// The maximum size of a call's arguments, in bytes. They go through the scheduler, so large values should be
 /// scattered.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The least number of a task that was never sent. Such tasks are numbered from the top downwards, where no real task
-/// gets.
+/// The lowest index of a task that was never sent. Such tasks are numbered downwards from the top of the range, which
+/// real tasks never reach.
 const UNSENT_FROM: u32 = 1 << 31;
 
 /// A client's connection to a cluster. Its futures keep it alive.
@@ -99,26 +99,26 @@ pub struct JobClient {
     job: JobId,
     mesh: Mesh,
     actors: Actors,
-    /// True if the mesh ends with the client.
+    /// True if the mesh shuts down with the client.
     owns_mesh: bool,
     /// True if the client has only a viewer ticket.
     is_viewer: bool,
-    /// The functions of the current scheduler.
+    /// The task functions that the current scheduler knows.
     kinds: RwLock<HashSet<KindId>>,
     state: Mutex<JobState>,
     /// Notified when there is something to send.
     queued: Arc<Notify>,
-    /// Notified when a worker has come or gone.
+    /// Notified when a worker joins or leaves.
     workers_changed: Notify,
-    /// Limits the questions to nodes for the places of outputs.
+    /// Limits concurrent registry lookups of output locations.
     asking: Semaphore,
     /// The client itself, for futures that have to keep it alive.
     own: Weak<JobClient>,
     /// The tasks and nodes that end with the client.
     connection: OnceLock<Connection>,
-    /// Gets the warnings for the client's user.
+    /// Receives warnings for the user.
     warning_listener: OnceLock<WarningListener>,
-    /// Data that collections keep for this client.
+    /// Per-client state of the collections.
     slots: Slots,
 }
 
@@ -137,7 +137,7 @@ pub trait EmbeddedNodes: Any + Send + Sync {
     /// Lets the nodes leave. Called after the client has left.
     fn leave(&self) -> BoxFuture<'_, ()>;
 
-    /// Starts one more worker. `None` if these nodes keep their number.
+    /// Starts one more worker. `None` if this cluster has a fixed size.
     fn start_worker(&self, _name: String) -> Option<BoxFuture<'_, Result<(), String>>> {
         None
     }
@@ -145,12 +145,12 @@ pub trait EmbeddedNodes: Any + Send + Sync {
 
 #[derive(Default)]
 struct JobState {
-    /// The number of the next task.
+    /// The index of the next task.
     next: u32,
     /// The number of tasks that were never sent.
     unsent: u32,
     queue: VecDeque<Queued>,
-    /// A message that goes before the queue.
+    /// A message that bypasses the queue.
     urgent: Option<ClientMessage>,
     /// True if the current scheduler speaks a protocol without fire-and-forget tasks.
     is_scheduler_old: bool,
@@ -174,27 +174,27 @@ struct JobState {
     cancelled: BTreeSet<u32>,
     /// The tasks that were fired and forgotten. True once their futures are dropped.
     fired: BTreeMap<u32, (TaskId, bool)>,
-    /// The tasks that have to run again, with the tokens of the requests. Until a request is answered, failures of its
-    /// tasks are old ones.
+    /// The tasks being retried, with the tokens of the retry requests. Until a request is acknowledged, failures of its
+    /// tasks are stale.
     retrying: BTreeMap<u32, u64>,
     /// The tasks that a restart has dropped from the cluster, and whose futures still exist.
     forgotten: BTreeSet<u32>,
-    /// The tokens of pieces that restore the job and are not accepted yet.
+    /// The tokens of the unacknowledged batches that restore the job.
     restoring: BTreeSet<u64>,
-    /// The submissions without an answer, by token. The value is the number after the last task.
+    /// The unacknowledged submissions, by token. The value is the index after the last task.
     submissions: BTreeMap<u64, u32>,
     next_token: u64,
     accept_waiters: Vec<(u32, oneshot::Sender<()>)>,
-    /// The questions without an answer, by token.
+    /// The pending requests, by token.
     answers: BTreeMap<u64, Question>,
     /// The detached jobs that the cluster has not recorded yet.
     detaching: Vec<Detaching>,
-    /// The tokens of unanswered pieces of detached jobs that were refused.
+    /// The tokens of the unacknowledged batches of rejected detached jobs.
     given_up: BTreeSet<u64>,
     /// The kept tasks whose outcome this client waits for, of any job.
     watched: FixedMap<TaskId, KeptTask>,
     workers: BTreeMap<WorkerId, WorkerInfo>,
-    /// The nodes whose workers are gone. As long as the mesh has such a node, its worker may come back.
+    /// The nodes whose workers have disconnected. A worker may return while its node is still in the mesh.
     missing_nodes: BTreeSet<NodeId>,
     next_scatter: usize,
     resending: Resending,
@@ -204,7 +204,7 @@ struct JobState {
     lost: Option<String>,
 }
 
-/// A question that waits for its answer.
+/// A request that is waiting for its reply.
 struct Question {
     message: ClientMessage,
     answer: oneshot::Sender<ClientReply>,
@@ -284,7 +284,7 @@ impl JobClient {
         self.lock().lost.is_some()
     }
 
-    /// True if the client has a scheduler, and enough numbers for many more tasks.
+    /// True if the client has a scheduler, and is not close to running out of task indices.
     pub fn is_usable(&self) -> bool {
         let state = self.lock();
         state.lost.is_none() && state.next < UNSENT_FROM / 2
@@ -328,7 +328,7 @@ impl JobClient {
         wanted: &[String],
         priority: i32,
     ) -> Result<Vec<TaskId>, ClientError> {
-        // The futures outlive the lock, because dropping the last clone of one takes it.
+        // The futures must outlive the lock guard, because dropping the last clone of one acquires the lock.
         let GraphParts { graph, defs, labels, with_priority, futures } = graph.into_parts();
         self.check_kinds(&defs)?;
         if let Some(foreign) = futures.iter().find(|future| !future.is_of(self)) {
@@ -345,8 +345,8 @@ impl JobClient {
         let is_wanted: HashSet<TaskId> = ids.iter().copied().collect();
         let has_priority: HashSet<TaskId> =
             with_priority.iter().filter_map(|name| lowered.ids.get(name).copied()).collect();
-        // A graph may be sent in pieces, and the scheduler drops tasks that nobody needs. So all tasks are wanted until
-        // the last piece is sent, and then those that only the graph needs are released.
+        // A graph may be sent in several batches, and the scheduler drops unneeded tasks. So all tasks are marked as
+        // wanted until the last batch is sent, and then the intermediate tasks are released.
         let mut only_needed = Vec::new();
         state.labels.add_to(&mut lowered.tasks, labels);
         for spec in &mut lowered.tasks {
@@ -401,7 +401,7 @@ impl JobClient {
         Ok(kind)
     }
 
-    /// Takes the functions of the next scheduler, which may be of another release.
+    /// Replaces the known functions with those of a new scheduler, which may run a different release.
     pub(crate) fn set_kinds(&self, kinds: HashSet<KindId>) {
         let mut state = self.lock();
         state.kinds.clear();
@@ -526,8 +526,8 @@ impl JobClient {
         if is_any_queued {
             self.queued.notify_one();
         }
-        // Submissions are checked before they are sent, and never exceed the limit. So a refusal is a fault of
-        // Starling's, and the numbers of all later tasks would not fit.
+        // Submissions are validated before they are sent, and never exceed the limit. So a rejection is a bug in
+        // Starling, and leaves all later task indices out of sequence.
         if let Some(reason) = rejected {
             self.lose(&reason);
         }
@@ -536,7 +536,7 @@ impl JobClient {
     /// Fails everything that is unfinished, because no scheduler can be found.
     pub fn lose(&self, reason: &str) {
         let mut state = self.lock();
-        // The first reason stays, since later errors follow from it.
+        // Keep the first reason, since later errors are its consequences.
         state.lost.get_or_insert_with(|| reason.to_owned());
         state.queue.clear();
         let unanswered = (std::mem::take(&mut state.answers), std::mem::take(&mut state.accept_waiters));
@@ -717,8 +717,8 @@ impl ResultSource for JobClient {
     }
 }
 
-/// Names the function of a failed task. The scheduler names a function that it lacks by its id (`kind
-/// 00c0ffee00c0ffee`), but this program may have the function.
+/// Adds the function name to a failure. The scheduler reports an unknown function by id (`kind 00c0ffee00c0ffee`), but
+/// this program may know its name.
 fn with_function_name(mut failure: TaskFailure) -> TaskFailure {
     if failure.cause == FailureCause::UnknownKind
         && let Some(id) = failure.name.strip_prefix("kind ").and_then(|id| u64::from_str_radix(id, 16).ok())
@@ -744,7 +744,7 @@ impl Drop for JobClient {
             Some(connection) if connection.nodes.is_none() => {
                 leaving::take_leave(self.mesh.clone(), &connection.route.runtime);
             }
-            // No other process has to be told that this client leaves.
+            // No other process needs to be notified.
             _ => self.mesh.close(),
         }
     }

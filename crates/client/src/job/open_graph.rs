@@ -1,8 +1,7 @@
-//! The messages that a client may have to send again, over another link or to another scheduler.
+//! The replay log: sent messages that the client may have to resend after a reconnect or a failover.
 //!
-//! Messages are stored as they were encoded for the link, which costs next to nothing. The needed ones are found only
-//! when they have to be sent: the tasks with futures, and the inputs of these. When the messages take much memory, the
-//! others are dropped.
+//! Messages are stored in their encoded form, which is almost free. Only on replay does the client work out which tasks
+//! are still needed: those with futures, and their transitive inputs. The log is compacted when it grows large.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,18 +17,18 @@ use starling_core::wire::{FromClient, PROTOCOL_VERSION};
 use super::IDS_MAX;
 use starling_link::{Decoding, frame_with};
 
-/// The least size in bytes at which unneeded messages are dropped. Otherwise that happens when the size has doubled.
+/// The minimum log size, in bytes, that triggers compaction. Above it, the log is compacted when it has doubled.
 const LOOKED_THROUGH_MIN: usize = 32 * 1024 * 1024;
 
-/// The largest number of tasks in a piece.
+/// The maximum number of tasks in a batch.
 const PIECE_TASKS: usize = 2048;
-/// The size in bytes at which a piece is full, unless one task is larger.
+/// The target size of a batch, in bytes. A single task may exceed it.
 const PIECE_BYTES: usize = 512 * 1024;
 
-/// The messages that were sent.
+/// The log of sent submissions and scattered values.
 #[derive(Debug)]
 pub(super) struct OpenGraph {
-    /// Each message comes after those with the inputs of its tasks.
+    /// In dependency order: each message follows those that define the inputs of its tasks.
     sent: Vec<SentMessage>,
     /// The number after the last task or value.
     end: u32,
@@ -78,7 +77,7 @@ impl OpenGraph {
         self.end
     }
 
-    /// True if unneeded messages should be dropped.
+    /// True if the log is due for compaction.
     pub(super) fn has_grown(&self) -> bool {
         self.bytes >= self.look_at
     }
@@ -137,7 +136,7 @@ impl OpenGraph {
         messages
     }
 
-    /// Walks from the last task to the first, and decodes only the messages in which something may be needed.
+    /// Walks the log backwards, decoding only the messages that may contain a needed task or value.
     fn needed(&self, is_held: impl Fn(u32) -> bool) -> NeededTasks {
         let mut needed = NeededTasks::default();
         let mut inputs: FixedSet<u32> = FixedSet::default();
@@ -168,7 +167,7 @@ impl OpenGraph {
     }
 }
 
-/// Divides tasks into pieces that fit into one message each.
+/// Splits tasks into batches that each fit in one message.
 pub(super) fn pieces(tasks: impl Iterator<Item = TaskSpec>) -> impl Iterator<Item = Vec<TaskSpec>> {
     let mut tasks = tasks.peekable();
     std::iter::from_fn(move || {

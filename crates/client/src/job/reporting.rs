@@ -1,4 +1,4 @@
-//! Asks the scheduler about workers, tasks and outputs. Long answers come in pages.
+//! Scheduler queries about workers, tasks and outputs. Long replies are paginated.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ impl JobClient {
         }
     }
 
-    /// Some of the tasks in a state, at most `limit`, and true if there are more.
+    /// Up to `limit` tasks in a state, and whether the list was truncated.
     pub(crate) async fn tasks_in(
         &self,
         state: TaskState,

@@ -1,7 +1,7 @@
-//! Scattered values that the client keeps, and sends again when the scheduler finds them on no worker.
+//! Recovery of scattered values: the client keeps a copy, and resends it when the scheduler finds it on no worker.
 //!
-//! A value whose first transfer fails is reported without holders, and so takes the same way. That transfer is not
-//! repeated by itself, because the queue waits for it, and with the queue the link to the next scheduler.
+//! A value whose first transfer fails is reported without holders, and is recovered the same way. The first transfer is
+//! not retried directly, because it blocks the queue, and therefore also reconnection.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,12 +22,12 @@ use super::scattering::{Refusal, put_on};
 use super::sending::Queued;
 use super::{JobClient, JobState};
 
-/// The pause after no worker has taken a value.
+/// The delay before retrying when no worker has accepted a value.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
-/// The largest number of values that are sent again at the same time.
+/// The maximum number of values that are sent again at the same time.
 const AT_ONCE_MAX: usize = 16;
 
-/// A scattered value that the client can send again as long as this exists.
+/// A scattered value that the client can resend for as long as this handle exists.
 pub struct ResendableValue {
     /// The workers that the program has named.
     workers: Vec<String>,
@@ -37,11 +37,11 @@ pub struct ResendableValue {
 }
 
 struct ValueState {
-    /// `None` once it is given up.
+    /// `None` once the value has been freed.
     encoded: Option<Encoded>,
-    /// True once a worker has had it. From then on, any worker will do if the named ones are gone.
+    /// True once a worker has held the value. From then on any worker may hold it, if the named workers are gone.
     was_placed: bool,
-    /// The reason why no worker takes it.
+    /// The reason why no worker accepts the value.
     refusal: Option<ClientError>,
 }
 
@@ -63,14 +63,14 @@ impl ResendableValue {
 
 /// The values that a client can send again.
 pub(super) struct Resending {
-    /// True once the scheduler was told of that.
+    /// True once the scheduler has been notified that this client resends values.
     is_offered: bool,
     values: FixedMap<u32, Weak<ResendableValue>>,
-    /// The number of values at which those that are gone are removed.
+    /// The number of entries at which dropped values are pruned.
     weed_at: usize,
-    /// The values that the present scheduler has asked for, and that are on their way.
+    /// The values that the current scheduler has requested, and that are in flight.
     asked: FixedSet<u32>,
-    /// The number of links before the present one. Ids of workers hold only on one link.
+    /// The generation of the current link. Worker ids are valid only within one link.
     link: u64,
     transfers: Arc<Semaphore>,
 }
@@ -100,7 +100,7 @@ impl Resending {
         self.values.get(&index)?.upgrade()
     }
 
-    /// The error for a failure. If no worker has taken a value, the scheduler knows only that it is not there.
+    /// The error to report for a failure. If no worker accepted a value, the scheduler knows only that it is missing.
     pub(super) fn error_of(&self, failure: TaskFailure, job: JobId) -> ClientError {
         let lost = match failure.cause {
             FailureCause::DataLost { input } if input.job == job => self.get(input.index),
@@ -146,7 +146,7 @@ impl JobClient {
             {
                 state.settle(task.index, Ok(ResultAt::Workers(SmallVec::from_slice(holders))));
             }
-            // This comes last, so that the scheduler's answer does.
+            // Sent last, so that the scheduler's reply also arrives last.
             let _ = placed.send(holders.map(|holders| (holders, nbytes)));
         });
         (task, value)
@@ -156,7 +156,7 @@ impl JobClient {
         ClientMessage::OfferResend { job: self.job }
     }
 
-    /// The message that tells a scheduler that this client sends values again, if it does.
+    /// The message that notifies a scheduler that this client resends values, if it does.
     pub(crate) fn offer_to_resend(&self) -> Option<ClientMessage> {
         self.lock().resending.is_offered.then(|| self.offer())
     }
@@ -167,7 +167,7 @@ impl JobClient {
         }
     }
 
-    /// Tries each worker that may have the value once.
+    /// Tries each eligible worker once.
     async fn put(&self, task: TaskId, value: &ResendableValue) -> Result<Vec<WorkerId>, Refusal> {
         let (encoded, was_placed) = {
             let state = value.state();
@@ -185,8 +185,8 @@ impl JobClient {
         Ok(holders)
     }
 
-    /// Answers the scheduler's news that an output is lost. It ignores the answer unless that is a scattered value, which
-    /// this client does not know of those that it has dropped.
+    /// Responds to the scheduler's report of a lost output. The client cannot tell whether an output that it has
+    /// dropped was scattered, so it always replies, and the scheduler ignores the reply for computed outputs.
     pub(super) fn resend(&self, state: &mut JobState, task: TaskId) {
         let Some(value) = state.resending.get(task.index).as_ref().map(Arc::downgrade) else {
             if state.resending.is_offered {
@@ -211,8 +211,8 @@ impl JobClient {
         });
     }
 
-    /// Tries until a worker takes the value. Returns its size and its holders; `None` if it is gone, if no worker will
-    /// take it, or if the link has ended over which it was asked for.
+    /// Retries until a worker accepts the value, and returns its size and holders. `None` if the value was dropped, no
+    /// worker will accept it, or the link on which it was requested has closed.
     async fn put_again(&self, task: TaskId, value: &Weak<ResendableValue>, link: u64) -> Option<(u64, Vec<WorkerId>)> {
         loop {
             let value = value.upgrade().filter(|value| value.state().encoded.is_some())?;
@@ -243,13 +243,14 @@ impl JobState {
         self.queue.push_back(Queued::Message(Released(FromClient::Scattered { job: task.job, values })));
     }
 
-    /// Forgets what the last scheduler has asked for. The next one asks for what it lacks.
+    /// Clears the previous scheduler's requests. The new scheduler requests whatever it is missing.
     pub(super) fn forget_resending(&mut self, job: JobId) {
         self.resending.link += 1;
         self.resending.asked.clear();
         let is_answer = |queued: &Queued| matches!(queued, Queued::Message(Released(FromClient::Scattered { .. })));
         self.queue.retain(|queued| !is_answer(queued));
-        // The scheduler takes it that the client knows where it has put a value. It has just forgotten that.
+        // The scheduler assumes that the client knows where it scattered a value, but those locations were just
+        // cleared.
         let unreported = self.queue.iter().filter_map(|queued| match queued {
             Queued::Scatter { index, .. } => Some(TaskId::new(job, *index)),
             _ => None,

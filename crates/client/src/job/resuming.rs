@@ -1,4 +1,4 @@
-//! Continues a job over another link.
+//! Resumes a job after a reconnect.
 
 use std::collections::HashSet;
 
@@ -38,7 +38,7 @@ impl JobClient {
         messages
     }
 
-    /// Drops stored messages that need not be sent again, if they take much memory.
+    /// Compacts the replay log if it has grown large.
     pub(super) fn drop_unneeded_messages(&self) {
         let mut state = self.lock();
         if state.open_graph.has_grown() {
@@ -59,7 +59,7 @@ impl JobState {
         }
     }
 
-    /// Forgets the places of outputs, which the scheduler will send again.
+    /// Clears the known output locations, which the scheduler will resend.
     fn forget_locations(&mut self) {
         let watched = self.watched.values_mut().map(|watched| &mut watched.entry);
         for entry in self.tasks.values_mut().chain(watched) {
@@ -96,7 +96,7 @@ impl JobState {
         messages
     }
 
-    /// Queues all unanswered questions again, behind the other messages.
+    /// Requeues all pending requests, after the other messages.
     fn requeue_questions(&mut self) {
         let is_question = |queued: &Queued| match queued {
             Queued::Message(message) => self.answers.values().any(|question| question.message == *message),

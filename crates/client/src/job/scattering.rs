@@ -1,4 +1,4 @@
-//! Puts values of the client on workers.
+//! Scatter: transfers values from the client to workers.
 
 use smallvec::SmallVec;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
@@ -14,9 +14,9 @@ use starling_link::TRY_AGAIN;
 use starling_link::background::spawn;
 
 impl JobClient {
-    /// Puts a value on `copies` workers, in turn: on those in `among`, or on any if that is empty. If a worker refuses
-    /// the value, another one gets it. Returns the value's id, and a receiver for the outcome. The transfer goes on
-    /// even if the receiver is dropped, because later messages in the queue wait for it.
+    /// Puts a value on `copies` workers, chosen round-robin from `among`, or from all workers if that is empty. If a
+    /// worker rejects the value, the next one is tried. Returns the value's id and a receiver for the outcome. The
+    /// transfer continues if the receiver is dropped, because later messages in the queue wait for it.
     pub(crate) fn scatter(
         &self,
         value: Encoded,
@@ -47,7 +47,7 @@ impl JobClient {
                 let result = put.clone().map(|workers| ResultAt::Workers(SmallVec::from_vec(workers)));
                 client.lock().settle(task.index, result);
             }
-            // This comes after the outcome, so that such a message does.
+            // Sent after recording the outcome, so that a loss report cannot overtake it.
             let _ = placed.send(put.as_ref().ok().map(|workers| (workers.clone(), nbytes)));
             let _ = done.send(put.map(drop));
         });
@@ -56,7 +56,7 @@ impl JobClient {
 }
 
 impl JobState {
-    /// The workers in `among`, or all if that is empty, beginning with the one whose turn it is.
+    /// The workers in `among`, or all workers if that is empty, rotated for round-robin placement.
     pub(super) fn next_targets(&mut self, among: &[WorkerId]) -> Vec<(WorkerId, NodeId)> {
         let all = self.workers.iter().filter(|(worker, _)| among.is_empty() || among.contains(worker));
         let mut targets: Vec<_> = all.map(|(&worker, info)| (worker, info.node)).collect();
@@ -69,10 +69,10 @@ impl JobState {
     }
 }
 
-/// The reason why no worker has taken a value.
+/// The reason why no worker accepted a value.
 pub(super) struct Refusal {
     pub(super) error: ClientError,
-    /// True if every worker would refuse it again, such as for its size.
+    /// True if retrying cannot help, for example because the value is too large.
     pub(super) is_final: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Looks for outputs that none of the workers has that the scheduler has named. Any node may know another copy, even
-//! without a scheduler.
+//! Registry lookup of an output that is missing from all holders that the scheduler reported. Any node may know of
+//! another copy, even without a scheduler.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use tokio::time::timeout;
 use super::JobClient;
 use starling_link::{ask_holders, find};
 
-/// The largest number of nodes that are asked for the place of an output. The first answer counts.
+/// The maximum number of nodes queried for an output's location. The first reply wins.
 const ASKED_MAX: usize = 3;
-/// The longest wait for an answer.
+/// The timeout for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of outputs that are looked for at the same time. Each question needs a link, a connection has few links,
-/// and a lost worker may have had thousands of outputs.
+/// The maximum number of concurrent lookups. Each needs a link, links per connection are limited, and a lost worker may
+/// have held thousands of outputs.
 pub(super) const ASKING_MAX: usize = 16;
-/// The largest number of nodes from which the output is requested.
+/// The maximum number of nodes from which the output is requested.
 const SOUGHT_AT_MAX: usize = 4;
 
 impl JobClient {
@@ -33,7 +33,7 @@ impl JobClient {
                 asked.push(node);
             }
         }
-        // If too many outputs are being looked for, the caller asks the scheduler instead.
+        // If too many lookups are in flight, the caller falls back to the scheduler.
         let asking = timeout(ANSWER_TIMEOUT, self.asking.acquire()).await.ok()?.ok()?;
         for node in asked {
             let answer = timeout(ANSWER_TIMEOUT, ask_holders(&self.mesh, node, task, attempt)).await;

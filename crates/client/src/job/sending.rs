@@ -1,4 +1,4 @@
-//! Sends the queue to the scheduler.
+//! The writer that drains the outgoing queue to the scheduler, with batching and backpressure.
 
 use std::sync::{Arc, Weak};
 
@@ -13,13 +13,13 @@ use tokio::sync::oneshot;
 use super::{IDS_MAX, JobClient, JobState};
 use starling_link::{Encoding, frame_in};
 
-/// The largest number of tasks in one submission.
+/// The maximum number of tasks in one submission.
 const SUBMIT_TASKS: usize = 2048;
 /// The size in bytes at which a submission is full, unless one task is larger.
 const SUBMIT_BYTES: usize = 512 * 1024;
 
-/// The number of unaccepted tasks at which the queue waits. A scheduler that is full answers late, and refuses clients
-/// that send more.
+/// The number of unacknowledged tasks at which sending pauses. A full scheduler delays its acknowledgements, and
+/// rejects clients that send more.
 pub(super) const SENT_MAX: u32 = 256 * 1024;
 /// The number of entries that are taken from the queue at once.
 pub(super) const TAKEN_MAX: usize = SUBMIT_TASKS;
@@ -28,8 +28,8 @@ pub(super) const TAKEN_MAX: usize = SUBMIT_TASKS;
 pub(super) enum Queued {
     Task(TaskSpec),
     Release(TaskId),
-    /// A value on its way to a worker. Later entries wait for it, because the scheduler has to hear of tasks and values
-    /// in the order of their numbers.
+    /// A value in flight to a worker. Later entries wait for it, because the scheduler must receive tasks and values in
+    /// index order.
     Scatter {
         index: u32,
         placed: oneshot::Receiver<Option<(Vec<WorkerId>, u64)>>,
@@ -82,8 +82,8 @@ impl JobClient {
         }
     }
 
-    /// Handles an error of sending. A closed link is replaced by another one. A message that cannot be encoded is a
-    /// fault of Starling's, and ends the client.
+    /// Handles a send error. A closed link causes a reconnect. An encoding error is a bug in Starling, and fails the
+    /// client.
     fn could_not_send(&self, failure: &SendError) {
         match failure {
             SendError::Link(LinkError::Closed) => {}
@@ -109,8 +109,8 @@ impl JobClient {
     }
 }
 
-/// Sends a part of the queue. Everything in it is recorded even if the link fails meanwhile, and is then sent again
-/// over the next link.
+/// Sends a part of the queue. Everything in it is recorded even if the link fails in the meantime, and is then sent
+/// again over the next link.
 struct QueueSender<'a> {
     client: &'a JobClient,
     link: &'a LinkSender,
@@ -180,7 +180,7 @@ impl QueueSender<'_> {
         }
     }
 
-    /// Sends a message that may have to be sent again. Then all tasks and scattered values below `end` were sent.
+    /// Sends a message and appends it to the replay log. All tasks and scattered values below `end` then count as sent.
     async fn send_kept(&mut self, message: FromClient, end: u32) {
         if let Some(frame) = self.encode(message.into()) {
             self.client.lock().open_graph.push(frame.clone(), self.protocol, end);

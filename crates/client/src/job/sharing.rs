@@ -1,4 +1,4 @@
-//! The client's weight, and the cancellation of other clients' jobs.
+//! Fair sharing: setting the client's weight, and cancelling other clients' jobs.
 
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ impl JobClient {
         }
     }
 
-    /// Forgets a detached job that has unfinished tasks, and returns their number. That comes before the cancellation,
-    /// which is not in the ledger: a cancelled job looks finished, and yet the next scheduler would run it again.
+    /// Forgets a detached job that has unfinished tasks, and returns their number. This must precede the cancellation,
+    /// which is not recorded in the ledger: a cancelled job looks finished, but the next scheduler would run it again.
     async fn forget_if_unfinished(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         let detached = self.jobs().await?.into_iter().find(|listed| listed.job == job && listed.is_detached);
         let unfinished = detached.map_or(0, |it| it.waiting + it.queued + it.no_worker + it.processing);

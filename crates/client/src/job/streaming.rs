@@ -1,4 +1,4 @@
-//! Has the scheduler record tasks, and fetches the recorded ones.
+//! The task stream: starts and stops recording at the scheduler, and fetches pages of task records.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,14 +16,14 @@ use super::{JobClient, Question};
 #[derive(Default)]
 pub(crate) struct Recordings(AtomicUsize);
 
-/// A page of recorded tasks that the scheduler was asked for.
+/// A pending request for a page of task records.
 pub(crate) struct PendingPage {
     token: u64,
     answer: oneshot::Receiver<ClientReply>,
 }
 
 impl JobClient {
-    /// Asks for the recorded tasks from number `since` on. The question is queued behind the submitted tasks. Does not
+    /// Requests the task records from number `since` onwards. The request is queued after the submitted tasks. Does not
     /// wait.
     pub(crate) fn ask_task_stream(&self, since: u64) -> Result<PendingPage, ClientError> {
         let (answer, answered) = oneshot::channel();
@@ -45,10 +45,10 @@ impl JobClient {
         }
     }
 
-    /// Removes the question for a page that nobody waits for.
+    /// Unregisters an abandoned page request.
     pub(crate) fn forget_page(&self, page: &PendingPage) {
         let question = self.lock().answers.remove(&page.token);
-        // This runs without the lock, because dropping the question may wake a task.
+        // Dropped outside the lock, because dropping the request may wake a task.
         drop(question);
     }
 

@@ -1,5 +1,5 @@
-//! The limits of a client with a viewer ticket. The scheduler closes the link of a viewer that goes beyond them, so such
-//! calls fail here, at once.
+//! Permission checks for clients with a viewer ticket. The scheduler disconnects a viewer that exceeds its permissions,
+//! so forbidden calls fail early, on the client.
 
 use starling_core::ids::JobId;
 use starling_core::protocol::ClientMessage;
@@ -8,7 +8,7 @@ use starling_runtime::task::ClientError;
 
 use super::JobClient;
 
-/// The id that stands for the job of a viewer, which has none.
+/// The placeholder job id of a viewer, which has no job.
 pub(crate) const NO_JOB: JobId = JobId(u32::MAX);
 
 impl JobClient {

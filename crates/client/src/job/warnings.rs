@@ -1,4 +1,4 @@
-//! Warnings that the client's user should see.
+//! Delivers warnings to the user, through a listener or the log.
 
 use std::io::Write;
 
@@ -27,7 +27,7 @@ impl JobClient {
 /// Writes a line to stderr if the program logs nothing.
 pub(super) fn print_unless_logged(text: &str) {
     if tracing::dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
-        // If this fails, nobody can be told.
+        // There is nowhere to report a failure to write to stderr.
         let _ = writeln!(std::io::stderr(), "{text}");
     }
 }

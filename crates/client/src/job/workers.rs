@@ -11,10 +11,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::JobClient;
 
-/// The longest wait for a worker whose node is still in the mesh. A worker that has lost its scheduler registers at the
-/// next one within a moment.
+/// How long to wait for a missing worker whose node is still in the mesh. After a failover, workers normally register
+/// with the new scheduler almost immediately.
 const MISSED_FOR: Duration = Duration::from_secs(15);
-/// The longest wait for the first worker, if none was known.
+/// The timeout for the first worker, if none was known.
 const FIRST_FOR: Duration = Duration::from_secs(3);
 /// The interval between polls of the members of the mesh.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,7 +24,7 @@ impl JobClient {
         self.lock().workers.clone()
     }
 
-    /// The nodes of the workers. Those count, too, that have yet to register at the next scheduler.
+    /// The nodes of all workers, including workers that have not yet registered with a new scheduler.
     pub(crate) fn worker_nodes(&self) -> Result<BTreeSet<NodeId>, ClientError> {
         let members: BTreeSet<NodeId> = self.mesh.members().into_iter().map(|member| member.node).collect();
         let state = self.lock();
@@ -92,7 +92,7 @@ impl JobClient {
                 state.missing_nodes.retain(|node| members.iter().any(|member| member.node == *node));
                 match (state.missing_nodes.is_empty(), state.workers.is_empty()) {
                     (true, false) => return Ok(state.workers.clone()),
-                    // Its scheduler is never replaced, so no worker is on its way back.
+                    // An embedded cluster has no failover, so no worker is about to re-register.
                     (true, true) if self.embedded().is_some() => since,
                     (true, true) => since + FIRST_FOR,
                     (false, _) => since + MISSED_FOR,

@@ -1,4 +1,4 @@
-//! Asks the workers about themselves while the work of a report runs.
+//! Samples worker metrics while a performance report is being recorded.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use starling_link::background::spawn_on;
 
-/// A task that asks the workers again and again. Dropping this ends it.
+/// A background task that polls the workers. Dropping this stops it.
 pub(super) struct Following {
     goes_on: oneshot::Sender<()>,
     past: oneshot::Receiver<RecordedVitals>,
 }
 
 impl Following {
-    /// Returns after the first answers, from which on transfers count.
+    /// Starts polling, and returns after the first sample, which is the baseline for transfer counts.
     pub(super) async fn begin(cluster: &Cluster) -> Following {
         let (begins, has_begun) = oneshot::channel::<()>();
         let (goes_on, mut ended) = oneshot::channel::<()>();
@@ -53,7 +53,7 @@ impl Following {
         Following { goes_on, past }
     }
 
-    /// Asks the workers a last time.
+    /// Takes a final sample.
     pub(super) async fn finish(self) -> RecordedVitals {
         drop(self.goes_on);
         self.past.await.unwrap_or_default()

@@ -1,7 +1,7 @@
 //! The performance report, an HTML file that shows what a cluster did during some work.
 //!
-//! It is the page of the dashboard with the data inside. The data comes from a task stream and from the workers, for
-//! which this folder imports `cluster`: `following` polls the workers. [`starling_page::report`] derives the data.
+//! The report is the dashboard page with its data embedded. The data comes from a task stream and from worker metrics,
+//! which `sampler` polls. [`starling_page::report`] aggregates it.
 
 mod following;
 
@@ -35,9 +35,9 @@ pub enum ReportError {
 }
 
 impl Cluster {
-    /// Runs `work`, and writes a report of what the cluster did meanwhile. The report is one HTML file that needs no
-    /// others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers, the
-    /// transfers between them, and the failures. Returns the output of `work`.
+    /// Runs `work`, and writes a report of what the cluster did in the meantime. The report is one HTML file that needs
+    /// no others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers,
+    /// the transfers between them, and the failures. Returns the output of `work`.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;

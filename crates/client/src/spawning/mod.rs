@@ -1,5 +1,5 @@
-//! The spawned actors, from the side of the program that asks for them. The directory on the scheduler's node
-//! ([`starling_core::directory`]) chooses their nodes and restarts them, and `node/spawning` runs them.
+//! The client side of spawning remote actors. The directory on the scheduler's node ([`starling_core::directory`])
+//! places and restarts them, and `node/spawning` runs them.
 //!
 //! This folder adds methods to `cluster`, and gives spawned actors the `node_client`.
 

@@ -63,11 +63,11 @@ pub trait Snapshot: RemoteActor {
     /// Creates the actor from its last known state, as [`RemoteActor::create`] does without one.
     ///
     /// # Errors
-    /// As [`RemoteActor::create`].
+    /// See [`RemoteActor::create`].
     fn restore(args: Self::Args, state: Self::State, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 
-/// The surroundings of a spawned actor: its node, its name, and the cluster.
+/// The environment of a spawned actor: its node, its name, and the cluster.
 #[derive(Clone)]
 pub struct ActorEnv {
     actors: Actors,
@@ -87,7 +87,7 @@ impl ActorEnv {
         self.actors.node()
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     pub fn node_name(&self) -> &str {
         self.node_client.name()
     }

@@ -138,7 +138,7 @@ fn spawning(actors: &Actors, spec: ActorSpec) -> BoxFuture<'_, Result<Holder, Sp
     Box::pin(spawn(actors, spec))
 }
 
-/// Has the directory spawn an actor, and returns its place.
+/// Asks the directory to spawn an actor, and returns its location.
 async fn spawn(actors: &Actors, spec: ActorSpec) -> Result<Holder, SpawnError> {
     let name = spec.name.clone();
     match actors.ask_directory(Ask::Spawn(Arc::new(spec))).await {
@@ -152,7 +152,7 @@ async fn spawn(actors: &Actors, spec: ActorSpec) -> Result<Holder, SpawnError> {
     }
 }
 
-/// Does the work of [`Cluster::stop_actor`], also for nodes.
+/// The implementation of [`Cluster::stop_actor`], which nodes also use.
 pub async fn stop_actor(actors: &Actors, name: String) -> Result<(), ActorsError> {
     match actors.ask_directory(Ask::Stop(name)).await {
         Ok(Answer::Done) => Ok(()),
@@ -162,7 +162,7 @@ pub async fn stop_actor(actors: &Actors, name: String) -> Result<(), ActorsError
     }
 }
 
-/// Does the work of [`Cluster::actors_list`], also for nodes.
+/// The implementation of [`Cluster::actors_list`], which nodes also use.
 pub async fn list_actors(actors: &Actors) -> Result<Vec<ActorStatus>, ActorsError> {
     match actors.ask_directory(Ask::List).await {
         Ok(Answer::Listed(actors)) => Ok(actors),
@@ -172,7 +172,7 @@ pub async fn list_actors(actors: &Actors) -> Result<Vec<ActorStatus>, ActorsErro
 }
 
 impl Cluster {
-    /// Spawns an actor on one of the cluster's nodes, on a thread of its own. It is restarted when it fails, or when
+    /// Spawns an actor on one of the cluster's nodes, on a dedicated thread. It is restarted when it fails, or when
     /// its node is lost. The actor holds the name in the whole cluster, and runs without any client until it ends by
     /// itself or is [stopped](Cluster::stop_actor).
     ///
@@ -195,8 +195,8 @@ impl Cluster {
         Spawning::new(self.actors(), name.into(), args)
     }
 
-    /// Stops the spawned actor of this name for good, and frees the name. Senders of messages that it has not handled
-    /// get an error.
+    /// Permanently stops the spawned actor of this name, and frees the name. Senders of unhandled messages get an
+    /// error.
     ///
     /// # Errors
     /// [`ActorsError::Refused`] if no spawned actor has this name. [`ActorsError::NotKnown`] if there is no scheduler,
@@ -215,7 +215,7 @@ impl Cluster {
 }
 
 impl ActorEnv {
-    /// As [`Cluster::spawn`].
+    /// See [`Cluster::spawn`].
     pub fn spawn<A: RemoteActor>(&self, name: impl Into<String>, args: A::Args) -> Spawning<A> {
         Spawning::new(self.actors(), name.into(), args)
     }

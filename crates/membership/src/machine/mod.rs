@@ -1,4 +1,5 @@
-//! The machine's inputs and effects, and its messages. `reports` changes the table, and `timers` has the periodic work.
+//! The membership state machine: inputs, effects and message handling. `reports` updates the member table, and `timers`
+//! does the periodic work.
 
 mod reports;
 #[cfg(test)]
@@ -18,49 +19,49 @@ use crate::scale::MeshSize;
 use crate::table::{Entry, MemberTable};
 use crate::{Departure, Ident, Message, Overlay, Profile, Report, State};
 
-/// The number of differing checksums in a row after which a settled table is synced.
+/// The number of consecutive checksum mismatches after which a stable table is synced.
 const MISMATCHES_MIN: u8 = 2;
 
-/// The number after which it is synced even though it keeps changing.
+/// The number of mismatches after which a table is synced even though it keeps changing.
 const MISMATCHES_MAX: u8 = 20;
 
-/// The time for which a peer's report that this node is down explains that the peer hangs up.
+/// After a peer reports this node as down, a disconnect within this time is not evidence that the peer has exited.
 const VERDICT_VALID: Duration = Duration::from_secs(3);
 
-/// One node's knowledge of the members. Each input has the time since the machine was created, and the caller takes the
-/// [effects](Membership::take_effects) after it.
+/// One node's view of the membership. Each input carries the time since the machine was created, and the caller drains
+/// the [effects](Membership::take_effects) afterwards.
 pub struct Membership<P> {
     me: Entry<P>,
     table: MemberTable<P>,
     /// All and only the connected nodes.
     peers: BTreeMap<NodeId, Peer>,
     overlay: Overlay,
-    /// The same choice among the members that are lost.
+    /// The overlay computed over the lost members.
     lost: Overlay,
     /// True if members or peers have changed since the overlay and the watched members were chosen.
     is_overlay_stale: bool,
     detector: FailureDetector,
     health: LocalHealth,
     news: NewsQueue<P>,
-    /// The own time of the present input. The next two are own times, too.
+    /// The current input's timestamp, in own time. The next two fields are in own time too.
     now: Duration,
     check_at: Duration,
     settled_at: Duration,
-    /// In real time, since the clocks of the peers go on while this node stalls.
+    /// In real time, since the peers' clocks keep running while this node stalls.
     heartbeat_at: Duration,
     effects: Vec<Effect<P>>,
 }
 
 #[derive(Default)]
 struct Peer {
-    /// The time from which on only the end of the peer's process explains that it hangs up. `None` before its `Hello`,
-    /// since it may have given up the handshake.
+    /// From this time on, a closed connection means that the peer's process has exited. `None` before its `Hello`,
+    /// since it may have aborted the handshake.
     committed_from: Option<Duration>,
-    /// The number of its last heartbeats whose checksums differed from this node's.
+    /// The number of consecutive heartbeats whose checksum differed from this node's.
     mismatches: u8,
 }
 
-/// Something that the caller has to do or to know.
+/// An action or notification for the caller.
 #[derive(Debug)]
 pub enum Effect<P> {
     /// Send a message, or drop it if a queue is full.
@@ -76,9 +77,9 @@ pub enum Effect<P> {
     Down(NodeId, Departure),
     /// A client is no longer known here, because its idle connection was closed.
     ClientReleased(NodeId),
-    /// This node is the first that it knows of to suspect a member.
+    /// This node is, as far as it knows, the first to suspect a member.
     Suspected(NodeId),
-    /// This node was taken for down, and has a new incarnation.
+    /// This node was declared down, and has rejoined with a new incarnation.
     Rejoined,
     /// [`Membership::wanted`] may have changed.
     OverlayChanged,
@@ -91,12 +92,12 @@ pub enum Disconnect {
     HungUp,
     /// Both sides have agreed that they do not need it.
     Released,
-    /// The network has failed, or this side has closed it. That says nothing about the peer.
+    /// The network failed, or this side closed the connection. This is no evidence about the peer.
     Broken,
 }
 
 impl<P: Profile> Membership<P> {
-    /// Creates the machine of a node that is alone.
+    /// Creates the state machine of a node with no peers.
     pub fn new(me: Ident<P>) -> Membership<P> {
         let mut membership = Membership {
             me: Entry { ident: me.clone(), version: 0, departure: None },
@@ -133,7 +134,7 @@ impl<P: Profile> Membership<P> {
         self.table.live_nodes()
     }
 
-    /// The size of the list of members, without the allocator's overhead and what profiles have on the heap.
+    /// The memory size of the member table, excluding allocator overhead and the profiles' heap data.
     pub fn table_bytes(&self) -> usize {
         self.table.nbytes()
     }
@@ -143,7 +144,7 @@ impl<P: Profile> Membership<P> {
         &self.overlay
     }
 
-    /// The nodes to dial: those of the overlay, and a few that may be alive behind a cut network. Some come twice.
+    /// The nodes to dial: the overlay, and a few that may be alive across a network partition. May contain duplicates.
     pub fn wanted(&self) -> impl Iterator<Item = &Ident<P>> {
         let others = self.overlay.nodes().chain(self.lost.nodes()).filter(|node| *node != self.me().node());
         let entries = others.filter_map(|node| self.table.get(node));
@@ -155,7 +156,7 @@ impl<P: Profile> Membership<P> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Takes in a new connection. If this node joins by it, the peer is always asked for its members.
+    /// Handles a new connection. If this node is joining through it, the peer's member table is always requested.
     pub fn connected(&mut self, time: Duration, peer: NodeId, is_join: bool) {
         self.advance(time);
         let was_apart = self.peers.is_empty() || self.table.get(peer).is_some_and(|entry| entry.departure.is_some());
@@ -165,7 +166,7 @@ impl<P: Profile> Membership<P> {
         let hello = std::iter::once(&self.me).chain(hubs).map(|entry| self.report(entry)).collect();
         self.send(peer, Message::Hello(hello));
         if self.announced_slowness() > 0 {
-            // The peer would not wait for the next one.
+            // Send a heartbeat now, since the peer would time out before the next one.
             self.send(peer, self.heartbeat());
         }
         if is_join || was_apart {
@@ -173,7 +174,7 @@ impl<P: Profile> Membership<P> {
         }
     }
 
-    /// Takes in the end of the last connection with a peer.
+    /// Handles the loss of the last connection to a peer.
     pub fn disconnected(&mut self, time: Duration, node: NodeId, reason: Disconnect) {
         self.advance(time);
         let Some(peer) = self.peers.remove(&node) else { return };
@@ -189,7 +190,7 @@ impl<P: Profile> Membership<P> {
         }
     }
 
-    /// Takes in a message. It may come after the end of its connection.
+    /// Handles a message, which may arrive after its connection has closed.
     pub fn receive(&mut self, time: Duration, sender: NodeId, message: &Message<P>) {
         self.advance(time);
         if let Some(peer) = self.peers.get_mut(&sender) {
@@ -221,7 +222,7 @@ impl<P: Profile> Membership<P> {
         self.announce(Ident::new(self.me().node(), self.me().incarnation() + 1, profile), 0);
     }
 
-    /// The message for all peers that this node leaves. The machine must get no input after it is sent.
+    /// The leave message for all peers. The machine must get no further input after it is sent.
     pub fn farewell(&self) -> Message<P> {
         Message::News(vec![Report { version: self.me.version + 1, ..self.me.report(State::Down(Departure::Left)) }])
     }
@@ -230,7 +231,7 @@ impl<P: Profile> Membership<P> {
         MeshSize(self.node_count())
     }
 
-    /// True if this node leaves newcomers, and members that it has never met, to a hub.
+    /// True if this node relies on a hub to announce and monitor new members and members that it has never met.
     fn relies_on_hub(&self) -> bool {
         let hubs = &self.overlay.hubs;
         self.size().is_large()
@@ -242,7 +243,7 @@ impl<P: Profile> Membership<P> {
         let was_frozen = time >= self.health.real_time(self.check_at) + SUSPECT_AFTER;
         self.now = self.health.own_time(time, self.check_at);
         if was_frozen {
-            // The end of a connection may be noticed before the verdict that came on it.
+            // A disconnect may be noticed before the down report that was sent on that connection.
             let committed = self.peers.values_mut().filter_map(|peer| peer.committed_from.as_mut());
             committed.for_each(|from| *from = self.now + VERDICT_VALID);
         }

@@ -1,4 +1,4 @@
-//! Changes the table, by the reports of peers and by this node's own findings.
+//! Updates the member table from peers' reports and from this node's own failure detection.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,7 @@ impl<P: Profile> Membership<P> {
         entry.report(entry.departure.map_or_else(|| self.detector.state(entry.ident.node()), State::Down))
     }
 
-    /// Takes in a peer's report. Returns a correction for the peer, if it needs one.
+    /// Merges a peer's report. Returns a correction if the peer's information is stale.
     pub(super) fn merge(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
         let node = report.ident.node();
         if !report.is_valid() {
@@ -31,7 +31,7 @@ impl<P: Profile> Membership<P> {
         let is_live = known.is_some_and(|known| known.departure.is_none());
         let order = known.map_or(Ordering::Greater, |known| report.stamp().cmp(&known.stamp()));
         let state = match report.state {
-            // Another node's verdict is only a suspicion here.
+            // Another node's down report counts only as a suspicion here.
             State::Down(Departure::Silent | Departure::Ended) if is_live => {
                 State::Suspect { accuser: hash_node(sender), hung_up: false, slowness: 0 }
             }
@@ -52,12 +52,12 @@ impl<P: Profile> Membership<P> {
         }
         let is_news = match state {
             State::Suspect { accuser, hung_up, slowness } => {
-                // A process that ends hangs up on this node, too.
+                // A process that exited would have closed its connection to this node too.
                 self.detector.accuse(self.now, node, accuser, hung_up && !self.peers.contains_key(&node), slowness)
             }
             State::Alive | State::Down(_) => order == Ordering::Greater,
         };
-        // A hub tells everybody of a newcomer itself. Checksums repair what the few nodes that reach no hub miss.
+        // A hub announces a new member to all nodes itself. Anti-entropy covers the few nodes that reach no hub.
         let is_told_by_hub =
             is_newcomer && (self.relies_on_hub() || self.size().is_large() && self.overlay.hubs.contains(&sender));
         if is_news && !is_told_by_hub {
@@ -66,7 +66,7 @@ impl<P: Profile> Membership<P> {
         None
     }
 
-    /// Takes in a report about this node. Returns a correction if it was refuted before.
+    /// Handles a report about this node. Returns a correction if it has already been refuted.
     fn refute(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
         let is_verdict = matches!(report.state, State::Down(_));
         if is_verdict && let Some(peer) = self.peers.get_mut(&sender) {
@@ -87,14 +87,14 @@ impl<P: Profile> Membership<P> {
         None
     }
 
-    /// Changes this node's own entry, and tells the peers at once.
+    /// Updates this node's own entry, and notifies the peers immediately.
     pub(super) fn announce(&mut self, ident: Ident<P>, version: u32) {
         self.me = Entry { ident, version, departure: None };
         self.store(self.me.clone());
         self.send_to_all(Message::News(vec![self.me.report(State::Alive)]));
     }
 
-    /// Suspects a member that this node misses itself.
+    /// Suspects a member based on this node's own observation.
     pub(super) fn suspect(&mut self, node: NodeId, hung_up: bool) {
         let Some(entry) = self.table.get_live(node) else { return };
         let (me, accuser) = (self.me().node(), hash_node(self.me().node()));
@@ -112,7 +112,7 @@ impl<P: Profile> Membership<P> {
         }
     }
 
-    /// Takes a member for down, and tells only the member itself.
+    /// Declares a member down, and notifies only that member.
     pub(super) fn declare_down(&mut self, node: NodeId, departure: Departure) {
         let Some(entry) = self.table.get_live(node).cloned() else { return };
         self.send_reports(node, &[entry.report(State::Down(departure))]);
@@ -138,7 +138,7 @@ impl<P: Profile> Membership<P> {
     }
 
     fn spread(&mut self, source: NodeId, report: Report<P>) {
-        // So a newcomer does not pass on the whole table that it gets from its first peer.
+        // This keeps a new member from gossiping the whole table that it receives from its first peer.
         let has_audience = self.peers.keys().any(|peer| *peer != source);
         if has_audience && !report.ident.is_client() {
             self.news.push(source, report);

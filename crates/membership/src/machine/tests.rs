@@ -1,4 +1,4 @@
-//! One or two machines. Whole meshes are tested in the crate `sim`.
+//! Unit tests with one or two state machines. Whole meshes are tested in the `sim` crate.
 
 use super::*;
 use crate::{MEMBERS_MAX, MemberKind};
@@ -36,7 +36,7 @@ fn news(state: State, idents: impl IntoIterator<Item = Ident<TestProfile>>) -> M
     Message::News(idents.into_iter().map(|ident| Report { ident, version: 0, state }).collect())
 }
 
-/// Connects two machines, and carries their messages until there are none. Returns the number of reports in `News`.
+/// Connects two machines, and delivers messages until they are quiescent. Returns the number of reports in `News`.
 fn meet(mut pair: [&mut Membership<TestProfile>; 2]) -> usize {
     pair[0].connected(START, pair[1].me().node(), false);
     pair[1].connected(START, pair[0].me().node(), false);

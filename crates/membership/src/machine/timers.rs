@@ -1,4 +1,4 @@
-//! The machine's periodic work: heartbeats, probes, verdicts, batches of news, and the choice of the overlay.
+//! Periodic work: heartbeats, probes, suspicion timeouts, gossip batches and overlay selection.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of peers through which a silent member is probed.
 const INDIRECT_PROBES: usize = 3;
 
-/// The least number of late peers that make a node doubt itself.
+/// The minimum number of late peers at which a node suspects that it is slow itself.
 const LATE_PEERS_MIN: usize = 3;
 
 impl<P: Profile> Membership<P> {
@@ -26,7 +26,7 @@ impl<P: Profile> Membership<P> {
         self.health.real_time(if self.has_changes() { self.check_at.min(self.news.due) } else { self.check_at })
     }
 
-    /// Does the work that is due. A suspect that `is_running` for certain is not taken for down.
+    /// Runs the timers that are due. A suspect for which `is_running` returns true is not declared down.
     pub fn tick(&mut self, time: Duration, is_running: impl Fn(&Ident<P>) -> bool) {
         self.advance(time);
         if self.now >= self.check_at {
@@ -39,7 +39,7 @@ impl<P: Profile> Membership<P> {
             }
         }
         if time >= self.heartbeat_at {
-            // Peers wait as much longer for a slow node. So an overloaded machine gets less to do.
+            // Peers extend their timeouts by the same factor, so an overloaded node can send fewer heartbeats.
             self.heartbeat_at = time + stretch(HEARTBEAT_INTERVAL, self.announced_slowness());
             self.send_to_all(self.heartbeat());
             self.is_overlay_stale |= self.table.forget_expired(self.now);
@@ -94,9 +94,9 @@ impl<P: Profile> Membership<P> {
 
     fn choose_watched(&mut self) {
         let (me, hubs) = (self.me().node(), &self.overlay.hubs);
-        // Somebody has to miss a member whose peers have all gone with it.
+        // Some node must detect a member whose peers all failed together with it.
         let watches_all = hubs.contains(&me) || self.peers.is_empty();
-        // The probes of all gossip peers that are still to be dialed would go through the hubs.
+        // Probes of gossip peers that are not yet dialed would all go through the hubs.
         let is_watched = |node: &NodeId| !self.relies_on_hub() || hubs.contains(node) || self.detector.watches(*node);
         let near = self.overlay.nodes().filter(is_watched).chain(self.peers.keys().copied());
         let near = near.filter(|node| self.table.get_live(*node).is_some());

@@ -1,4 +1,4 @@
-//! The answers to requests.
+//! The request handlers of the main routes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,12 @@ use crate::api::{ActorView, Counts, ExplanationView, GraphNodeView, GraphView, O
 use crate::metrics;
 use crate::source::SourceError;
 
-/// The largest number of tasks that a graph shows one by one.
+/// The maximum number of tasks that a graph shows one by one.
 const GRAPH_TASKS_MAX: u32 = 2_000;
-/// The largest number of tasks in a list.
+/// The maximum number of tasks in a list.
 const TASKS_LISTED_MAX: u32 = 100;
-/// The time after which the metrics go without the demand. A wrong 0 would have an autoscaler remove all workers.
+/// The timeout after which the demand is omitted from the metrics. A false 0 would make an autoscaler remove all
+/// workers.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Exchanges the token of the request for a cookie.

@@ -1,4 +1,4 @@
-//! The largest single outputs, and who holds them.
+//! The route that lists the largest outputs and their holders.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use crate::source::{HasWhat, SourceError};
 
 /// The number of outputs that are listed.
 const LISTED_MAX: usize = 10;
-/// The number of outputs beyond which the scheduler is not asked. It has to send all of them.
+/// The output count above which the scheduler is not queried, since it would have to send all of them.
 const OUTPUTS_MAX: u64 = 100_000;
 
 pub(super) async fn largest(State(site): State<Arc<Site>>) -> Result<Json<LargestView>, SourceError> {

@@ -22,18 +22,17 @@ use crate::watcher::Message;
 /// The time without a message after which a keep-alive is sent, so that no proxy closes the connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// A viewer's place in the stream.
+/// One subscriber to the live stream.
 struct Viewer {
     site: Arc<Site>,
-    /// The request, which is judged again for each message, since its token may end.
+    /// The request, which is authorized again for each message, since its token may expire.
     request: (IpAddr, HeaderMap),
-    /// `None` before the first message, and after the viewer was too slow.
+    /// `None` before the first message, and after the viewer has lagged.
     messages: Option<Receiver<Message>>,
     closed: watch::Receiver<()>,
 }
 
-/// Answers with the live stream. A viewer that is too slow gets the whole state again in place of the messages that it
-/// has missed.
+/// Serves the live stream. A viewer that lags receives the full state again instead of the missed messages.
 pub(super) async fn stream(
     State(site): State<Arc<Site>>,
     ConnectInfo(Caller(peer)): ConnectInfo<Caller>,

@@ -1,4 +1,4 @@
-//! The web server: its routes, and the answers to wrong requests.
+//! The HTTP server: routing, middleware and error responses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,17 +38,17 @@ pub const PORT_DEFAULT: u16 = 8787;
 
 /// The number of ports that are tried after the first one.
 const PORTS_TRIED: u16 = 20;
-/// The longest time for an answer. A cluster without a leader does not answer before it has one.
+/// The response timeout. Queries to a cluster without a leader block until it has one.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The settings of a dashboard.
 pub struct DashboardConfig {
     /// The address to listen on. If its port is in use, the next free one is taken.
     pub listen: SocketAddr,
-    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows that one through
-    /// its rotations. `None` in a cluster without a secret, where everybody may look.
+    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows its
+    /// rotations. `None` in a cluster without a secret, which needs no authentication.
     pub secret: Option<ClusterSecret>,
-    /// Tells the losses that a cluster with this status does not survive, in sentences.
+    /// Describes the failures that a cluster with this status would not survive, in sentences.
     pub losses: Losses,
 }
 
@@ -65,14 +65,14 @@ pub enum DashboardError {
     },
 }
 
-/// A running dashboard. It ends when this value is dropped.
+/// A running dashboard. Dropping it shuts it down.
 pub struct Dashboard {
     addr: SocketAddr,
-    /// Everything that the dashboard runs ends with this sender.
+    /// Dropping this sender stops all of the dashboard's tasks.
     _open: watch::Sender<()>,
 }
 
-/// Everything that the routes need.
+/// The shared state of the request handlers.
 pub(crate) struct Site {
     watcher: Arc<Watcher>,
     access: Access,
@@ -89,7 +89,7 @@ impl Dashboard {
         Dashboard::of_node(node, config, false).await
     }
 
-    /// As [`Dashboard::start`], for the cluster of one user: people on this machine need the token, too.
+    /// Like [`Dashboard::start`], for a single-user cluster: local requests need the token too.
     ///
     /// # Errors
     /// The address cannot be used.
@@ -182,12 +182,12 @@ fn router(site: Arc<Site>) -> Router {
         .route("/api/v1/scaling", get(scaling::scaling))
         .route("/api/v1/actors", get(answers::actors))
         .route_layer(middleware::from_fn(limit_time))
-        // It limits its time itself.
+        // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&site), admit));
     Router::new()
         .route("/", get(assets::index))
-        // Links in the form of Dask's end in this.
+        // Dask's dashboard links end in this path.
         .route("/status", get(assets::index))
         .route("/app.js", get(assets::script))
         .route("/app.css", get(assets::style))
@@ -200,11 +200,11 @@ fn router(site: Arc<Site>) -> Router {
         .with_state(site)
 }
 
-/// The answer to a request for a name that another site may have pointed to this machine.
+/// The error message for an unrecognized `Host` header, which may be DNS rebinding.
 const OTHER_NAME: &str = "this cluster has no secret, so its dashboard does not answer to this name: open it by the \
                           machine's IP address or own name, or run the cluster with a secret";
 
-/// Lets a request pass if its sender may look.
+/// The authentication middleware.
 async fn admit(
     State(site): State<Arc<Site>>,
     ConnectInfo(Caller(peer)): ConnectInfo<Caller>,
@@ -234,7 +234,7 @@ async fn admit(
     response
 }
 
-/// Gives up a request that the cluster does not answer. The live stream begins in time, and then goes on.
+/// The timeout middleware. It covers only the start of a response, so the live stream is not cut off.
 async fn limit_time(request: Request, next: Next) -> Response {
     in_time(ANSWER_TIME_MAX, next.run(request)).await
 }
@@ -248,7 +248,7 @@ async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Res
     })
 }
 
-/// Keeps other sites from showing the page or reading its data, and the page from running other code than its own.
+/// Adds security headers that prevent framing, cross-origin reads and foreign scripts.
 async fn restrict(mut response: Response) -> Response {
     const HEADERS: [(&str, &str); 5] = [
         (

@@ -1,4 +1,4 @@
-//! The answers for which every node is asked: logs and round trips. They need no leader.
+//! Routes that query every node: logs and round-trip times. They need no leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use super::Site;
 use crate::api::{Level, LogLineView, LogsView, RoundTrip};
 use crate::source::Source;
 
-/// The number of lines that all nodes together are asked for.
+/// The total number of log lines requested, divided among the nodes.
 const LINES_ASKED: usize = 2_000;
-/// The number of lines that each node is asked for in any case.
+/// The minimum number of lines requested from each node.
 const LINES_EACH_MIN: usize = 3;
-/// The largest number of lines in an answer.
+/// The maximum number of lines in an answer.
 const LINES_MAX: usize = 500;
 
 pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
@@ -46,7 +46,7 @@ pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
 pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<RoundTrip>> {
     let source = site.watcher.source();
     let members = members(source);
-    // An answer without lines is as small as a ping.
+    // A request for zero lines serves as a ping.
     let answers = ask(source, &members, 0).await;
     let view = |member: &MemberStatus| RoundTrip {
         node: member.node.to_string(),
@@ -55,7 +55,7 @@ pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<Round
     Json(members.iter().map(view).collect())
 }
 
-/// The nodes that answer questions.
+/// The nodes that serve requests.
 fn members(source: &dyn Source) -> Vec<MemberStatus> {
     source.status().members.into_iter().filter(|member| member.role != Role::Client).collect()
 }

@@ -1,6 +1,6 @@
-//! Profiles of the running tasks.
+//! The profiling route.
 //!
-//! Workers sample only when somebody asks. So the length and the number of profiles are limited.
+//! Workers sample only on request, so limiting the duration and concurrency of profiles bounds the overhead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,15 @@ pub(super) const AT_ONCE_MAX: usize = 2;
 const SECONDS: f32 = 5.0;
 const SECONDS_MIN: f32 = 0.1;
 const SECONDS_MAX: f32 = 15.0;
-/// The longest time for a profile and its answer, which is shorter than a connection may be quiet. For its first
-/// profile, a worker reads the names of all functions in its program.
+/// The timeout for a profile and its response, which is shorter than the connection's idle timeout. It allows for a
+/// worker loading its program's symbols on the first profile.
 const TIME_MAX: Duration = Duration::from_secs(28);
 
 /// The parameters of a profile.
 #[derive(Deserialize)]
 pub(super) struct ProfileQuery {
     seconds: Option<f32>,
-    /// The first digits of a node's id. All workers are sampled without it.
+    /// A prefix of a node's id. All workers are sampled without it.
     node: Option<String>,
 }
 

@@ -13,7 +13,7 @@ use crate::source::SourceError;
 pub(super) struct ScalingView {
     desired_workers: u64,
     desired_threads: u64,
-    /// The workers that the cluster can do without, the cheapest first.
+    /// The surplus workers, cheapest to retire first.
     surplus: Vec<SurplusView>,
 }
 

@@ -1,4 +1,4 @@
-//! Turns the cluster's answers into those of the API.
+//! Converts the cluster's query results to API types.
 
 use starling_actors::{MemberStatus, NodeStatus};
 use starling_core::ids::{NodeId, Term};
@@ -9,7 +9,7 @@ use starling_runtime::mesh::Role;
 
 use crate::api::{ClusterView, Counts, JobView, NodeView, WorkerView};
 
-/// The nodes of a cluster, with the losses that it does not survive and the problem of asking its scheduler.
+/// The view of a cluster's nodes, with its fault tolerance and any error from querying the scheduler.
 pub(super) fn of(status: &NodeStatus, losses: Vec<String>, problem: Option<String>) -> ClusterView {
     let quorum = status.quorum.as_ref();
     let voters = quorum.map_or(&[][..], |quorum| &quorum.voters);
@@ -57,7 +57,7 @@ pub(super) fn known_tasks(job: &JobSummary) -> u64 {
     job.released + job.waiting + job.queued + job.no_worker + job.processing + job.memory + job.erred
 }
 
-/// A job without the tasks of its functions.
+/// The view of a job, without its per-function task counts.
 pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
     let share = shares.binary_search_by_key(&job.job, |share| share.job).map(|at| shares[at]).unwrap_or_default();
     JobView {
@@ -66,7 +66,7 @@ pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
         is_detached: job.is_detached,
         data_sets: job.data_sets.clone(),
         weight: share.weight.get(),
-        // Viewers are told of every change.
+        // Rounded, because every change is sent to the viewers.
         threads: (share.threads * 10.0).round() / 10.0,
         run_us: share.run_us,
         counts: Counts {

@@ -1,6 +1,6 @@
-//! Watches the cluster while somebody looks, and tells the viewers what has changed.
+//! Polls the cluster and broadcasts changes to the dashboard's viewers.
 //!
-//! All viewers share one look at the cluster. Nobody is asked anything while nobody looks.
+//! All viewers share one poll, and polling stops when there are no viewers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,25 +26,25 @@ mod past;
 mod stream;
 mod vitals;
 
-/// The time between two polls.
+/// The poll interval.
 const TICK: Duration = Duration::from_millis(500);
-/// The age at which metrics are asked for again.
+/// The age at which cached metrics are refreshed.
 const FRESH: Duration = Duration::from_secs(1);
-/// The longest wait for the scheduler.
+/// The timeout for the scheduler.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of messages that a slow viewer may be behind. Then it starts over.
+/// The number of messages by which a viewer may lag before it is sent the full state again.
 const MESSAGES_WAITING: usize = 16;
-/// The pause between two questions for the progress of functions, in nanoseconds for each known task. The scheduler
-/// looks at all of them, which should take no more than a hundredth of its time.
+/// The interval between progress queries, in nanoseconds per known task. The scheduler scans every task to answer,
+/// which should take at most 1% of its time.
 const PROGRESS_NS_EACH: u64 = 4_000;
 
-/// Looks at a cluster for all viewers.
+/// Polls a cluster on behalf of all viewers.
 pub(crate) struct Watcher {
     source: Arc<dyn Source>,
-    /// Locked during a look, so that there is one at a time.
+    /// Held during a poll, so that polls do not overlap.
     state: Mutex<Watched>,
     messages: broadcast::Sender<Message>,
-    /// Notified when a viewer comes.
+    /// Notified when a viewer subscribes.
     viewers: Notify,
 }
 
@@ -65,16 +65,16 @@ impl Message {
 
 #[derive(Default)]
 struct Watched {
-    /// The last answers, without the past.
+    /// The latest state, without history.
     now: Overview,
-    /// The answers that the viewers know. Others may have asked since.
+    /// The state last broadcast to viewers. Other requests may have refreshed `now` since.
     told: Overview,
     told_at: Option<Instant>,
     past: Past,
     looked_at: Option<Instant>,
     /// The tasks of each job's functions.
     functions: BTreeMap<u32, BTreeMap<String, Counts>>,
-    /// The time of the next question for them.
+    /// When the per-function counts are next refreshed.
     functions_due: Option<Instant>,
     stream: Stream,
     numbers: WorkerNumbers,
@@ -113,7 +113,7 @@ impl Watcher {
         (Message::new("overview", &state.past.before(&state.told)), messages)
     }
 
-    /// Looks at the cluster while there are viewers, until the sender of `closed` is dropped.
+    /// Polls the cluster while there are viewers, until the sender of `closed` is dropped.
     pub(crate) async fn run(self: Arc<Watcher>, mut closed: watch::Receiver<()>) {
         tokio::select! {
             () = self.keep_looking() => {}
@@ -133,13 +133,13 @@ impl Watcher {
         }
     }
 
-    /// Looks at the cluster, and tells the viewers what has changed.
+    /// Polls the cluster once, and broadcasts the changes.
     async fn tick(&self) {
         let mut state = self.state.lock().await;
         self.poll_cluster(&mut state).await;
         let ended = match timeout(REQUEST_TIMEOUT, self.read_stream(&mut state)).await {
             Ok(Ok(ended)) => ended,
-            // The next poll begins another recording. The metrics have the problem, too.
+            // The next poll starts a new recording. The metrics report the error too.
             Ok(Err(_)) | Err(_) => {
                 state.stream.pause();
                 Ended::gap()
@@ -150,7 +150,7 @@ impl Watcher {
         let sample = sample(now, &ended, time);
         let from_ms = now.at_ms;
         let mut rows = stream.lanes.take(from_ms * 1_000);
-        // Viewers rely on the order of the ends, and the first poll may bring the bars of hours.
+        // Viewers expect bars ordered by end time, and the first poll may return hours of them.
         rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
         let mut events = events::between(told, now);
@@ -172,12 +172,12 @@ impl Watcher {
         let _ = self.messages.send(Message::new("update", &update));
     }
 
-    /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old metrics stay.
+    /// Refreshes everything but the task stream. If the scheduler does not respond, the old metrics are kept.
     async fn poll_cluster(&self, state: &mut Watched) {
         let status = self.source.status();
         let asked = match status.leader {
             Some(_) => timeout(REQUEST_TIMEOUT, self.ask(state)).await,
-            // A question would wait for a leader.
+            // A query would block until there is a leader.
             None => Ok(Ok(())),
         };
         let problem = match asked {
@@ -192,7 +192,7 @@ impl Watcher {
         let losses = self.source.losses(&status);
         state.now.cluster = cluster_view::of(&status, losses, problem);
         state.now.at_ms = unix_time::now_ms();
-        // Those who waited for this look take it, even if the scheduler did not answer.
+        // Requests that waited for this poll reuse its result, even if the scheduler did not respond.
         state.looked_at = Some(Instant::now());
     }
 
@@ -221,7 +221,7 @@ impl Watcher {
             let functions = functions.get(&summary.job.0).cloned().unwrap_or_default();
             JobView { functions, ..cluster_view::job_view(summary, &shares) }
         };
-        // Every client has a job, also that of this node, which only looks.
+        // Hide idle jobs: every client has one, including this node's read-only client.
         let is_used = |job: &JobView| job.is_detached || !job.functions.is_empty() || job.counts != Counts::default();
         let jobs = info.jobs.iter().map(|summary| (summary.job.0, job(summary)));
         state.now.jobs = jobs.filter(|(_, job)| is_used(job)).collect();

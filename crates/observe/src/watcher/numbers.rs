@@ -1,15 +1,15 @@
-//! The numbers by which viewers know the workers.
+//! Stable worker numbers for viewers.
 //!
-//! Each scheduler renumbers its workers. A viewer's bars would go to other workers if it knew them by these ids.
+//! Each scheduler assigns new worker ids, so after a failover a viewer's bars would otherwise move to other workers.
 
 use std::collections::BTreeMap;
 
 use starling_core::ids::{NodeId, WorkerId};
 
-/// The number of workers that are gone beyond which all of them are forgotten.
+/// The number of departed workers above which all of them are forgotten.
 const GONE_MAX: usize = 10_000;
 
-/// Gives the worker of a node the same number, whoever leads.
+/// Gives each node's worker a number that survives failovers.
 #[derive(Default)]
 pub(super) struct WorkerNumbers {
     by_node: BTreeMap<NodeId, u32>,
@@ -35,7 +35,7 @@ impl WorkerNumbers {
         }
     }
 
-    /// The number of a worker; `None` if the scheduler did not name it.
+    /// A worker's number; `None` if the scheduler did not list it.
     pub(super) fn of(&self, worker: WorkerId) -> Option<u32> {
         self.by_id.get(&worker).copied()
     }

@@ -1,4 +1,4 @@
-//! The metrics, events and bars of the last minutes, for viewers that come later.
+//! A bounded history of recent metrics, events and bars, for viewers that connect later.
 
 use crate::api::{Bars, EventView, Overview, Sample};
 
@@ -17,7 +17,7 @@ pub(super) struct Past {
 }
 
 impl Past {
-    /// Adds the news, and forgets the oldest.
+    /// Appends an update, and evicts the oldest entries.
     pub(super) fn add(&mut self, sample: Sample, events: &[EventView], bars: &Bars) {
         self.history.push(sample);
         forget(&mut self.history, SAMPLES_MAX);
@@ -36,7 +36,7 @@ impl Past {
         forget(&mut self.bars.rows, BARS_MAX);
     }
 
-    /// This state of the cluster together with the past.
+    /// Combines the history with this current state.
     pub(super) fn before(&self, now: &Overview) -> Overview {
         let mut overview = now.clone();
         overview.history.clone_from(&self.history);
@@ -46,7 +46,7 @@ impl Past {
     }
 }
 
-/// Removes the first entries of a list that is longer than `max`. A tenth more may stay, so that this is seldom.
+/// Trims the front of a list to `max` entries. It allows 10% slack, to amortize the cost.
 fn forget<T>(list: &mut Vec<T>, max: usize) {
     if list.len() > max + max / 10 {
         list.drain(..list.len() - max);

@@ -1,4 +1,4 @@
-//! Reads the scheduler's records of ended tasks: first those from before somebody looked, then the new ones.
+//! Reads the scheduler's task stream: first the backlog of retained records, then new records as they arrive.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ use super::numbers::WorkerNumbers;
 use crate::api::{EventView, FunctionView};
 use crate::source::{Source, SourceError};
 
-/// The number of functions that are told apart.
+/// The maximum number of distinct functions.
 const FUNCTIONS_MAX: usize = 10_000;
 
-/// A position in the scheduler's records. It outlasts the viewers, so that no task is counted twice.
+/// A cursor in the task stream. It outlives the viewers, so that no task is counted twice.
 #[derive(Default)]
 pub(super) struct Stream {
-    /// Has the scheduler keep more records until it is dropped. `None` while nobody looks.
+    /// A guard that makes the scheduler retain more records. `None` while there are no viewers.
     recording: Option<Box<dyn Any + Send>>,
     /// `None` before the first page.
     term: Option<Term>,
@@ -39,12 +39,12 @@ pub(super) struct Ended {
     /// The number of tasks that the scheduler has forgotten before they were read.
     pub(super) forgotten: u64,
     pub(super) failures: Vec<EventView>,
-    /// True if others may have ended, of which there are no records.
+    /// True if records of other finished tasks may be missing.
     pub(super) is_after_gap: bool,
 }
 
 impl Ended {
-    /// A time in which nothing was recorded.
+    /// An interval in which nothing was recorded.
     pub(super) fn gap() -> Ended {
         Ended { is_after_gap: true, ..Ended::default() }
     }
@@ -71,15 +71,15 @@ impl Stream {
         loop {
             let page = source.stream(self.next).await?;
             if self.term.replace(page.term).is_some_and(|term| term != page.term) {
-                // Another scheduler restarts its count, by another clock. Its records wait for a poll that knows its
-                // workers.
+                // A new scheduler restarts the numbering, and has a different clock. Its records are left for a poll
+                // that knows its workers.
                 self.next = 0;
                 self.pause();
                 return Ok(Ended { is_after_gap: true, ..ended });
             }
             self.next = page.first + page.records.len() as u64;
             if is_resuming {
-                // These tasks may be hours old, so they do not count for the present rate.
+                // These tasks may be hours old, so they do not count for the current rate.
                 self.origin_us = origin_us(&page);
                 ended.is_after_gap |= page.forgotten > 0;
             } else {
@@ -127,7 +127,7 @@ impl Stream {
     }
 }
 
-/// The number of the function with this name. All functions beyond the limit have the same one.
+/// The index of the function with this name. All functions beyond the limit share one index.
 fn number_of(name: String, functions: &mut BTreeMap<u32, FunctionView>) -> u32 {
     if let Some((number, _)) = functions.iter().find(|(_, function)| function.name == name) {
         return *number;
@@ -137,7 +137,7 @@ fn number_of(name: String, functions: &mut BTreeMap<u32, FunctionView>) -> u32 {
     number
 }
 
-/// The origin of the scheduler's clock. The page was some milliseconds on its way here.
+/// Estimates the origin of the scheduler's clock, ignoring the page's few milliseconds in transit.
 fn origin_us(page: &StreamPage) -> u64 {
     unix_time::now_us().saturating_sub(page.now.0)
 }

@@ -1,4 +1,4 @@
-//! Polls the workers for their vitals.
+//! Polls the workers for their own metrics (vitals): process memory, CPU, disk and transfers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,16 +15,16 @@ use crate::source::Source;
 
 /// The longest time for the answers of all workers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest time for which a poll waits for them. The next one takes those that come later.
+/// How long a poll waits for the replies. Later replies are picked up by the next poll.
 const WAIT: Duration = Duration::from_millis(200);
-/// The pause between two questions, in microseconds for each pair of nodes in the last answers. 1,000 workers that all
-/// fetch from each other name a million pairs.
+/// The interval between requests, in microseconds per node pair in the last replies. 1,000 workers that all fetch from
+/// each other report a million pairs.
 const PAUSE_US_EACH: u64 = 10;
 
 /// The answers, with the time at which they came. `None` if there are none.
 type Answers = Option<(Instant, Vec<WorkerVitals>)>;
 
-/// The last accounts of the workers, and the question for the next ones.
+/// The workers' latest vitals, and the pending request for the next ones.
 #[derive(Default)]
 pub(super) struct Vitals {
     latest: LiveVitals,
@@ -33,7 +33,7 @@ pub(super) struct Vitals {
 }
 
 impl Vitals {
-    /// Asks the workers if the last answers are old. A worker that does not answer delays nobody for long.
+    /// Queries the workers if the vitals are stale. An unresponsive worker delays the poll only briefly.
     pub(super) async fn refresh(&mut self, source: &Arc<dyn Source>) {
         self.receive(Duration::ZERO).await;
         let is_fresh = self.asked_at.is_some_and(|at| at.elapsed() < self.pause());
@@ -48,7 +48,7 @@ impl Vitals {
         self.receive(WAIT).await;
     }
 
-    /// The time between two questions.
+    /// The interval between requests.
     fn pause(&self) -> Duration {
         Duration::from_micros(self.latest.pair_count() as u64 * PAUSE_US_EACH).max(FRESH)
     }
@@ -61,7 +61,7 @@ impl Vitals {
         self.latest.set(at, workers);
     }
 
-    /// Adds the accounts to the metrics of the scheduler.
+    /// Merges the vitals into the scheduler's metrics.
     pub(super) fn add_to(&self, now: &mut Overview, status: &NodeStatus) {
         let name = |node: NodeId| {
             let member = status.members.iter().find(|member| member.node == node);

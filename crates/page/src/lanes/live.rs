@@ -1,18 +1,18 @@
-//! Lays out tasks on lanes as they end.
+//! Incremental lane assignment for the live task stream.
 //!
-//! A task goes on the lane that is free since the latest time before its begin. Neighbouring short tasks of a lane
-//! become one bar, and the more lanes there are, the longer it may be. So the number of bars in a second is bounded,
-//! however many tasks end.
+//! A task is placed on the lane that became free most recently before the task started. Adjacent short tasks on a lane
+//! are merged into one bar, whose maximum length grows with the number of lanes. So the number of bars per second is
+//! bounded, however many tasks finish.
 
 use std::collections::BTreeMap;
 
 use crate::api::Bar;
 
-/// The number of bars in a second beyond which short tasks are put together.
+/// The bar rate, per second, above which short tasks are merged.
 const BARS_EACH_SECOND: u64 = 4_000;
-/// The shortest length of a bar that takes further tasks, in microseconds.
+/// The minimum length up to which a bar absorbs further tasks, in microseconds.
 const GRAIN_US_MIN: u64 = 5_000;
-/// The number of lanes in all beyond which each worker has only one.
+/// The total number of lanes above which each worker gets only one.
 const LANES_MAX: u64 = 2_000;
 
 /// A task that has ended.
@@ -30,13 +30,13 @@ pub struct EndedTask {
     pub is_failed: bool,
 }
 
-/// A bar that may take further tasks.
+/// A bar into which further tasks may be merged.
 #[derive(Clone, Copy, Debug)]
 struct OpenBar {
     from_us: u64,
     until_us: u64,
     function: u32,
-    /// The run time by which `function` leads all others.
+    /// The run time by which `function` leads, in a weighted majority vote.
     lead_us: u64,
     count: u32,
     run_us: u64,
@@ -54,7 +54,7 @@ struct Lane {
 pub struct Lanes {
     workers: BTreeMap<u32, Vec<Lane>>,
     grain_us: u64,
-    /// The finished bars, with their begins in microseconds since 1970.
+    /// The finished bars, with their start times in microseconds since 1970.
     bars: Vec<(u64, Bar)>,
 }
 
@@ -74,11 +74,11 @@ impl Lanes {
         }
     }
 
-    /// Adds a task. Tasks of workers that are not known are left out.
+    /// Adds a task. Tasks of workers that are not known are omitted.
     pub fn add(&mut self, task: EndedTask) {
         let Some(lanes) = self.workers.get_mut(&task.worker) else { return };
         let begun_us = task.ended_us.saturating_sub(task.run_us);
-        // The best lane is free, and not for long. If none is free, the task goes on the one that is free first.
+        // Prefer the lane that became free most recently. If none is free, use the one that becomes free first.
         let order = |lane: &Lane| match begun_us.checked_sub(lane.free_from_us) {
             Some(idle_us) => (0, idle_us),
             None => (1, lane.free_from_us),
@@ -105,7 +105,7 @@ impl Lanes {
         }
     }
 
-    /// Returns the bars since the last call. Their begins count from `from_us`.
+    /// Returns the bars since the last call, with start times relative to `from_us`.
     pub fn take(&mut self, from_us: u64) -> Vec<Bar> {
         for (worker, lanes) in &mut self.workers {
             for (number, lane) in (0..).zip(lanes) {
@@ -126,7 +126,7 @@ impl OpenBar {
         self.count += 1;
         self.run_us += task.run_us;
         self.failed += u32::from(task.is_failed);
-        // At the end, `function` is the one with most of the time, if one has more than half.
+        // Boyer-Moore majority vote: if one function has more than half of the time, it ends up in `function`.
         if task.function == self.function {
             self.lead_us += task.run_us;
         } else if task.run_us > self.lead_us {

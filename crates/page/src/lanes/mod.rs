@@ -1,4 +1,4 @@
-//! Turns ended tasks into the bars of the task stream.
+//! Lays out finished tasks as the bars of the task stream plot.
 //!
 //! The scheduler does not know the thread of a task. So each worker has a lane for each thread, and the lane of a task
 //! is inferred. There are two layouts:

@@ -1,9 +1,8 @@
-//! Lays out the tasks of a report on lanes. Each worker has one lane for each thread.
+//! Lane assignment for a report's task stream. Each worker has one lane per thread.
 //!
-//! The scheduler does not know the thread of a task, and may hear of several ends at the same time. So the tasks are
-//! laid out from the last to the first. Each goes on the lane that is free until the latest time. It ends when the
-//! scheduler heard of its end, or when the next task on its lane began, if that is earlier. Durations are the measured
-//! ones.
+//! The scheduler does not know a task's thread, and may receive several completions at once. So tasks are placed from
+//! last to first, each on the lane that stays free the latest. A bar ends when the scheduler received the completion,
+//! or when the next task on its lane started, whichever is earlier. Durations are as measured.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +11,11 @@ use starling_core::task_stream::{TaskOutcome, TaskRecord, TaskStream};
 
 use crate::api::Bar;
 
-/// The largest number of lanes of a worker.
+/// The maximum number of lanes of a worker.
 const LANES_MAX: usize = 256;
 
-/// A bar for each task, in the order of their ends. Their begins count from that of the recording. `function` tells the
-/// number of a task's function.
+/// One bar per task, ordered by end time, with start times relative to the start of the recording. `function` returns
+/// the index of a task's function.
 pub(crate) fn recorded_bars(stream: &TaskStream, function: impl Fn(&TaskRecord) -> u32) -> Vec<Bar> {
     // The time until which each lane is free.
     let mut free: BTreeMap<WorkerId, Vec<u64>> = BTreeMap::new();

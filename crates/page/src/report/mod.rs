@@ -1,4 +1,4 @@
-//! The data of a report: sums by function and by worker, and metrics over time.
+//! Aggregates the data of a performance report: totals by function and by worker, and metrics over time.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::events::task_failure;
 use crate::lanes::recorded_bars;
 use crate::vitals::RecordedVitals;
 
-/// The number of moments for which there are metrics.
+/// The number of samples in the time series.
 const SAMPLES: u64 = 300;
 
-/// The data of a stream that has ended at this time, in milliseconds since 1970.
+/// Builds the report data for a task stream that ended at this time, in milliseconds since 1970.
 pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recorded {
     let mut functions: BTreeMap<&str, FunctionView> = BTreeMap::new();
     let mut by_worker: BTreeMap<u32, FunctionView> = BTreeMap::new();
@@ -54,7 +54,7 @@ pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recor
     Recorded { overview, by_worker, moves, is_partial: stream.is_partial }
 }
 
-/// The failures that have a message, the latest first. They are those of the last tasks that failed.
+/// The failures that have a message, latest first. Only the most recent failures have one.
 fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView> {
     let failed = stream.records.iter().rev().filter(|record| record.outcome == TaskOutcome::Failed);
     stream.failures.iter().rev().zip(failed).map(move |(failure, record)| {
@@ -63,7 +63,7 @@ fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView
     })
 }
 
-/// The busy threads and the ended tasks in each part of the time.
+/// The busy threads and finished tasks in each time bucket.
 fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample> {
     let part_us = wall_us.div_ceil(SAMPLES).max(1);
     let mut parts = vec![(0_u64, 0_u64); wall_us.div_ceil(part_us) as usize];
@@ -75,7 +75,7 @@ fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample
             let part = at as u64 * part_us;
             *busy_us += end.min(part + part_us) - begin.max(part);
         }
-        // A task that ended with the recording belongs to the last part.
+        // A task that finished exactly at the end of the recording belongs to the last bucket.
         let last = last.min(parts.len().saturating_sub(1));
         if let Some((_, ended)) = parts.get_mut(last) {
             *ended += 1;

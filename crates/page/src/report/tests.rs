@@ -22,7 +22,7 @@ fn stream() -> TaskStream {
         records: vec![
             record(0, 1, 1_500, 400, TaskOutcome::Finished),
             record(1, 1, 2_000, 900, TaskOutcome::Finished),
-            // The scheduler heard of the following ends at the same time.
+            // The scheduler received the following completions at the same time.
             record(2, 2, 3_000, 500, TaskOutcome::Finished),
             record(3, 2, 3_000, 600, TaskOutcome::Finished),
             record(4, 2, 3_000, 700, TaskOutcome::Finished),

@@ -1,4 +1,4 @@
-//! The workers' own accounts of their processes, and the speed of the transfers between them.
+//! Live worker metrics (vitals), and the transfer rates between workers.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,24 +9,24 @@ use starling_core::vitals::WorkerVitals;
 use super::{Received, TopTransfers, memory_view, rate_rounded_down, received_between};
 use crate::api::{Overview, Transfer, VitalsView};
 
-/// The last accounts of the workers.
+/// The latest vitals of each worker.
 #[derive(Default)]
 pub struct LiveVitals {
-    /// The accounts by the first digits of the nodes' ids.
+    /// The vitals, by node id prefix.
     workers: BTreeMap<String, VitalsView>,
     /// The outputs in memory and on disk of the same workers.
     outputs: BTreeMap<String, (u64, u64)>,
-    /// The last answers. The nodes from which a worker has fetched are in their order.
+    /// The latest replies, each with its source nodes sorted.
     answers: BTreeMap<NodeId, WorkerVitals>,
     answered_at: Option<Instant>,
     /// The fastest transfers.
     fastest: Vec<Fetched>,
 }
 
-/// What a node has fetched from another one. The faster transfer is the greater one.
+/// A transfer from one node to another, ordered by rate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fetched {
-    /// The bytes in each second between the last two answers.
+    /// The bytes per second between the last two replies.
     rate: u64,
     nbytes: u64,
     to: NodeId,
@@ -34,12 +34,12 @@ struct Fetched {
 }
 
 impl LiveVitals {
-    /// The number of pairs of nodes that the last answers name. The cost of a poll grows with it.
+    /// The number of node pairs in the latest replies. The cost of a poll grows with it.
     pub fn pair_count(&self) -> usize {
         self.answers.values().map(|worker| worker.received.len()).sum()
     }
 
-    /// Replaces the answers by those that came at this time.
+    /// Replaces the replies with those received at this time.
     pub fn set(&mut self, at: Instant, workers: Vec<WorkerVitals>) {
         let old = std::mem::take(&mut self.answers);
         let time = self.answered_at.replace(at).map_or(Duration::ZERO, |before| at.saturating_duration_since(before));
@@ -60,11 +60,11 @@ impl LiveVitals {
         self.fastest = fastest.into_sorted().collect();
     }
 
-    /// Adds the accounts to the metrics of the scheduler. `name` gives the name of a node.
+    /// Merges the vitals into the scheduler's metrics. `name` returns the name of a node.
     pub fn add_to(&self, now: &mut Overview, name: impl Fn(NodeId) -> String) {
         for worker in now.workers.values_mut() {
             worker.vitals = self.workers.get(&worker.node).cloned();
-            // These metrics are of the same moment as the memory of the process.
+            // Prefer these values, which were sampled together with the process memory.
             if let Some((memory, on_disk)) = self.outputs.get(&worker.node) {
                 (worker.memory, worker.on_disk) = (*memory, *on_disk);
             }

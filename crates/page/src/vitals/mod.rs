@@ -1,7 +1,7 @@
-//! Derives memory, transfers and speeds from what the workers report about themselves.
+//! Derives memory use and transfer rates from the metrics that workers report (their vitals).
 //!
-//! Workers report sums since their start, so every speed is a difference of two answers. [`LiveVitals`] has the speeds
-//! between the last two answers, for the dashboard. [`RecordedVitals`] has those of the whole work of a report.
+//! Workers report cumulative counters, so every rate is the difference of two replies. [`LiveVitals`] has the rates
+//! between the last two replies, for the dashboard. [`RecordedVitals`] covers the whole recording of a report.
 
 mod live;
 mod recorded;
@@ -25,11 +25,11 @@ struct Received {
     from: NodeId,
     /// Since the worker's start.
     total_bytes: u64,
-    /// Since its previous answer.
+    /// Since its previous reply.
     new_bytes: u64,
 }
 
-/// What a worker has fetched between two of its answers. In both, `received` must be sorted.
+/// The bytes that a worker fetched between two replies. `received` must be sorted in both.
 fn received_between(before: &WorkerVitals, now: &WorkerVitals) -> impl Iterator<Item = Received> {
     let mut earlier = before.received.iter().peekable();
     now.received.iter().map(move |&(from, total_bytes)| {
@@ -39,7 +39,7 @@ fn received_between(before: &WorkerVitals, now: &WorkerVitals) -> impl Iterator<
     })
 }
 
-/// The greatest transfers in the order of `T`. It keeps only those that are shown, since there may be a million.
+/// The top-k transfers in the order of `T`. Only the displayed ones are kept, since there may be a million.
 struct TopTransfers<T>(BinaryHeap<Reverse<T>>);
 
 impl<T: Ord> TopTransfers<T> {
@@ -47,7 +47,7 @@ impl<T: Ord> TopTransfers<T> {
         TopTransfers(BinaryHeap::with_capacity(TRANSFERS_MAX))
     }
 
-    /// Adds a transfer, in place of the least one if there are enough.
+    /// Adds a transfer, evicting the smallest if the heap is full.
     fn push(&mut self, transfer: T) {
         if self.0.len() < TRANSFERS_MAX {
             self.0.push(Reverse(transfer));
@@ -75,12 +75,12 @@ fn memory_view(worker: &WorkerVitals) -> VitalsView {
     }
 }
 
-/// The bytes in each second, as the dashboard shows them. It is 0 for the first answer, when no time has passed.
+/// The bytes per second, for the dashboard. It is 0 for the first reply, when no time has passed.
 fn rate_rounded_down(nbytes: u64, time: Duration) -> u64 {
     if time.is_zero() { 0 } else { (nbytes as f64 / time.as_secs_f64()) as u64 }
 }
 
-/// The bytes in each second, as a report shows them. Any bytes give at least 1, however long the work was.
+/// The bytes per second, for a report. Any nonzero amount gives at least 1, however long the recording.
 fn rate_rounded_up(nbytes: u64, ms: u64) -> u64 {
     nbytes.saturating_mul(1_000).div_ceil(ms.max(1))
 }

@@ -1,6 +1,6 @@
-//! What the workers have told about themselves during the work of a report: memory, transfers and disks.
+//! The history of the workers' vitals during a report's recording: memory, transfers and disk.
 //!
-//! Metrics of a time that is shorter than a hundredth of the work so far become one. So a day has about 1,000.
+//! Samples closer together than 1% of the elapsed time are merged, so a day's recording has about 1,000.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,20 +12,20 @@ use super::{Received, TopTransfers, memory_view, rate_rounded_up, received_betwe
 use crate::api::{EventView, Move, Sample, Transfer, WorkerView};
 use crate::events::WorkerEvent;
 
-/// The shortest and the longest pause between two questions, in milliseconds.
+/// The minimum and maximum poll interval, in milliseconds.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
-/// The pause is a millisecond at least for this many pairs of nodes in the answers.
+/// The poll interval is at least one millisecond per this many node pairs in the replies.
 const PAIRS_EACH_MS: u64 = 100;
-/// The number of events that are kept. Later ones are left out.
+/// The number of events that are kept. Later ones are omitted.
 const EVENTS_MAX: usize = 300;
 
-/// The answers of all workers so far.
+/// The accumulated vitals of all workers.
 #[derive(Default)]
 pub struct RecordedVitals {
     workers: BTreeMap<NodeId, WorkerPast>,
     /// The nodes of the workers, as the latest scheduler has numbered them.
     nodes: BTreeMap<WorkerId, NodeId>,
-    /// The most memory of all workers together, in the time from each sample until the next.
+    /// The peak total memory of the workers, in the interval from each sample to the next.
     memory: Vec<Sample>,
     /// The time of the last answers.
     at_ms: u64,
@@ -34,7 +34,7 @@ pub struct RecordedVitals {
 
 struct WorkerPast {
     last: WorkerVitals,
-    /// The answer with the most memory, in the process and on disk together.
+    /// The reply with the peak of process memory plus spilled bytes.
     fullest: WorkerVitals,
     /// The bytes that the worker has fetched from each node during the work.
     fetched: BTreeMap<NodeId, u64>,
@@ -44,7 +44,7 @@ struct WorkerPast {
     has_spilled: bool,
 }
 
-/// The bytes that a worker has fetched and spilled in some time.
+/// The bytes that a worker fetched and spilled in an interval.
 struct Moved {
     from_ms: u64,
     to_ms: u64,
@@ -53,12 +53,12 @@ struct Moved {
 }
 
 impl RecordedVitals {
-    /// Learns the nodes of workers.
+    /// Records the node of each worker.
     pub fn know(&mut self, nodes: impl IntoIterator<Item = (WorkerId, NodeId)>) {
         self.nodes.extend(nodes);
     }
 
-    /// Adds the answers of a moment.
+    /// Adds the replies of one poll.
     pub fn add(&mut self, at_ms: u64, answers: Vec<WorkerVitals>) {
         let is_first = self.memory.is_empty();
         // The system's clock may be set back.
@@ -97,18 +97,18 @@ impl RecordedVitals {
         }
     }
 
-    /// A hundredth of the time so far.
+    /// The current resolution: 1% of the elapsed time.
     fn grain_ms(&self) -> u64 {
         self.memory.first().map_or(0, |first| (self.at_ms - first.at_ms) / 100)
     }
 
-    /// The time until the next question.
+    /// The time until the next poll.
     pub fn pause_ms(&self) -> u64 {
         let pairs: usize = self.workers.values().map(|worker| 1 + worker.last.received.len()).sum();
         self.grain_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
     }
 
-    /// Gives each sample the most memory since the one before it. The last one also gets that of later answers.
+    /// Sets each sample's memory to the peak since the previous sample. The last sample also covers later replies.
     pub(crate) fn add_memory_to(&self, history: &mut [Sample]) {
         let mut known = self.memory.iter().peekable();
         let mut latest = known.peek().copied();
@@ -126,7 +126,7 @@ impl RecordedVitals {
         }
     }
 
-    /// A worker at its fullest, without its threads.
+    /// A worker at its peak memory, without its thread count.
     pub(crate) fn view(&self, worker: WorkerId) -> WorkerView {
         let Some(WorkerPast { fullest, .. }) = self.of(worker) else { return WorkerView::default() };
         WorkerView {
@@ -139,7 +139,7 @@ impl RecordedVitals {
         }
     }
 
-    /// The times in which a worker has fetched or spilled outputs.
+    /// The intervals in which a worker fetched or spilled outputs.
     pub(crate) fn moves(&self, worker: WorkerId) -> Vec<Move> {
         let view = |&Moved { from_ms, to_ms, fetched, spilled }| Move {
             from: from_ms,
@@ -150,7 +150,7 @@ impl RecordedVitals {
         self.of(worker).map_or_else(Vec::new, |worker| worker.moved.iter().map(view).collect())
     }
 
-    /// The largest transfers, the largest first, with their mean speeds in work of this duration.
+    /// The largest transfers, largest first, with their mean rates over this duration.
     pub(crate) fn transfers(&self, wall_ms: u64) -> Vec<Transfer> {
         let mut largest = TopTransfers::new();
         for (to, worker) in &self.workers {
@@ -166,7 +166,7 @@ impl RecordedVitals {
         largest.into_sorted().map(view).collect()
     }
 
-    /// What has happened to the workers, oldest first.
+    /// The worker events, oldest first.
     pub(crate) fn events(&self) -> &[EventView] {
         &self.events
     }
@@ -215,7 +215,7 @@ impl WorkerPast {
         (self.last, self.at_ms) = (answer, at_ms);
     }
 
-    /// Counts what the worker has fetched since its last answer, and returns the sum.
+    /// Accumulates the bytes that the worker fetched since its last reply, and returns their sum.
     fn count_fetched(&mut self, answer: &WorkerVitals) -> u64 {
         let mut sum = 0;
         for Received { from, new_bytes, .. } in received_between(&self.last, answer) {
@@ -237,7 +237,7 @@ fn is_short(worker: &WorkerVitals) -> bool {
     worker.pause_at.is_some_and(|pause_at| worker.memory_outputs > pause_at)
 }
 
-/// Raises the memory of a sample to that of another.
+/// Sets a sample's memory to the maximum of its own and another's.
 fn raise(sample: &mut Sample, other: &Sample) {
     sample.memory = sample.memory.max(other.memory);
     sample.on_disk = sample.on_disk.max(other.on_disk);
@@ -283,7 +283,7 @@ mod tests {
         vec![WorkerVitals { received: vec![(beta().node, nbytes)], ..alpha() }, beta()]
     }
 
-    /// The past of answers that are a second apart.
+    /// The history of replies that are one second apart.
     fn past_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
         let mut past = RecordedVitals::default();
         past.know([(ALPHA, alpha().node)]);

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{HEADERS_VARIABLE, otlp};
 
-/// The largest number of spans in one request.
+/// The maximum number of spans in one request.
 const BATCH_MAX: usize = 2_048;
-/// The time for which spans wait for others.
+/// How long a batch collects spans before it is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The longest time that a request takes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: u32 = 3;
 /// The pause after a transient failure, unless the collector asks for a longer one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-/// The limit of `Retry-After`, so that a wrong value or clock does not end a node's traces for good.
+/// The cap on `Retry-After`, so that a bad value or clock cannot stop a node's traces permanently.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// A collector, as one node uses it.
@@ -29,7 +29,7 @@ pub(super) struct Collector {
     client: Client,
     url: Url,
     node: String,
-    /// The end of the pause after the last transient failure. It also holds for later batches.
+    /// The end of the backoff after the last transient failure. It also applies to later batches.
     paused_until: Instant,
     has_warned: bool,
 }
@@ -55,7 +55,7 @@ impl Collector {
                     }
                 }
             };
-            // What has come until then is in the batch.
+            // Spans that arrive before the timeout join the batch.
             let _ = timeout(BATCH_DELAY, gathering).await;
             self.send(&batch).await;
             batch.clear();
@@ -87,7 +87,7 @@ impl Collector {
         }
     }
 
-    /// Warns of the first problem.
+    /// Logs a warning for the first problem only.
     fn warn(&mut self, problem: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
             // The address may contain a password.
@@ -126,13 +126,13 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// The first cause of an error, which tells most and names no password.
+/// The root cause of an error, which is the most informative and contains no password.
 fn reason(error: &reqwest::Error) -> String {
     let sources = std::iter::successors(std::error::Error::source(error), |&error| error.source());
     sources.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }
 
-/// True if the address is one of this machine alone.
+/// True for a loopback URL.
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

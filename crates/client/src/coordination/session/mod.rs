@@ -1,4 +1,5 @@
-//! A client's session: its requests, its leases, and the messages that `keeper` sends.
+//! The state of a client's coordination session: pending requests, held leases, and the outgoing queue that
+//! `session_link` sends.
 
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,9 @@ use crate::locked::{Locked, Notifications, Notifies};
 use starling_link::LeaderRoute;
 use starling_link::background::spawn_on;
 
-/// The time between two pings of a session without leases or requests for leases.
+/// The ping interval of a session that neither holds nor requests a lease.
 const PING_IDLE: Duration = Duration::from_secs(60);
-/// The largest number of unanswered pings that the session remembers.
+/// The maximum number of unanswered pings that the session remembers.
 const PINGS_MAX: usize = 64;
 
 /// The client's current session. After it has ended, the next use opens another one.
@@ -66,7 +67,7 @@ pub(crate) struct ClientSession {
     state: Mutex<SessionState>,
     /// Notified when there are messages to send.
     pub(super) queued: Notify,
-    /// Notified when the leases, or the times of their ends, have changed.
+    /// Notified when leases or their expiry times change.
     pub(super) leases_changed: Notify,
 }
 
@@ -79,7 +80,7 @@ struct SessionState {
     queue: VecDeque<FromSession>,
     seen: SeenAnswers,
     leases: BTreeMap<u64, HeldLease>,
-    /// A time at which, or after which, the scheduler has heard from this session.
+    /// A lower bound on the time at which the scheduler last received a message from this session.
     heard_at: Option<Instant>,
     /// The times at which the unanswered pings were sent, by number.
     pings: BTreeMap<u64, Instant>,
@@ -97,7 +98,7 @@ struct UnansweredRequest {
     deadline: Option<Instant>,
     /// The time at which the request was last sent.
     sent_at: Instant,
-    /// `None` once nobody waits for the answer.
+    /// `None` if the caller has stopped waiting.
     answer: Option<oneshot::Sender<Result<Outcome, CoordinationError>>>,
 }
 
@@ -109,12 +110,12 @@ struct HeldLease {
     lost: watch::Sender<bool>,
 }
 
-/// The answers that have come. The coordinator numbers everything that it does for the session.
+/// The sequence numbers of the received replies. The coordinator numbers every operation of the session.
 #[derive(Default)]
 struct SeenAnswers {
-    /// All answers up to this number have come.
+    /// All replies up to this number were received.
     upto: u64,
-    /// The answers beyond the next one that have come, too.
+    /// The replies received out of order, beyond `upto + 1`.
     beyond: BTreeSet<u64>,
 }
 
@@ -132,8 +133,8 @@ impl ClientSession {
         Locked::new(&self.state)
     }
 
-    /// Sends a request and waits for the answer. If this is dropped, the request is cancelled, and anything that it was
-    /// granted is given back.
+    /// Sends a request and waits for the reply. Dropping the future cancels the request and releases anything that it
+    /// was granted.
     #[inline(never)]
     pub(super) fn ask(&self, ask: Ask, wait: Option<Duration>) -> BoxFuture<'_, Result<Outcome, CoordinationError>> {
         Box::pin(self.request(ask, wait))
@@ -159,7 +160,7 @@ impl ClientSession {
         (&mut request.answer).await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// Sends a request whose answer nobody waits for.
+    /// Sends a request without waiting for the reply.
     pub(super) fn say(&self, change: Change) {
         let mut state = self.lock();
         if state.ended.is_none() {
@@ -223,7 +224,7 @@ impl ClientSession {
         let seen = state.seen.upto;
         for (number, open) in &mut state.open {
             if open.answer.is_none() {
-                // The request may have been carried out. If not, it need not wait.
+                // The request may have been executed. If not, it need not wait.
                 open.deadline = Some(Instant::now());
             }
             state.queue.push_back(open.request(*number, seen));
@@ -301,7 +302,7 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Ends the leases that are over, and returns the earliest end of the others.
+    /// Expires overdue leases, and returns the next expiry time.
     pub(super) fn end_leases(&self) -> Option<Instant> {
         let mut state = self.lock();
         if state.end_leases() {
@@ -319,7 +320,7 @@ impl Notifies for SessionState {
 }
 
 impl HeldLease {
-    /// Tells those who watch the lease that it is lost.
+    /// Notifies the lease's watchers that it is lost.
     fn end(self, notifications: &mut Notifications) {
         notifications.run_later(move || {
             self.lost.send_replace(true);
@@ -343,14 +344,14 @@ impl SessionState {
         number
     }
 
-    /// Records that the scheduler has heard from this session at this time or later. Leases that were over before this
-    /// was known stay lost, because the scheduler may have given them to others.
+    /// Renews the leases: the scheduler received a message from this session at or after this time. Leases that have
+    /// already expired stay lost, because the scheduler may have granted them to other clients.
     fn was_heard(&mut self, at: Instant) {
         self.end_leases();
         self.heard_at = self.heard_at.max(Some(at));
     }
 
-    /// Ends the leases that are over. Returns whether there were any.
+    /// Expires overdue leases. Returns whether there were any.
     fn end_leases(&mut self) -> bool {
         let (now, Some(heard_at)) = (Instant::now(), self.heard_at) else { return false };
         let is_over = |_: &u64, lease: &mut HeldLease| heard_at + lease.length <= now;
@@ -359,13 +360,13 @@ impl SessionState {
         for (token, lease) in over {
             let of = lease.of.clone();
             lease.end(&mut self.notifications);
-            // If the scheduler still counts the lease, others get it sooner this way.
+            // If the scheduler still considers the lease held, releasing it frees it sooner.
             self.begin(Ask::Change(Change::Release { of, token }), None, None);
         }
         has_ended
     }
 
-    /// Gives back what was granted to a request that nobody waits for.
+    /// Releases whatever was granted to an abandoned request.
     fn undo(&mut self, ask: &Ask, outcome: Outcome) {
         let change = match (ask, outcome) {
             (Ask::Change(Change::Acquire { of, .. }), Outcome::Granted(token)) => {
@@ -392,7 +393,7 @@ impl SessionState {
 }
 
 impl UnansweredRequest {
-    /// The message for this request, with the rest of its waiting time.
+    /// Builds the message for this request, with its remaining timeout.
     fn request(&mut self, number: u64, seen: u64) -> FromSession {
         self.sent_at = Instant::now();
         let left = |deadline: Instant| deadline.saturating_duration_since(self.sent_at).as_millis() as u64;

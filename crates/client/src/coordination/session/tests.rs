@@ -119,7 +119,7 @@ fn a_lease_whose_time_is_over_stays_lost_whatever_is_heard_after_that() {
     let lost = session.watch_lease(7);
     assert!(session.holds(7));
     session.lock().heard_at = Some(Instant::now() - LEASE);
-    // There is a new link before anybody has looked at the clock.
+    // A new link opens before the expiry was noticed.
     session.link_opened(Instant::now());
     assert!(!session.holds(7) && *lost.borrow() && *session.watch_lease(7).borrow());
     let release = Ask::Change(Change::Release { of: of(), token: 7 });
@@ -147,7 +147,7 @@ fn a_new_link_is_told_again_what_has_no_answer_and_nothing_else() {
     session.hear(answer(1, Outcome::Value(Bytes::new()))).unwrap();
     session.link_opened(Instant::now());
     assert_eq!(queued_messages(&session), [request(2, 1, acquire())]);
-    // A request that was cancelled meanwhile does not wait.
+    // A request that was cancelled in the meantime does not wait.
     drop(second);
     session.link_opened(Instant::now());
     let again = FromSession::Request { number: 2, seen: 1, wait_ms: Some(0), ask: acquire() };

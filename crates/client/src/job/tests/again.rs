@@ -39,7 +39,7 @@ async fn until_a_retry_is_answered_the_failures_that_are_told_are_old_ones() {
     let [FromClient::Retry { token, tasks }] = &messages[..] else { panic!("{messages:?}") };
     assert_eq!((&tasks[..], futures[0].status()), (&[futures[0].task()][..], FutureStatus::Pending));
 
-    // Over another link the scheduler repeats the old failure, and the client repeats its request.
+    // After a reconnect the scheduler repeats the old failure, and the client repeats its request.
     let again = super::resume(&client, vec![failed(&futures[0])]);
     assert!(again.iter().all(|message| !matches!(message, FromClient::Restore { failed, .. } if !failed.is_empty())));
     assert_eq!(queued_messages(&client), messages);

@@ -351,7 +351,7 @@ async fn a_kept_result_that_is_not_where_it_was_is_asked_for_and_watched_once_mo
     let expected =
         [FromClient::Unreachable { task: KEPT, holders: vec![WorkerId(4)] }, FromClient::Watch { tasks: vec![KEPT] }];
     assert_eq!(next_messages(&client).await, expected);
-    // The task was forgotten meanwhile.
+    // The task was forgotten in the meantime.
     let lost = failure(KEPT, FailureCause::DataLost { input: KEPT });
     client.handle(vec![ToClient::Failed { task: KEPT, failure: lost.clone() }]);
     assert_eq!(fetching.await.unwrap(), Err(ClientError::Failed(lost)));
@@ -408,7 +408,7 @@ async fn publishing_waits_until_the_tasks_are_known_and_asks_for_them_in_their_o
     let message = next_message(&client).await;
     let FromClient::Keep { token, ref name, job: JOB, ref wanted } = message else { panic!("{message:?}") };
     assert_eq!((name, wanted), (&KeptName::DataSet("x".to_owned()), &vec![1, 0]));
-    // The request has no answer, so it is sent once more over another link.
+    // The request has no answer, so it is sent once more after a reconnect.
     client.lock().queue.push_back(Queued::Message(message.clone().into()));
     super::resume(&client, Vec::new());
     assert_eq!(queued_messages(&client), [message]);

@@ -1,9 +1,9 @@
-//! Tests of listeners for the ends of tasks.
+//! Tests of task completion listeners.
 
 use super::*;
 use crate::job::{EndListener, TaskEnd};
 
-/// The tokens that were heard of, each with true if its task has failed.
+/// Records each notification: the token, and whether the task failed.
 #[derive(Default)]
 struct Heard(Mutex<Vec<(u64, bool)>>);
 

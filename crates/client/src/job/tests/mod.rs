@@ -1,4 +1,4 @@
-//! Tests of the client without a scheduler, whose part the tests play.
+//! Unit tests of the client, in which the test acts as the scheduler.
 
 mod again;
 mod keeping;
@@ -61,7 +61,7 @@ fn queued_messages(client: &JobClient) -> Vec<FromClient> {
     messages.collect()
 }
 
-/// The released forms of the first messages for a new link.
+/// Resumes the job, and returns the first messages of the new link in the released wire format.
 fn resume(client: &JobClient, early: Vec<ToClient>) -> Vec<FromClient> {
     client.resume(early.into_iter().map(Into::into).collect()).into_iter().filter_map(Envelope::into_v10).collect()
 }
@@ -296,7 +296,7 @@ async fn submitting_very_many_waits_for_the_scheduler() {
         let waits_for = state.accept_waiters.iter().map(|(index, _)| *index).max();
         if let Some(index) = waits_for {
             steps += 1;
-            // This plays the parts of the writer, and of a scheduler that accepts only the tasks that are waited for.
+            // Act as the writer, and as a scheduler that accepts only the awaited tasks.
             state.queue.clear();
             state.submissions.insert(steps, index + 1);
             state.accept(steps);

@@ -1,4 +1,4 @@
-//! Tests of the search for outputs on other nodes.
+//! Tests of registry lookups for missing outputs.
 
 use starling_core::ids::{Attempt, NodeId};
 use starling_runtime::mesh::{MeshEvent, parse_addr};
@@ -26,7 +26,7 @@ async fn however_many_outputs_are_missed_a_node_is_asked_for_a_few_at_a_time() {
     let mut asked = 0;
     while !seeking.is_finished() {
         let mut links = Vec::new();
-        // No question is answered before new ones stop coming.
+        // Hold back all replies until no new requests arrive.
         while let Ok(Some(event)) = timeout(Duration::from_millis(200), events.recv()).await {
             if let MeshEvent::Link { link, .. } = event {
                 links.push(link);
