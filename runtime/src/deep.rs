@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::memory;
-use crate::message::Appending;
+use crate::message::AppendFlavor;
 
 /// The stack sizes in bytes that are tried for a task's thread, the largest first. The process may lack the address
 /// space for the larger ones.
@@ -25,10 +25,10 @@ const STACK_BYTES_MIN: usize = 2 << 20;
 
 /// For a pool of threads, each stack gets at most the `ulimit` on memory divided by this. The limit counts entire
 /// stacks, used or not.
-pub(crate) const PART_IF_MANY: u64 = 32;
+pub(crate) const POOL_STACK_DIVISOR: u64 = 32;
 
 /// The same divisor for a thread that exists once per worker.
-pub(crate) const PART_IF_SINGLE: u64 = 4;
+pub(crate) const SINGLE_STACK_DIVISOR: u64 = 4;
 
 /// The size in bytes of the fallback stack, used when the thread's own stack is too small. No thread has a larger one.
 static DEEP_STACK_BYTES: LazyLock<usize> = LazyLock::new(|| deep_stack_bytes(memory::address_space_left()));
@@ -46,11 +46,11 @@ const RESERVE_BYTES: usize = 128 << 10;
 
 /// A value whose encoding has at most this many bytes does not nest deeply enough to need a deep stack when it is
 /// dropped.
-const DROPPED_BYTES: u64 = 8192;
+const SHALLOW_DROP_BYTES: u64 = 8192;
 
 /// A value whose encoding has at most this many bytes is decoded without stack checks. Decoding takes more stack for
 /// each level than dropping.
-const DECODED_BYTES: usize = 512;
+const SHALLOW_DECODE_BYTES: usize = 512;
 
 /// Starts a thread with as large a stack as a task may need, but no more than 1/`part` of the memory that `ulimit`
 /// allows the process.
@@ -75,7 +75,7 @@ fn stack_bytes(limit: Option<u64>, part: u64) -> impl Iterator<Item = usize> {
 /// nesting. If no address space is left for another stack, the current one is used, which suffices for all but very
 /// deep values.
 pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
-    if nbytes <= DROPPED_BYTES {
+    if nbytes <= SHALLOW_DROP_BYTES {
         return run();
     }
     // A value that was measured, encoded or decoded has needed no more stack than this.
@@ -151,18 +151,18 @@ pub(crate) fn with_retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>) -> Res
 }
 
 /// A postcard flavor that stops with an error when the stack reaches the floor.
-struct Guarded<F> {
+struct StackGuardFlavor<F> {
     storage: F,
     floor: StackFloor,
 }
 
-impl<F> Guarded<F> {
-    fn new(storage: F) -> Guarded<F> {
-        Guarded { storage, floor: StackFloor::new() }
+impl<F> StackGuardFlavor<F> {
+    fn new(storage: F) -> StackGuardFlavor<F> {
+        StackGuardFlavor { storage, floor: StackFloor::new() }
     }
 }
 
-impl<F: ser_flavors::Flavor> ser_flavors::Flavor for Guarded<F> {
+impl<F: ser_flavors::Flavor> ser_flavors::Flavor for StackGuardFlavor<F> {
     type Output = F::Output;
 
     #[inline(always)]
@@ -180,7 +180,7 @@ impl<F: ser_flavors::Flavor> ser_flavors::Flavor for Guarded<F> {
     }
 }
 
-impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for Guarded<F> {
+impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for StackGuardFlavor<F> {
     type Remainder = F::Remainder;
     type Source = F::Source;
 
@@ -207,7 +207,7 @@ impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for Guarded<F> {
 /// Appends the encoding of `value` to `bytes`. An error leaves `bytes` unchanged.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> postcard::Result<()> {
     let before = bytes.len();
-    let appended = postcard::serialize_with_flavor(value, Guarded::new(Appending(bytes)));
+    let appended = postcard::serialize_with_flavor(value, StackGuardFlavor::new(AppendFlavor(bytes)));
     if appended.is_err() {
         bytes.truncate(before);
     }
@@ -222,15 +222,15 @@ pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> postcard::Result<Vec<u
 
 /// Writes the encoding of `value` to `out`.
 pub(crate) fn to_io<T: Serialize + ?Sized>(value: &T, out: impl Write) -> postcard::Result<()> {
-    postcard::serialize_with_flavor(value, Guarded::new(ser_flavors::io::WriteFlavor::new(out))).map(drop)
+    postcard::serialize_with_flavor(value, StackGuardFlavor::new(ser_flavors::io::WriteFlavor::new(out))).map(drop)
 }
 
 /// The value that `bytes` encode.
 pub(crate) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<T> {
-    if bytes.len() <= DECODED_BYTES {
+    if bytes.len() <= SHALLOW_DECODE_BYTES {
         return postcard::from_bytes(bytes);
     }
-    let mut deserializer = postcard::Deserializer::from_flavor(Guarded::new(de_flavors::Slice::new(bytes)));
+    let mut deserializer = postcard::Deserializer::from_flavor(StackGuardFlavor::new(de_flavors::Slice::new(bytes)));
     T::deserialize(&mut deserializer)
 }
 
@@ -246,11 +246,14 @@ mod tests {
     #[test]
     fn stacks_leave_most_of_a_limited_process_to_values() {
         let largest = |limit, part| stack_bytes(limit, part).next().unwrap() >> 20;
-        assert_eq!((largest(None, PART_IF_MANY), largest(None, PART_IF_SINGLE)), (256, 256));
+        assert_eq!((largest(None, POOL_STACK_DIVISOR), largest(None, SINGLE_STACK_DIVISOR)), (256, 256));
         assert_eq!(
-            (largest(Some(2_000_000_000), PART_IF_MANY), largest(Some(2_000_000_000), PART_IF_SINGLE)),
+            (largest(Some(2_000_000_000), POOL_STACK_DIVISOR), largest(Some(2_000_000_000), SINGLE_STACK_DIVISOR)),
             (32, 256)
         );
-        assert_eq!((largest(Some(100_000_000), PART_IF_MANY), largest(Some(100_000_000), PART_IF_SINGLE)), (2, 2));
+        assert_eq!(
+            (largest(Some(100_000_000), POOL_STACK_DIVISOR), largest(Some(100_000_000), SINGLE_STACK_DIVISOR)),
+            (2, 2)
+        );
     }
 }

@@ -1,9 +1,10 @@
 //! A batching inbox for an actor: one wake-up delivers many events.
 //!
-//! A cross-thread wake-up costs tens of microseconds, an event a fraction of one. Producers therefore append to a shared
-//! vector, only the producer that finds it empty wakes the actor, and the actor drains all events at once. A producer
-//! that reads from a peer waits while the inbox is full, which applies backpressure to the peer's stream. Replies to the
-//! actor's own requests (such as task completions) never wait, since the actor already bounds their number.
+//! A cross-thread wake-up costs tens of microseconds, an event a fraction of one. Producers therefore append to a
+//! shared vector, only the producer that finds it empty wakes the actor, and the actor drains all events at once. A
+//! producer that reads from a peer waits while the inbox is full, which applies backpressure to the peer's stream.
+//! Replies to the actor's own requests (such as task completions) never wait, since the actor already bounds their
+//! number.
 
 use std::sync::Arc;
 
@@ -17,9 +18,9 @@ pub struct Inbox<T> {
 
 struct InboxShared<T> {
     /// The events that the actor has not taken; `None` once the inbox is closed.
-    gathered: Mutex<Option<Vec<T>>>,
+    pending: Mutex<Option<Vec<T>>>,
     /// Notified when the actor has taken the events.
-    taken: Notify,
+    drained: Notify,
     /// The number of events at which [`Inbox::extend_when_free`] waits.
     full: usize,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -29,7 +30,7 @@ impl<T> Inbox<T> {
     /// An inbox that is full at `full` events and calls `wake` when an event comes into the empty inbox.
     pub fn new(full: usize, wake: impl Fn() + Send + Sync + 'static) -> Inbox<T> {
         let shared =
-            InboxShared { gathered: Mutex::new(Some(Vec::new())), taken: Notify::new(), full, wake: Box::new(wake) };
+            InboxShared { pending: Mutex::new(Some(Vec::new())), drained: Notify::new(), full, wake: Box::new(wake) };
         Inbox { shared: Arc::new(shared) }
     }
 
@@ -42,10 +43,10 @@ impl<T> Inbox<T> {
     pub fn extend(&self, events: impl IntoIterator<Item = T>) {
         let mut lock = self.lock();
         // The actor has ended, so nobody would take the events.
-        let Some(gathered) = lock.as_mut() else { return };
-        let was_empty = gathered.is_empty();
-        gathered.extend(events);
-        let is_empty = gathered.is_empty();
+        let Some(pending) = lock.as_mut() else { return };
+        let was_empty = pending.is_empty();
+        pending.extend(events);
+        let is_empty = pending.is_empty();
         drop(lock);
         if was_empty && !is_empty {
             (self.shared.wake)();
@@ -55,11 +56,11 @@ impl<T> Inbox<T> {
     /// Waits until the inbox is not full, then adds events.
     pub async fn extend_when_free(&self, events: impl IntoIterator<Item = T>) {
         loop {
-            let taken = self.shared.taken.notified();
-            if self.lock().as_ref().is_none_or(|gathered| gathered.len() < self.shared.full) {
+            let drained = self.shared.drained.notified();
+            if self.lock().as_ref().is_none_or(|pending| pending.len() < self.shared.full) {
                 break;
             }
-            taken.await;
+            drained.await;
         }
         self.extend(events);
     }
@@ -67,22 +68,22 @@ impl<T> Inbox<T> {
     /// Drains all events in order, by swapping them with the vector `empty`, whose allocation is reused.
     pub fn take(&self, empty: &mut Vec<T>) {
         debug_assert!(empty.is_empty(), "the vector given in exchange must be empty");
-        if let Some(gathered) = self.lock().as_mut() {
-            std::mem::swap(gathered, empty);
+        if let Some(pending) = self.lock().as_mut() {
+            std::mem::swap(pending, empty);
         }
-        self.shared.taken.notify_waiters();
+        self.shared.drained.notify_waiters();
     }
 
     /// Drops the pending events and all later ones. Called when the actor has stopped.
     pub fn close(&self) {
-        let gathered = self.lock().take();
-        self.shared.taken.notify_waiters();
+        let pending = self.lock().take();
+        self.shared.drained.notify_waiters();
         // Dropped outside of the lock, since dropping an event may wake a task that waits for its answer.
-        drop(gathered);
+        drop(pending);
     }
 
     fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Vec<T>>> {
-        self.shared.gathered.lock()
+        self.shared.pending.lock()
     }
 }
 

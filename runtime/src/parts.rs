@@ -20,7 +20,7 @@ use crate::size;
 use crate::value::{self, Buffer, CodecError, Data, Encoded, Value};
 
 /// The magic bytes that start an encoded [`Parts`]. They are long and random enough not to start any other encoding.
-const MARK: [u8; 16] = *b"\xc8\x1f\x9a\x03starling\xe6\x52\x0d\xb7";
+const MAGIC: [u8; 16] = *b"\xc8\x1f\x9a\x03starling\xe6\x52\x0d\xb7";
 
 /// A partitioned value, some of whose parts may be absent. Cloning shares the parts.
 ///
@@ -134,7 +134,7 @@ impl Serialize for Parts {
         if size::is_counting() {
             return size::count(serializer, self.nbytes().map_err(ser::Error::custom)?);
         }
-        if value::is_described() {
+        if value::is_length_only() {
             let nbytes = self.nbytes().map_err(ser::Error::custom)?;
             return serializer.collect_map([("parts", self.len.into()), ("bytes", nbytes)]);
         }
@@ -143,7 +143,7 @@ impl Serialize for Parts {
             Ok((*number, Buffer(head), buffers.into_iter().map(Buffer).collect()))
         });
         let pieces: Vec<EncodedPart> = pieces.collect::<Result<_, CodecError>>().map_err(ser::Error::custom)?;
-        (MARK, self.len, pieces).serialize(serializer)
+        (MAGIC, self.len, pieces).serialize(serializer)
     }
 }
 
@@ -153,7 +153,7 @@ impl<'de> Deserialize<'de> for Parts {
             return Err(de::Error::custom("a value in parts cannot be written as text: pass the output of a task"));
         }
         let (mark, len, pieces): ([u8; 16], u32, Vec<EncodedPart>) = Deserialize::deserialize(deserializer)?;
-        if mark != MARK {
+        if mark != MAGIC {
             return Err(de::Error::custom("the bytes do not encode a value in parts"));
         }
         if !pieces.is_sorted_by(|a, b| a.0 < b.0) || pieces.last().is_some_and(|last| last.0 >= len) {
@@ -178,10 +178,10 @@ pub(crate) struct PartsLayout {
 impl PartsLayout {
     /// Reads the layout from the head of an encoding; `None` if another type was encoded.
     pub(crate) fn of(head: &[u8]) -> Option<PartsLayout> {
-        if !head.starts_with(&MARK) {
+        if !head.starts_with(&MAGIC) {
             return None;
         }
-        let (len, pieces) = postcard::from_bytes(head.get(MARK.len()..)?).ok()?;
+        let (len, pieces) = postcard::from_bytes(head.get(MAGIC.len()..)?).ok()?;
         Some(PartsLayout { len, pieces })
     }
 
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_back_as_they_were_and_nothing_is_copied() {
+    fn parts_round_trip_without_copying() {
         let parts = chunks();
         let encoded = Encoded::of(&parts).unwrap();
         let back: Parts = encoded.decode().unwrap();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn one_part_is_cut_out_of_a_live_value_and_of_an_encoded_one_alike() {
+    fn a_part_is_extracted_from_live_and_encoded_values() {
         let parts = chunks();
         let live = Value::live(parts.clone());
         let encoded = Value::Encoded(live.encode().unwrap());
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_with_gaps_come_back_with_the_same_gaps() {
+    fn sparse_parts_round_trip() {
         let given = [(5, chunk(5)), (9, chunk(9)), (2, chunk(2)), (5, chunk(7))];
         let parts = Parts::sparse(9, given.map(|(number, part)| (number, Value::live(part))).into());
         let back: Parts = Encoded::of(&parts).unwrap().decode().unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_not_in_parts_is_given_whole() {
+    fn an_unpartitioned_value_is_returned_in_full() {
         let chunk = Value::live(chunk(1));
         let whole = chunk.encode().unwrap();
         assert_eq!(encode_part(&chunk, 3).unwrap(), whole);
@@ -308,9 +308,9 @@ mod tests {
 
     /// Counts how often it is encoded, and reports a made-up size.
     #[derive(Clone)]
-    struct Costly;
+    struct CountsEncodings;
 
-    impl Serialize for Costly {
+    impl Serialize for CountsEncodings {
         fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
             if size::is_counting() {
                 return size::count(serializer, 1_000);
@@ -320,18 +320,21 @@ mod tests {
         }
     }
 
-    impl<'de> Deserialize<'de> for Costly {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Costly, D::Error> {
-            <()>::deserialize(deserializer).map(|()| Costly)
+    impl<'de> Deserialize<'de> for CountsEncodings {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<CountsEncodings, D::Error> {
+            <()>::deserialize(deserializer).map(|()| CountsEncodings)
         }
     }
 
     #[test]
-    fn only_the_part_that_is_asked_for_is_encoded_and_none_for_the_size() {
-        let parts = Value::live(Parts::live(vec![Costly; 100]));
+    fn only_the_requested_part_is_encoded_and_sizing_encodes_none() {
+        let parts = Value::live(Parts::live(vec![CountsEncodings; 100]));
         assert_eq!(parts.nbytes().unwrap(), 100_000);
         // The parts are also counted inside another value, and beyond the sampled elements of a sequence.
-        assert_eq!(Value::live((1_u64, vec![Parts::live(vec![Costly; 3]); 200])).nbytes().unwrap(), 8 + 1 + 600_000);
+        assert_eq!(
+            Value::live((1_u64, vec![Parts::live(vec![CountsEncodings; 3]); 200])).nbytes().unwrap(),
+            8 + 1 + 600_000
+        );
         assert_eq!(ENCODED.load(Ordering::Relaxed), 0);
         encode_part(&parts, 17).unwrap();
         assert_eq!(ENCODED.load(Ordering::Relaxed), 1);
@@ -351,10 +354,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_encoding_of_parts_is_refused() {
+    fn an_invalid_encoding_is_rejected() {
         for bad in [
-            Encoded::of(&(MARK, 1_u32, vec![(1_u32, Buffer::default(), Vec::<Buffer>::new())])),
-            Encoded::of(&(MARK, 3_u32, vec![(1_u32, Buffer::default(), Vec::<Buffer>::new()); 2])),
+            Encoded::of(&(MAGIC, 1_u32, vec![(1_u32, Buffer::default(), Vec::<Buffer>::new())])),
+            Encoded::of(&(MAGIC, 3_u32, vec![(1_u32, Buffer::default(), Vec::<Buffer>::new()); 2])),
             Encoded::of(&([7_u8; 16], 0_u32, Vec::<EncodedPart>::new())),
         ] {
             assert!(bad.unwrap().decode::<Parts>().is_err());

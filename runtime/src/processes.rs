@@ -18,11 +18,11 @@ use crate::os::{is_portable, usage};
 use crate::store::Store;
 
 /// The minimum interval for measuring CPU use. Over a shorter one, clock tick granularity would dominate.
-const PERIOD_MIN: Duration = Duration::from_millis(500);
+const CPU_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The interval at which the process list is rebuilt, because pids may have been reused.
 const LIST_AGE_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of scans, if a process exits during each.
-const LOOKS_MAX: usize = 3;
+const SCANS_MAX: usize = 3;
 
 /// The maximum number of descendants that are traversed.
 const TREE_MAX: usize = 4096;
@@ -37,7 +37,7 @@ pub struct ProcessUse {
 }
 
 /// The workers of this process and what they use.
-static METER: LazyLock<Mutex<Meter>> = LazyLock::new(|| Mutex::new(Meter::start()));
+static METER: LazyLock<Mutex<UsageMeter>> = LazyLock::new(|| Mutex::new(UsageMeter::start()));
 /// The nodes for which child processes run tasks.
 static OWNERS: Mutex<BTreeMap<u32, NodeId>> = Mutex::new(BTreeMap::new());
 
@@ -79,7 +79,7 @@ impl Drop for ProcessMeter {
     }
 }
 
-struct Meter {
+struct UsageMeter {
     workers: BTreeMap<NodeId, Weak<Store>>,
     /// The end of the last period, and the CPU time that was used until then.
     measured_at: Instant,
@@ -99,15 +99,15 @@ struct CpuTimes {
     children: BTreeMap<u32, Duration>,
 }
 
-impl Meter {
+impl UsageMeter {
     /// All earlier CPU time of existing children is charged to the first interval.
-    fn start() -> Meter {
+    fn start() -> UsageMeter {
         let total = if is_portable() {
             usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
         } else {
             proc::own_process_id().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
         };
-        Meter {
+        UsageMeter {
             workers: BTreeMap::new(),
             measured_at: Instant::now(),
             times: CpuTimes { total, children: BTreeMap::new() },
@@ -141,7 +141,7 @@ impl Meter {
 
     /// The CPU times, and the memory of all processes that have no owner.
     fn sample(&mut self, owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
-        let times = self.list.look();
+        let times = self.list.scan();
         let unowned = times.iter().flat_map(|times| times.children.keys()).filter(|child| !owners.contains_key(child));
         let nbytes = distinct_resident_bytes().unwrap_or(0) + unowned.map(|child| tree_bytes(*child)).sum::<u64>();
         (times, nbytes)
@@ -149,7 +149,7 @@ impl Meter {
 
     fn add(&mut self, now: Instant, times: CpuTimes) {
         let passed = now.saturating_duration_since(self.measured_at);
-        if passed < PERIOD_MIN {
+        if passed < CPU_INTERVAL_MIN {
             return;
         }
         let percent = |now: Duration, before: Duration| 100.0 * now.saturating_sub(before).div_duration_f32(passed);
@@ -161,7 +161,7 @@ impl Meter {
     }
 }
 
-/// As [`Meter::sample`], without `/proc`.
+/// As [`UsageMeter::sample`], without `/proc`.
 fn sample_portably(owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
     let Some(all) = usage::of_tree(std::process::id()) else { return (None, 0) };
     let owned: Vec<_> = owners.keys().filter_map(|child| Some((*child, usage::of_tree(*child)?))).collect();
@@ -189,10 +189,10 @@ struct ProcessList {
 
 impl ProcessList {
     /// The CPU times of this process and its descendants.
-    fn look(&mut self) -> Option<CpuTimes> {
+    fn scan(&mut self) -> Option<CpuTimes> {
         // The CPU time of an exiting process moves to its parent, which was already read, so scan again.
-        (0..LOOKS_MAX).find_map(|_| {
-            let processes = self.with_started()?;
+        (0..SCANS_MAX).find_map(|_| {
+            let processes = self.with_descendants()?;
             let (own, descendants) = processes.split_first()?;
             let mut times = CpuTimes { total: ProcessStat::of(*own)?.cpu_time, children: BTreeMap::new() };
             // For each descendant, the child of this process from which it descends.
@@ -209,7 +209,7 @@ impl ProcessList {
     }
 
     /// This process and its descendants, parents first.
-    fn with_started(&mut self) -> Option<Vec<u32>> {
+    fn with_descendants(&mut self) -> Option<Vec<u32>> {
         self.update()?;
         let mut others: Vec<(u32, u32)> = self.parents.iter().map(|(process, parent)| (*process, *parent)).collect();
         let mut found = vec![proc::own_process_id()?];
@@ -280,9 +280,9 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_this_one_has_started_counts() {
+    fn a_child_process_is_counted() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let found = ProcessList::default().with_started().unwrap();
+        let found = ProcessList::default().with_descendants().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(found.contains(&child.id()), "{found:?} without {}", child.id());
@@ -293,8 +293,8 @@ mod tests {
         CpuTimes { total: Duration::from_secs(total), children }
     }
 
-    fn meter() -> Meter {
-        Meter { times: times(10, &[(5, 4)]), total_percent: 7.0, ..Meter::start() }
+    fn meter() -> UsageMeter {
+        UsageMeter { times: times(10, &[(5, 4)]), total_percent: 7.0, ..UsageMeter::start() }
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_right_after_another_one_gets_the_same_figure() {
+    fn consecutive_measurements_share_one_interval() {
         let mut meter = meter();
         meter.add(meter.measured_at + Duration::from_millis(1), times(11, &[]));
         assert_eq!(meter.total_percent, 7.0);

@@ -22,7 +22,7 @@ use starling_core::record::{Encoder, Ending, Header, MAGIC};
 use starling_core::scheduler::Event;
 
 /// The flush interval.
-const PAUSE: Duration = Duration::from_millis(50);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of buffered bytes that triggers an early flush.
 const WRITE_BYTES: usize = 1 << 20;
@@ -198,7 +198,7 @@ impl RecorderShared {
     fn take(&self, bytes: &mut Vec<u8>) -> bool {
         let is_little = |encoder: &mut Encoder| encoder.pending_bytes() < WRITE_BYTES && !encoder.has_ended();
         let mut encoder = self.lock();
-        self.wake.wait_while_for(&mut encoder, is_little, PAUSE);
+        self.wake.wait_while_for(&mut encoder, is_little, FLUSH_INTERVAL);
         encoder.take(bytes);
         encoder.has_ended()
     }
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_in_the_file_soon_and_the_end_is_there_when_it_is_dropped() {
+    fn events_are_flushed_soon_and_drop_writes_the_last_record() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("events");
         let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_run_before_is_kept_once() {
+    fn the_previous_recording_is_rotated_once() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("events.rec");
         let before = folder.path().join("events.rec.1");
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_limit_the_recording_ends_and_says_so() {
+    fn the_size_limit_stops_the_recording_with_a_reason() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("events");
         let recording = Recording::start(&path, &header(), 10_000).unwrap();
@@ -443,15 +443,15 @@ mod tests {
     }
 
     /// A writer that blocks until the test releases it.
-    struct Stuck {
-        go_on: Receiver<()>,
+    struct BlockedWriter {
+        resume: Receiver<()>,
         written: Arc<Mutex<Vec<u8>>>,
     }
 
-    impl Write for Stuck {
+    impl Write for BlockedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             // Disconnected once the test lets go.
-            let _ = self.go_on.recv();
+            let _ = self.resume.recv();
             self.written.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
@@ -462,10 +462,10 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_too_slow_ends_the_recording_and_never_holds_up_the_scheduler() {
-        let (let_go, go_on) = sync_channel(1);
+    fn a_slow_disk_stops_the_recording_without_blocking_the_scheduler() {
+        let (let_go, resume) = sync_channel(1);
         let written: Arc<Mutex<Vec<u8>>> = Arc::default();
-        let disk = Stuck { go_on, written: written.clone() };
+        let disk = BlockedWriter { resume, written: written.clone() };
         let backlog = 20_000;
         let recording =
             Recording::start_on(disk, Path::new("slow"), Encoder::new(&header(), 1 << 30), backlog).unwrap();
@@ -482,9 +482,9 @@ mod tests {
     }
 
     /// A disk that is full.
-    struct Full;
+    struct FullDisk;
 
-    impl Write for Full {
+    impl Write for FullDisk {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::StorageFull.into())
         }
@@ -495,9 +495,10 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_full_ends_the_recording_and_nothing_gathers() {
+    fn a_full_disk_stops_the_recording_and_its_buffering() {
         let recording =
-            Recording::start_on(Full, Path::new("full"), Encoder::new(&header(), 1 << 30), BACKLOG_BYTES_MAX).unwrap();
+            Recording::start_on(FullDisk, Path::new("full"), Encoder::new(&header(), 1 << 30), BACKLOG_BYTES_MAX)
+                .unwrap();
         let recorder = recording.recorder();
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         while !recorder.shared.lock().has_ended() {

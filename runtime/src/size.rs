@@ -25,9 +25,9 @@ pub fn estimate<T: Serialize + ?Sized>(value: &T) -> Result<u64, Refused> {
     }
     let _reset = Reset(IS_COUNTING.replace(true));
     let mut counter = SizeCounter { nbytes: 0, is_size: false, floor: StackFloor::half() };
-    let aside = ASIDE.get();
+    let aside = ON_DISK_BYTES.get();
     // The caller counts a value that is too deep for this stack again, on a larger one.
-    value.serialize(&mut counter).inspect_err(|_| ASIDE.set(aside))?;
+    value.serialize(&mut counter).inspect_err(|_| ON_DISK_BYTES.set(aside))?;
     Ok(counter.nbytes)
 }
 
@@ -35,20 +35,20 @@ thread_local! {
     /// True while this thread runs [`estimate`].
     static IS_COUNTING: Cell<bool> = const { Cell::new(false) };
     /// The bytes of the current value that are already on disk.
-    static ASIDE: Cell<u64> = const { Cell::new(0) };
+    static ON_DISK_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Runs `count`, and returns its result with the number of counted bytes that are on disk already: see [`count_aside`].
-pub(crate) fn with_aside<R>(count: impl FnOnce() -> R) -> (R, u64) {
-    let before = ASIDE.replace(0);
+pub(crate) fn with_disk_bytes<R>(count: impl FnOnce() -> R) -> (R, u64) {
+    let before = ON_DISK_BYTES.replace(0);
     let counted = count();
-    (counted, ASIDE.replace(before))
+    (counted, ON_DISK_BYTES.replace(before))
 }
 
 /// Reports that `nbytes` of the counted bytes are not in memory, since the value has put them on disk. Only for use
 /// while [`is_counting`] returns true.
 pub fn count_aside(nbytes: u64) {
-    ASIDE.set(ASIDE.get().saturating_add(nbytes));
+    ON_DISK_BYTES.set(ON_DISK_BYTES.get().saturating_add(nbytes));
 }
 
 /// True if this thread is only counting bytes. A `Serialize` that is expensive to run should then pass its size to

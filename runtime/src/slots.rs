@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_made_once() {
+    fn a_value_is_initialized_once() {
         let slots = Slots::default();
         let first = slots.get_or_init(|| 7_u32);
         let second = slots.get_or_init(|| 8_u32);

@@ -219,12 +219,12 @@ mod tests {
     }
 
     #[test]
-    fn each_try_has_a_span_of_its_own() {
+    fn each_attempt_has_its_own_span() {
         assert_ne!(Subject::Try(TASK, Attempt(1)).id(), Subject::Try(TASK, Attempt(2)).id());
     }
 
     #[test]
-    fn what_does_not_fit_is_counted() {
+    fn dropped_spans_are_counted() {
         let (spans, waiting) = Spans::queue_of(1);
         (0..3).for_each(|_| spans.add(span()));
         assert_eq!(waiting.lost(), 2);

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_name_is_near_enough_to_have_been_meant() {
+    fn only_close_names_are_suggested() {
         let known = ["posts", "users", "PostTypeId"];
         assert_eq!(nearest("post", known), Some("posts"));
         assert_eq!(nearest("posttypeid", known), Some("PostTypeId"));

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_written_whole_over_another_or_not_at_all() {
+    fn a_file_is_replaced_atomically() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("report.html");
         write(&path, b"one").unwrap();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_private_file_is_its_owners_alone_and_takes_the_place_of_what_a_crash_has_left() {
+    fn a_private_file_is_owner_only_and_overwrites_a_stale_temporary_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("identity");
         write_private(&path, b"one").unwrap();

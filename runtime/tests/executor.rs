@@ -199,24 +199,24 @@ fn execution<R>(index: u32, call: Call<R>) -> Execution {
 }
 
 /// An executor, and the events that its threads report.
-struct Threads {
+struct ExecutorFixture {
     executor: Executor,
     store: Arc<Store>,
-    said: Receiver<Event>,
+    events: Receiver<Event>,
     _runtime: tokio::runtime::Runtime,
 }
 
-impl Threads {
-    fn start(nthreads: u32) -> Threads {
+impl ExecutorFixture {
+    fn start(nthreads: u32) -> ExecutorFixture {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let store = Store::unlimited();
-        let (say, said) = sync_channel(10_000);
+        let (say, events) = sync_channel(10_000);
         let extension = Arc::new("here".to_owned());
         let executor =
             Executor::start(nthreads, store.clone(), runtime.handle().clone(), Some(extension), move |event| {
                 say.send(event).unwrap();
             });
-        Threads { executor: executor.unwrap(), store, said, _runtime: runtime }
+        ExecutorFixture { executor: executor.unwrap(), store, events, _runtime: runtime }
     }
 
     fn run<R>(&self, index: u32, call: Call<R>) {
@@ -225,7 +225,7 @@ impl Threads {
 
     /// The next event, as a short text.
     fn next(&self) -> String {
-        match self.said.recv_timeout(DEADLINE).expect("something is said") {
+        match self.events.recv_timeout(DEADLINE).expect("something is said") {
             Event::Suspended { task, attempt } => format!("suspended {}#{}", task.index, attempt.0),
             Event::Resumed { task, attempt } => format!("resumed {}#{}", task.index, attempt.0),
             Event::Executed { task, attempt, outcome, .. } => {
@@ -249,7 +249,7 @@ impl Threads {
     }
 
     fn expect_silence(&self) {
-        assert!(self.said.try_recv().is_err());
+        assert!(self.events.try_recv().is_err());
     }
 
     fn output<T: Data + Clone>(&self, index: u32) -> T {
@@ -266,8 +266,8 @@ fn eventually(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_task_knows_what_it_is_and_other_threads_are_no_task() {
-    let threads = Threads::start(1);
+fn current_task_is_set_only_on_task_threads() {
+    let threads = ExecutorFixture::start(1);
     threads.run(7, says_what_it_is::task());
     threads.expect(&["executed 7#1: stored"]);
     assert_eq!(threads.output::<String>(7), "0.7#1 3 on here");
@@ -275,9 +275,9 @@ fn a_task_knows_what_it_is_and_other_threads_are_no_task() {
 }
 
 #[test]
-fn a_task_that_waits_gives_its_slot_up_until_it_goes_on() {
+fn a_blocked_task_releases_its_slot_until_it_resumes() {
     for asynchronous in [false, true] {
-        let threads = Threads::start(1);
+        let threads = ExecutorFixture::start(1);
         let gate = new_gate();
         if asynchronous {
             threads.run(0, waits_async::task(gate));
@@ -294,7 +294,7 @@ fn a_task_that_waits_gives_its_slot_up_until_it_goes_on() {
 
 #[test]
 fn a_preparation_is_reported_while_it_runs_and_once_after_its_end() {
-    let threads = Threads::start(1);
+    let threads = ExecutorFixture::start(1);
     let (prepared, held) = (new_gate(), new_gate());
     threads.run(0, prepares_and_holds::task(prepared, held));
     eventually("it prepares", || gate(prepared).receiver_count() == 1);
@@ -307,8 +307,8 @@ fn a_preparation_is_reported_while_it_runs_and_once_after_its_end() {
 }
 
 #[test]
-fn a_wait_that_is_over_at_once_keeps_the_slot() {
-    let threads = Threads::start(1);
+fn a_short_wait_keeps_the_slot() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     open(gate);
     threads.run(0, waits::task(gate));
@@ -317,8 +317,8 @@ fn a_wait_that_is_over_at_once_keeps_the_slot() {
 }
 
 #[test]
-fn a_panic_after_a_wait_has_its_slot_again() {
-    let threads = Threads::start(1);
+fn a_task_that_panics_after_a_wait_has_reacquired_its_slot() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, panics_after::task(gate));
     threads.expect(&["suspended 0#1"]);
@@ -327,8 +327,8 @@ fn a_panic_after_a_wait_has_its_slot_again() {
 }
 
 #[test]
-fn nothing_begins_while_tasks_that_went_on_take_all_slots() {
-    let threads = Threads::start(1);
+fn no_task_starts_while_resumed_tasks_hold_all_slots() {
+    let threads = ExecutorFixture::start(1);
     let (waited, first, second) = (new_gate(), new_gate(), new_gate());
     threads.run(0, waits_and_holds::task(waited, first));
     threads.run(1, holds::task(second));
@@ -347,8 +347,8 @@ fn nothing_begins_while_tasks_that_went_on_take_all_slots() {
 }
 
 #[test]
-fn an_abandoned_task_has_no_slot_and_what_it_returns_is_dropped() {
-    let threads = Threads::start(1);
+fn an_abandoned_task_frees_its_slot_and_its_output_is_dropped() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, holds::task(gate));
     threads.run(1, number::task(1_u64));
@@ -371,8 +371,8 @@ fn an_abandoned_task_has_no_slot_and_what_it_returns_is_dropped() {
 }
 
 #[test]
-fn a_cancelled_task_keeps_its_slot_until_it_has_ended_and_what_it_returns_is_dropped() {
-    let threads = Threads::start(1);
+fn a_cancelled_task_keeps_its_slot_until_it_returns_and_its_output_is_dropped() {
+    let threads = ExecutorFixture::start(1);
     let gates = [new_gate(), new_gate(), new_gate(), new_gate()];
     threads.run(0, computes_until_cancelled::task(gates[0], false));
     threads.run(1, computes_until_cancelled::task(gates[1], true));
@@ -392,8 +392,8 @@ fn a_cancelled_task_keeps_its_slot_until_it_has_ended_and_what_it_returns_is_dro
 }
 
 #[test]
-fn a_cancelled_task_ends_with_its_command() {
-    let threads = Threads::start(1);
+fn cancelling_a_task_kills_its_subprocess() {
+    let threads = ExecutorFixture::start(1);
     let begun = new_gate();
     threads.run(0, runs_a_command_without_end::task(begun));
     eventually("the task begun", || *gate(begun).borrow());
@@ -402,8 +402,8 @@ fn a_cancelled_task_ends_with_its_command() {
 }
 
 #[test]
-fn of_a_cancelled_batch_no_further_call_begins() {
-    let threads = Threads::start(1);
+fn a_cancelled_batch_starts_no_further_call() {
+    let threads = ExecutorFixture::start(1);
     let gates = [new_gate(), new_gate()];
     let (mut batch, _) = batches(gates.map(|gate| computes_until_cancelled::task(gate, false)), 2).unwrap();
     threads.run(0, batch.remove(0));
@@ -414,9 +414,9 @@ fn of_a_cancelled_batch_no_further_call_begins() {
 }
 
 #[test]
-fn a_cancelled_task_that_waits_ends_at_once() {
+fn cancellation_interrupts_a_blocked_task() {
     for asynchronous in [false, true] {
-        let threads = Threads::start(1);
+        let threads = ExecutorFixture::start(1);
         let never = new_gate();
         if asynchronous {
             threads.run(0, waits_async::task(never));
@@ -438,8 +438,8 @@ fn a_cancelled_task_that_waits_ends_at_once() {
 }
 
 #[test]
-fn a_task_that_was_cancelled_in_vain_can_still_be_abandoned() {
-    let threads = Threads::start(1);
+fn a_task_that_ignores_cancellation_can_be_abandoned() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, holds::task(gate));
     eventually("the task begun", || self::gate(gate).receiver_count() > 0);
@@ -455,8 +455,8 @@ fn a_task_that_was_cancelled_in_vain_can_still_be_abandoned() {
 }
 
 #[test]
-fn a_task_that_waits_can_be_abandoned_and_says_nothing_any_more() {
-    let threads = Threads::start(1);
+fn an_abandoned_blocked_task_reports_no_more_events() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, waits::task(gate));
     threads.expect(&["suspended 0#1"]);
@@ -470,8 +470,8 @@ fn a_task_that_waits_can_be_abandoned_and_says_nothing_any_more() {
 }
 
 #[test]
-fn what_has_not_begun_is_taken_back_or_abandoned_and_never_runs() {
-    let threads = Threads::start(1);
+fn a_queued_task_that_is_recalled_or_abandoned_never_runs() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, holds::task(gate));
     threads.run(1, number::task(1_u64));
@@ -490,8 +490,8 @@ fn what_has_not_begun_is_taken_back_or_abandoned_and_never_runs() {
 }
 
 /// A thread whose task has forwarded the next one, and keeps its slot until the returned gate is open.
-fn with_a_task_passed_on() -> (Threads, u64) {
-    let (threads, gate) = (Threads::start(1), new_gate());
+fn with_forwarded_task() -> (ExecutorFixture, u64) {
+    let (threads, gate) = (ExecutorFixture::start(1), new_gate());
     threads.run(0, passes_on::task(gate));
     threads.run(1, number::task(1_u64));
     eventually("the second task passed on", || self::gate(gate).receiver_count() > 0);
@@ -499,27 +499,27 @@ fn with_a_task_passed_on() -> (Threads, u64) {
 }
 
 #[test]
-fn what_was_passed_on_and_has_not_begun_can_be_taken_back() {
-    let (threads, gate) = with_a_task_passed_on();
+fn a_forwarded_task_can_be_recalled_before_it_starts() {
+    let (threads, gate) = with_forwarded_task();
     let taken_back = threads.executor.take_back(task(1), Attempt(1));
     open(gate);
     assert_eq!(taken_back, Some(execution(1, number::task(1_u64))));
 }
 
 #[test]
-fn a_thread_comes_to_what_it_has_passed_on() {
-    let (threads, gate) = with_a_task_passed_on();
+fn a_thread_runs_the_task_that_it_forwarded() {
+    let (threads, gate) = with_forwarded_task();
     open(gate);
     threads.expect(&["executed 0#1: stored", "executed 1#1: stored"]);
 }
 
 #[test]
-fn the_next_task_may_be_handed_out_by_the_thread_that_has_just_ended_one() {
+fn the_done_callback_can_submit_the_next_task() {
     const LINKS: u32 = 1_000;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let store = Store::unlimited();
     let slot: Arc<OnceLock<Executor>> = Arc::default();
-    let (say, said) = sync_channel(1);
+    let (say, events) = sync_channel(1);
     let executor = Executor::start(2, store.clone(), runtime.handle().clone(), None, {
         let slot = slot.clone();
         move |event| {
@@ -533,13 +533,13 @@ fn the_next_task_may_be_handed_out_by_the_thread_that_has_just_ended_one() {
     });
     assert!(slot.set(executor.unwrap()).is_ok());
     slot.wait().execute(execution(0, thread_name::task())).unwrap();
-    said.recv_timeout(DEADLINE).unwrap();
+    events.recv_timeout(DEADLINE).unwrap();
     assert_eq!(store.len() as u32, LINKS);
 }
 
 #[test]
-fn more_than_the_queue_holds_is_given_back() {
-    let threads = Threads::start(1);
+fn a_full_queue_rejects_tasks() {
+    let threads = ExecutorFixture::start(1);
     let gate = new_gate();
     threads.run(0, holds::task(gate));
     eventually("the first task begun", || self::gate(gate).receiver_count() > 0);
@@ -555,9 +555,9 @@ fn more_than_the_queue_holds_is_given_back() {
 }
 
 #[test]
-fn beyond_so_many_extra_threads_a_task_that_waits_keeps_its_slot() {
+fn at_the_thread_limit_a_blocked_task_keeps_its_slot() {
     const SLOTS: u32 = 64;
-    let threads = Threads::start(SLOTS);
+    let threads = ExecutorFixture::start(SLOTS);
     let gate = new_gate();
     let waiting = EXTRA_THREADS_MAX as u32 + SLOTS;
     for index in 0..waiting {

@@ -126,13 +126,13 @@ impl Cancellation {
     /// If the task is cancelled, unwinds its stack like a panic, but prints nothing. For loops that cannot return
     /// early.
     pub fn stop_if_cancelled(&self) {
-        if self.is_cancelled() && may_stop() {
+        if self.is_cancelled() && can_unwind() {
             unwind();
         }
     }
 
     /// Registers a subprocess to be killed with the task.
-    pub(super) fn adopt(&self, command: &Arc<CommandGroup>) {
+    pub(super) fn register_command(&self, command: &Arc<CommandGroup>) {
         let Some(claim) = &self.0 else { return };
         claim.commands().push(Arc::clone(command));
         // An earlier cancellation could not have killed this subprocess.
@@ -196,7 +196,7 @@ pub fn stop_if_cancelled() {
 pub(super) struct StopPayload;
 
 /// True unless the task is already unwinding, when a second panic would abort the process.
-pub(super) fn may_stop() -> bool {
+pub(super) fn can_unwind() -> bool {
     cfg!(panic = "unwind") && !std::thread::panicking()
 }
 

@@ -55,7 +55,7 @@ impl TaskChild {
         let child = command.process_group(0).spawn()?;
         let group = Arc::new(CommandGroup(Mutex::new(Some(Pid::from_child(&child)))));
         let task = Cancellation::current();
-        task.adopt(&group);
+        task.register_command(&group);
         Ok(TaskChild { child, group, task })
     }
 
@@ -82,7 +82,7 @@ impl TaskChild {
     /// Closes stdin and waits for the command to exit. If the task is cancelled meanwhile, this does not return: the
     /// task's stack is unwound, as in [`block_on`](super::block_on).
     pub fn wait(&mut self) -> io::Result<ExitStatus> {
-        let status = self.wait_for_end();
+        let status = self.wait_for_exit();
         self.task.stop_if_cancelled();
         status
     }
@@ -104,7 +104,7 @@ impl TaskChild {
         Ok(Output { status, stdout: stdout?, stderr: stderr? })
     }
 
-    fn wait_for_end(&mut self) -> io::Result<ExitStatus> {
+    fn wait_for_exit(&mut self) -> io::Result<ExitStatus> {
         drop(self.take_stdin());
         let first = *self.group.lock();
         if let Some(first) = first {
@@ -122,7 +122,7 @@ impl Drop for TaskChild {
     fn drop(&mut self) {
         self.group.kill();
         // An error means that there is no process to wait for.
-        let _ = self.wait_for_end();
+        let _ = self.wait_for_exit();
         self.task.release(&self.group);
     }
 }
@@ -160,13 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_says_how_it_has_ended() {
+    fn a_command_reports_its_exit_status() {
         let output = run_command(Command::new("sh").args(["-c", "exit 3"])).unwrap();
         assert_eq!(output.status.code(), Some(3));
     }
 
     #[test]
-    fn a_command_that_nobody_waits_for_ends() {
+    fn a_dropped_command_is_killed() {
         let child = TaskChild::spawn(Command::new("sleep").arg("600")).unwrap();
         let process = Pid::from_child(&child.child);
         drop(child);

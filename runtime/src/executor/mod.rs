@@ -16,11 +16,12 @@
 //! **Pipelining.** A thread whose task runs in another process may forward the next tasks to it ([`pass_on`]).
 //!
 //! **Spinning.** Waking a thread costs more than a small task. A thread reports each finished task through `done`,
-//! which may submit the next one. While tasks arrive in quick succession, it spins for some microseconds before parking.
+//! which may submit the next one. While tasks arrive in quick succession, it spins for some microseconds before
+//! parking.
 
-mod ahead;
 mod claim;
 mod command;
+mod pipelining;
 mod preparing;
 mod run;
 mod waiting;
@@ -36,14 +37,14 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::{Attempt, TaskId};
 use starling_core::worker::{Event, Execution, HANDED_OUT_PER_THREAD_MAX};
 
-use self::ahead::PassedOn;
-pub use self::ahead::{TakesAhead, pass_on, take_all_back};
 use self::claim::ExecutionClaim;
 pub use self::claim::{Cancellation, is_cancelled, stop_if_cancelled};
 pub use self::command::{TaskChild, run_command};
+use self::pipelining::ForwardedTasks;
+pub use self::pipelining::{TakesAhead, pass_on, take_all_back};
 use self::preparing::Preparation;
 pub use self::preparing::preparing;
-use self::run::{run, watch_panics};
+use self::run::{install_panic_hook, run};
 pub use self::waiting::block_on;
 use crate::deep;
 use crate::profile::TaskThreads;
@@ -53,10 +54,10 @@ use crate::store::Store;
 pub const EXTRA_THREADS_MAX: usize = 1024;
 
 /// How long a thread spins for its next task before it parks.
-const SPIN: Duration = Duration::from_micros(20);
+const SPIN_DURATION: Duration = Duration::from_micros(20);
 
 /// The idle timeout of an extra thread.
-const EXTRA_IDLE_MAX: Duration = Duration::from_secs(1);
+const EXTRA_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The identity of a running task, and the extension that its executor was given.
 #[derive(Clone)]
@@ -106,7 +107,7 @@ struct ExecutorState {
     /// Submitted tasks that have not started.
     queue: VecDeque<Execution>,
     /// The forwarded tasks of each thread, by thread index.
-    passed_on: Vec<PassedOn>,
+    forwarded: Vec<ForwardedTasks>,
     /// The state of each thread, by thread index.
     thread_states: Vec<ThreadState>,
     /// The number of threads.
@@ -117,7 +118,7 @@ struct ExecutorState {
     suspended: usize,
     abandoned: usize,
     /// The number of threads that will check the queue before they park.
-    looking: usize,
+    searching: usize,
     /// The number of parked threads, and how many of these were woken.
     parked: usize,
     woken: usize,
@@ -164,7 +165,7 @@ impl Executor {
         extension: Option<Arc<dyn Any + Send + Sync>>,
         done: impl Fn(Event) + Send + Sync + 'static,
     ) -> std::io::Result<Executor> {
-        watch_panics();
+        install_panic_hook();
         let shared = Arc::new(ExecutorShared {
             nthreads: nthreads.max(1) as usize,
             store,
@@ -222,7 +223,7 @@ impl Executor {
         if let Some(running) = running {
             running.claim.cancel();
         } else {
-            state.cancel_passed_on(task, attempt);
+            state.cancel_forwarded(task, attempt);
         }
         None
     }
@@ -240,7 +241,7 @@ impl Executor {
             }
             ThreadState::Vacant | ThreadState::Idle | ThreadState::Abandoned => false,
         }) else {
-            state.cancel_passed_on(task, attempt);
+            state.cancel_forwarded(task, attempt);
             return false;
         };
         match std::mem::replace(&mut state.thread_states[number], ThreadState::Abandoned) {
@@ -248,7 +249,7 @@ impl Executor {
             _ => state.busy -= 1,
         }
         state.abandoned += 1;
-        state.take_back_from(number);
+        state.recall_from(number);
         self.shared.wake_threads(&mut state);
         true
     }
@@ -273,7 +274,7 @@ impl Drop for Executor {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
         state.is_closed = true;
-        let dropped = (std::mem::take(&mut state.queue), std::mem::take(&mut state.passed_on));
+        let dropped = (std::mem::take(&mut state.queue), std::mem::take(&mut state.forwarded));
         for thread in &state.thread_states {
             if let ThreadState::Busy(running) | ThreadState::Suspended(running) = thread {
                 running.claim.kill_commands();
@@ -287,7 +288,7 @@ impl Drop for Executor {
 
 impl ExecutorState {
     /// The number of threads that are neither suspended nor abandoned.
-    fn threads_serving(&self) -> usize {
+    fn active_threads(&self) -> usize {
         self.threads - self.suspended - self.abandoned
     }
 }
@@ -296,13 +297,13 @@ impl ExecutorShared {
     /// Wakes one thread per queued task and free slot, and spawns replacements for suspended and abandoned threads.
     fn wake_threads(self: &Arc<Self>, state: &mut ExecutorState) {
         self.queued.store(state.queue.len(), Ordering::Release);
-        while state.queue.len() > state.looking + state.woken
-            && state.busy + state.looking + state.woken < self.nthreads
+        while state.queue.len() > state.searching + state.woken
+            && state.busy + state.searching + state.woken < self.nthreads
         {
             if state.parked > state.woken {
                 state.woken += 1;
                 self.wake.notify_one();
-            } else if state.threads_serving() < self.nthreads && state.threads < self.nthreads + EXTRA_THREADS_MAX {
+            } else if state.active_threads() < self.nthreads && state.threads < self.nthreads + EXTRA_THREADS_MAX {
                 if let Err(error) = self.spawn(state) {
                     // The next submission retries.
                     tracing::error!(%error, threads = state.threads, "no thread can be started for a task");
@@ -318,13 +319,13 @@ impl ExecutorShared {
         let vacant = state.thread_states.iter().position(|thread| matches!(thread, ThreadState::Vacant));
         let number = vacant.unwrap_or(state.thread_states.len());
         let shared = Arc::clone(self);
-        deep::spawn(&format!("task-{number}"), deep::PART_IF_MANY, move || Arc::clone(&shared).serve(number))?;
+        deep::spawn(&format!("task-{number}"), deep::POOL_STACK_DIVISOR, move || Arc::clone(&shared).serve(number))?;
         if vacant.is_none() {
             state.thread_states.push(ThreadState::Vacant);
         }
         state.thread_states[number] = ThreadState::Idle;
         state.threads += 1;
-        state.looking += 1;
+        state.searching += 1;
         Ok(())
     }
 
@@ -355,7 +356,7 @@ impl ExecutorShared {
     fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, spins: &mut bool) -> Option<Execution> {
         let mut may_spin = std::mem::replace(spins, true);
         let mut state = self.state.lock();
-        state.looking -= 1;
+        state.searching -= 1;
         loop {
             if state.is_closed {
                 break;
@@ -373,18 +374,18 @@ impl ExecutorShared {
                 return Some(execution);
             }
             if std::mem::take(&mut may_spin) {
-                state.looking += 1;
+                state.searching += 1;
                 drop(state);
                 self.spin();
                 state = self.state.lock();
-                state.looking -= 1;
+                state.searching -= 1;
                 continue;
             }
             *spins = false;
-            let is_extra = state.threads_serving() > self.nthreads;
+            let is_extra = state.active_threads() > self.nthreads;
             let has_waited;
             (state, has_waited) = self.park(state, is_extra);
-            if has_waited && state.queue.is_empty() && state.threads_serving() > self.nthreads {
+            if has_waited && state.queue.is_empty() && state.active_threads() > self.nthreads {
                 break;
             }
         }
@@ -398,14 +399,14 @@ impl ExecutorShared {
         let has_slot = state.busy < self.nthreads;
         if !has_slot {
             // Tasks that the helper process has started must be completed. The rest wait for a slot.
-            state.take_back_from(number);
+            state.recall_from(number);
         }
-        let next = state.next_passed_on(number);
+        let next = state.next_forwarded(number);
         if next.is_some() || !has_slot {
             return next;
         }
         if state.queue.is_empty() {
-            state.take_back_from_all();
+            state.recall_all();
         }
         Some((state.queue.pop_front()?, false))
     }
@@ -413,7 +414,7 @@ impl ExecutorShared {
     /// Polls the queue briefly, without the lock.
     fn spin(&self) {
         let began = Instant::now();
-        while self.queued.load(Ordering::Acquire) == 0 && began.elapsed() < SPIN {
+        while self.queued.load(Ordering::Acquire) == 0 && began.elapsed() < SPIN_DURATION {
             for _ in 0..16 {
                 std::hint::spin_loop();
             }
@@ -429,7 +430,7 @@ impl ExecutorShared {
         state.parked += 1;
         let mut has_waited = false;
         if is_extra {
-            has_waited = self.wake.wait_for(&mut state, EXTRA_IDLE_MAX).timed_out();
+            has_waited = self.wake.wait_for(&mut state, EXTRA_IDLE_TIMEOUT).timed_out();
         } else {
             self.wake.wait(&mut state);
         }
@@ -448,7 +449,7 @@ impl ExecutorShared {
             ThreadState::Abandoned => state.abandoned -= 1,
             ThreadState::Idle | ThreadState::Vacant => {}
         }
-        state.looking += 1;
+        state.searching += 1;
     }
 
     /// Releases the slot of this thread's task. Returns the task, or `None` if it keeps its slot or has none.
@@ -462,7 +463,7 @@ impl ExecutorShared {
         state.thread_states[number] = ThreadState::Suspended(running);
         state.busy -= 1;
         state.suspended += 1;
-        state.take_back_from(number);
+        state.recall_from(number);
         self.wake_threads(&mut state);
         Some(suspended)
     }
@@ -486,7 +487,7 @@ impl ExecutorShared {
         };
         let mut at = find(state);
         if at.is_none() {
-            state.take_back_with(task, attempt);
+            state.recall_with(task, attempt);
             at = find(state);
         }
         let at = at?;
@@ -511,7 +512,7 @@ thread_local! {
 }
 
 /// The executor of this thread, and the thread's index in it.
-fn own_thread() -> Option<(Arc<ExecutorShared>, usize)> {
+fn current_executor() -> Option<(Arc<ExecutorShared>, usize)> {
     THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)))
 }
 

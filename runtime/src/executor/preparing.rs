@@ -2,27 +2,27 @@
 
 use starling_core::ids::{Attempt, TaskId};
 
-use super::{Executor, ThreadState, own_thread};
+use super::{Executor, ThreadState, current_executor};
 
 /// The setup state of a running task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preparation {
     /// No setup is running, and any earlier one has been reported.
     None,
-    Runs,
+    Running,
     Ended,
 }
 
 /// Runs `prepare`, which must enforce its own timeout. The timeout of this thread's task restarts when it returns.
 pub fn preparing<R>(prepare: impl FnOnce() -> R) -> R {
-    note(Preparation::Runs);
+    set_preparation(Preparation::Running);
     let prepared = prepare();
-    note(Preparation::Ended);
+    set_preparation(Preparation::Ended);
     prepared
 }
 
-fn note(preparation: Preparation) {
-    let Some((shared, number)) = own_thread() else { return };
+fn set_preparation(preparation: Preparation) {
+    let Some((shared, number)) = current_executor() else { return };
     if let ThreadState::Busy(running) = &mut shared.state.lock().thread_states[number] {
         running.preparation = preparation;
     }
@@ -36,7 +36,7 @@ impl Executor {
             let (ThreadState::Busy(running) | ThreadState::Suspended(running)) = thread else { continue };
             match running.preparation {
                 Preparation::None => continue,
-                Preparation::Runs => {}
+                Preparation::Running => {}
                 Preparation::Ended => running.preparation = Preparation::None,
             }
             tasks.push((running.task, running.attempt));

@@ -24,13 +24,13 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     let started = Instant::now();
     let mut name = "";
     // All of this may run the user's code: the task itself, and the code that encodes or drops its values.
-    let computed = caught(|| compute(execution, store, &mut name));
+    let computed = catch_panic(|| compute(execution, store, &mut name));
     let ended = claim.end();
     let computed = if ended == ExecutionEnd::Wanted {
         computed
     } else {
         // The task was abandoned, so neither its output nor a panic in its `Drop` is reported.
-        let _ = caught(|| {
+        let _ = catch_panic(|| {
             drop(computed);
             Ok(())
         });
@@ -39,8 +39,8 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     if ended == ExecutionEnd::Abandoned {
         return None;
     }
-    let stored = computed.and_then(|Computed { value, sizes, inline }| {
-        caught(|| Ok(store.insert_measured(execution.task, value, sizes)?))?;
+    let stored = computed.and_then(|TaskOutput { value, sizes, inline }| {
+        catch_panic(|| Ok(store.insert_measured(execution.task, value, sizes)?))?;
         Ok((sizes.nbytes, inline))
     });
     let outcome = match stored {
@@ -53,17 +53,17 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
 }
 
 /// The output of a task, before it is stored.
-struct Computed {
+struct TaskOutput {
     value: Value,
     sizes: Sizes,
     /// The encoded value, if it was requested and is small.
     inline: Option<Bytes>,
 }
 
-fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Result<Computed, FailureCause> {
+fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Result<TaskOutput, FailureCause> {
     let task = Tasks::linked().get(execution.kind).ok_or(FailureCause::UnknownKind)?;
     *name = task.def.name;
-    let mut args = args_of(execution, store)?;
+    let mut args = load_args(execution, store)?;
     let value = in_task(execution.kind, || (task.entries.call)(&mut args))?;
     // Cache decoded inputs, so that each is decoded once rather than once per dependent task.
     for decoded in args.into_decoded() {
@@ -77,14 +77,14 @@ fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Res
             // Dropping the value could overflow the stack and abort the node.
             std::mem::forget(value.clone());
         }
-        codec(error)
+        codec_failure(error)
     })?;
     let inline = if execution.inline_result { encode_small(&value, sizes.nbytes)? } else { None };
-    Ok(Computed { value, sizes, inline })
+    Ok(TaskOutput { value, sizes, inline })
 }
 
 /// The arguments of a task: its payload, and its inputs in the store.
-pub(super) fn args_of(execution: &Execution, store: &Store) -> Result<TaskArgs, FailureCause> {
+pub(super) fn load_args(execution: &Execution, store: &Store) -> Result<TaskArgs, FailureCause> {
     let mut inputs = execution.inputs.iter().enumerate().map(|(at, &input)| {
         let missing = || FailureCause::Codec { message: format!("input {input} is not in the store") };
         let value = match execution.part.filter(|part| part.covers(at)) {
@@ -105,24 +105,25 @@ fn encode_small(value: &Value, nbytes: u64) -> Result<Option<Bytes>, FailureCaus
     if nbytes > 4 * INLINE_RESULT_BYTES_MAX as u64 {
         return Ok(None);
     }
-    let encoded = value.encode().map_err(codec)?;
-    let bytes = message::to_vec(&encoded).map_err(codec)?;
+    let encoded = value.encode().map_err(codec_failure)?;
+    let bytes = message::to_vec(&encoded).map_err(codec_failure)?;
     Ok((bytes.len() <= INLINE_RESULT_BYTES_MAX).then(|| bytes.into()))
 }
 
-fn codec(error: impl std::fmt::Display) -> FailureCause {
+fn codec_failure(error: impl std::fmt::Display) -> FailureCause {
     FailureCause::Codec { message: error.to_string() }
 }
 
 thread_local! {
-    /// The source location of this thread's last panic, recorded by the hook while user code runs under [`caught`].
+    /// The source location of this thread's last panic, recorded by the hook while user code runs under
+    /// [`catch_panic`].
     static PANIC_AT: RefCell<Option<String>> = const { RefCell::new(None) };
     static IN_TASK: Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 /// Installs a panic hook that records the location of a task's panic instead of printing it, since the client receives
 /// it. Other panics are printed as usual.
-pub(super) fn watch_panics() {
+pub(super) fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -144,7 +145,7 @@ pub(super) fn outside_task(ours: impl FnOnce()) {
 }
 
 /// Runs user code, and turns a panic into the task's failure.
-fn caught<T>(user: impl FnOnce() -> Result<T, FailureCause>) -> Result<T, FailureCause> {
+fn catch_panic<T>(user: impl FnOnce() -> Result<T, FailureCause>) -> Result<T, FailureCause> {
     IN_TASK.set(true);
     let outcome = catch_unwind(AssertUnwindSafe(user));
     IN_TASK.set(false);

@@ -11,9 +11,9 @@ use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use starling_core::worker::Event;
 
-use super::claim::{Cancellation, may_stop, unwind};
+use super::claim::{Cancellation, can_unwind, unwind};
 use super::run::outside_task;
-use super::{ExecutorShared, own_thread};
+use super::{ExecutorShared, current_executor};
 
 /// How long a task blocks before it releases its slot.
 const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
@@ -31,10 +31,10 @@ const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
 /// Outside of a tokio runtime's context; executor threads are always in one.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Handle::current();
-    let Some((shared, number)) = own_thread() else { return runtime.block_on(future) };
-    let cancellation = if may_stop() { Cancellation::current() } else { Cancellation::default() };
+    let Some((shared, number)) = current_executor() else { return runtime.block_on(future) };
+    let cancellation = if can_unwind() { Cancellation::current() } else { Cancellation::default() };
     let output = runtime.block_on(async {
-        let (future, cancelled) = (pin!(releasing_slot(future, &shared, number)), pin!(cancellation.cancelled()));
+        let (future, cancelled) = (pin!(poll_releasing_slot(future, &shared, number)), pin!(cancellation.cancelled()));
         match select(future, cancelled).await {
             Either::Left((output, _)) => Some(output),
             Either::Right(_) => None,
@@ -44,9 +44,9 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Polls the future to completion, and releases the slot whenever it stays pending.
-async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, number: usize) -> F::Output {
+async fn poll_releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, number: usize) -> F::Output {
     let mut future = pin!(future);
-    let mut slot = TaskSlot { shared, number, is_given_up: false };
+    let mut slot = TaskSlot { shared, number, is_released: false };
     let mut release_timer = pin!(tokio::time::sleep(SLOT_RELEASED_AFTER));
     // Distinguishes a wake-up by the future from one by the timer.
     let inner_waker = Arc::new(InnerWaker { is_woken: AtomicBool::new(true), outer: AtomicWaker::new() });
@@ -60,15 +60,15 @@ async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, numb
             }
             release_timer.as_mut().reset(tokio::time::Instant::now() + SLOT_RELEASED_AFTER);
         }
-        if !slot.is_given_up && release_timer.as_mut().poll(context).is_ready() {
-            slot.give_up();
+        if !slot.is_released && release_timer.as_mut().poll(context).is_ready() {
+            slot.release();
         }
         Poll::Pending
     })
     .await
 }
 
-/// Wakes the task that polls [`releasing_slot`], and records that the wake-up came from the inner future.
+/// Wakes the task that polls [`poll_releasing_slot`], and records that the wake-up came from the inner future.
 struct InnerWaker {
     is_woken: AtomicBool,
     outer: AtomicWaker,
@@ -89,20 +89,20 @@ impl Wake for InnerWaker {
 struct TaskSlot<'a> {
     shared: &'a Arc<ExecutorShared>,
     number: usize,
-    is_given_up: bool,
+    is_released: bool,
 }
 
 impl TaskSlot<'_> {
-    fn give_up(&mut self) {
+    fn release(&mut self) {
         // The slot is offered once for each wait, whether the executor takes it or not.
-        self.is_given_up = true;
+        self.is_released = true;
         if let Some((task, attempt)) = self.shared.suspend(self.number) {
             outside_task(|| (self.shared.done)(Event::Suspended { task, attempt }));
         }
     }
 
     fn take_back(&mut self) {
-        if std::mem::take(&mut self.is_given_up)
+        if std::mem::take(&mut self.is_released)
             && let Some((task, attempt)) = self.shared.resume(self.number)
         {
             outside_task(|| (self.shared.done)(Event::Resumed { task, attempt }));

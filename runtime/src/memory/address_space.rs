@@ -7,10 +7,10 @@ use crate::os::proc::{ProcFs, ProcessStatus, SoftLimits};
 
 /// The bytes that the process may still map; `None` without a limit.
 pub(crate) fn address_space_left() -> Option<u64> {
-    left_by(ProcFs::system().soft_limits(), &ProcFs::system().status()?)
+    remaining_bytes(ProcFs::system().soft_limits(), &ProcFs::system().status()?)
 }
 
-fn left_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
+fn remaining_bytes(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
     let pairs = [limits.address_space_bytes.zip(status.virtual_bytes()), limits.data_bytes.zip(status.data_bytes())];
     pairs.into_iter().flatten().map(|(limit, used)| limit.saturating_sub(used)).min()
 }
@@ -23,7 +23,7 @@ pub(crate) struct AddressSpace {
 
 /// The response to low address space.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Shortage {
+pub(super) struct ShortageResponse {
     /// Bytes to spill.
     pub(super) excess: u64,
     /// True if new outputs have to go straight to disk.
@@ -42,9 +42,9 @@ impl AddressSpace {
     }
 
     /// The response when `left` bytes remain. A third of the space is reserved for transfers and running tasks.
-    pub(super) fn shortage(&self, left: u64) -> Shortage {
+    pub(super) fn shortage(&self, left: u64) -> ShortageResponse {
         let reserve = self.left_at_start / 3;
-        Shortage { excess: reserve.saturating_sub(left), is_short: left < reserve / 2 }
+        ShortageResponse { excess: reserve.saturating_sub(left), is_short: left < reserve / 2 }
     }
 }
 
@@ -53,10 +53,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearer_of_both_limits_counts() {
+    fn the_tighter_rlimit_applies() {
         let status = ProcessStatus("VmSize:\t 3 kB\nVmData:\t 1 kB\n".to_owned());
         let left = |address_space_bytes, data_bytes| {
-            left_by(SoftLimits { address_space_bytes, data_bytes, ..SoftLimits::default() }, &status)
+            remaining_bytes(SoftLimits { address_space_bytes, data_bytes, ..SoftLimits::default() }, &status)
         };
         assert_eq!(left(None, None), None);
         assert_eq!((left(Some(8192), None), left(Some(8192), Some(2048))), (Some(5120), Some(1024)));

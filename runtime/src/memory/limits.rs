@@ -49,14 +49,14 @@ pub struct SystemLimits {
 impl SystemLimits {
     /// Reads the limits of this process.
     pub fn read() -> SystemLimits {
-        SystemLimits::read_below(Path::new("/"))
+        SystemLimits::read_from_root(Path::new("/"))
     }
 
     /// Reads the limits with `root` in place of the system's root directory.
-    fn read_below(root: &Path) -> SystemLimits {
+    fn read_from_root(root: &Path) -> SystemLimits {
         let machine = machine_bytes(root).map(|bytes| (bytes, LimitedBy::Machine));
-        let groups = control_groups_bytes(root).map(|bytes| (bytes, LimitedBy::ControlGroup));
-        SystemLimits { shared: least(machine, groups), own: own_bytes(root) }
+        let groups = cgroup_limit_bytes(root).map(|bytes| (bytes, LimitedBy::ControlGroup));
+        SystemLimits { shared: min_limit(machine, groups), own: own_bytes(root) }
     }
 
     /// The limit for the only worker in this process, which uses `nthreads` of `cores` CPUs and gets that fraction of
@@ -64,18 +64,18 @@ impl SystemLimits {
     pub fn of_worker(&self, nthreads: u32, cores: usize) -> Option<Limit> {
         let part = (f64::from(nthreads) / cores.max(1) as f64).min(1.0);
         let shared = self.shared.map(|(bytes, by)| ((bytes as f64 * part) as u64, by));
-        least(shared, self.own.map(|bytes| (bytes, LimitedBy::Process)))
+        min_limit(shared, self.own.map(|bytes| (bytes, LimitedBy::Process)))
     }
 
     /// The limit of each of `workers` workers in this process. `None` if nothing is known.
     pub fn of_each(&self, workers: usize) -> Option<Limit> {
-        let all = least(self.shared, self.own.map(|bytes| (bytes, LimitedBy::Process)));
+        let all = min_limit(self.shared, self.own.map(|bytes| (bytes, LimitedBy::Process)));
         all.map(|(bytes, by)| (bytes / workers.max(1) as u64, by))
     }
 }
 
 /// The lesser of two limits, the first if they are equal.
-fn least(one: Option<Limit>, other: Option<Limit>) -> Option<Limit> {
+fn min_limit(one: Option<Limit>, other: Option<Limit>) -> Option<Limit> {
     one.into_iter().chain(other).min_by_key(|(bytes, _)| *bytes)
 }
 
@@ -90,10 +90,10 @@ pub(super) fn machine_bytes(root: &Path) -> Option<u64> {
 /// the allocator have reserved and never used; it is subtracted.
 pub(super) fn own_bytes(root: &Path) -> Option<u64> {
     let proc = ProcFs::below(root);
-    own_bytes_by(proc.soft_limits(), &proc.status().unwrap_or_default())
+    rlimit_bytes_from(proc.soft_limits(), &proc.status().unwrap_or_default())
 }
 
-fn own_bytes_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
+fn rlimit_bytes_from(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
     let unused = |mapped: Option<u64>| mapped.unwrap_or(0).saturating_sub(status.resident_bytes().unwrap_or(0));
     let space = limits.address_space_bytes.map(|bytes| bytes.saturating_sub(unused(status.virtual_bytes())));
     let data = limits.data_bytes.map(|bytes| bytes.saturating_sub(unused(status.data_bytes())));
@@ -101,31 +101,31 @@ fn own_bytes_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
 }
 
 /// The lowest limit among the process's cgroups and their ancestors, in bytes.
-fn control_groups_bytes(root: &Path) -> Option<u64> {
-    limited_groups(root).into_iter().map(|(bytes, _)| bytes).min()
+fn cgroup_limit_bytes(root: &Path) -> Option<u64> {
+    cgroup_limits(root).into_iter().map(|(bytes, _)| bytes).min()
 }
 
 /// The innermost cgroup that limits this process, as the device and inode of its directory. `None` if there is none.
 #[cfg(target_os = "linux")]
-pub(crate) fn limiting_group() -> Option<(u64, u64)> {
+pub(crate) fn limiting_cgroup() -> Option<(u64, u64)> {
     use std::os::linux::fs::MetadataExt;
-    let folder = fs::metadata(limiting_folder(Path::new("/"))?).ok()?;
+    let folder = fs::metadata(limiting_cgroup_dir(Path::new("/"))?).ok()?;
     Some((folder.st_dev(), folder.st_ino()))
 }
 
 #[cfg(target_os = "linux")]
-fn limiting_folder(root: &Path) -> Option<PathBuf> {
+fn limiting_cgroup_dir(root: &Path) -> Option<PathBuf> {
     // cgroup v1 represents "unlimited" as a huge number.
     let machine = machine_bytes(root).unwrap_or(u64::MAX);
-    limited_groups(root).into_iter().find(|(bytes, _)| *bytes < machine).map(|(_, folder)| folder)
+    cgroup_limits(root).into_iter().find(|(bytes, _)| *bytes < machine).map(|(_, folder)| folder)
 }
 
 /// The limits in bytes and the directories of the process's cgroups and their ancestors, innermost first within each
 /// hierarchy.
-fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
+fn cgroup_limits(root: &Path) -> Vec<(u64, PathBuf)> {
     let proc = ProcFs::below(root);
     let Some(groups) = proc.cgroups() else { return Vec::new() };
-    let limits = proc.mounts().into_iter().filter_map(Hierarchy::of_mount).flat_map(|hierarchy| {
+    let limits = proc.mounts().into_iter().filter_map(CgroupHierarchy::of_mount).flat_map(|hierarchy| {
         let group = groups.iter().find(|group| hierarchy.has(group)).map_or("/", |group| &group.pathname);
         hierarchy.folders(group).into_iter().filter_map(move |folder| {
             // The mounted folder is looked up below `root`, too.
@@ -137,21 +137,21 @@ fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
 }
 
 /// A mounted cgroup hierarchy with a memory controller.
-struct Hierarchy {
+struct CgroupHierarchy {
     is_version_2: bool,
     /// The cgroup at the mount point. In a container, this is the container's cgroup, under its path on the host.
     top: String,
     mounted: PathBuf,
 }
 
-impl Hierarchy {
-    fn of_mount(mount: MountInfo) -> Option<Hierarchy> {
+impl CgroupHierarchy {
+    fn of_mount(mount: MountInfo) -> Option<CgroupHierarchy> {
         let is_version_2 = match mount.fs_type.as_str() {
             "cgroup2" => true,
             "cgroup" if mount.super_options.contains_key("memory") => false,
             _ => return None,
         };
-        Some(Hierarchy { is_version_2, top: mount.root, mounted: mount.mount_point })
+        Some(CgroupHierarchy { is_version_2, top: mount.root, mounted: mount.mount_point })
     }
 
     fn has(&self, group: &ProcessCGroup) -> bool {
@@ -193,7 +193,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     /// A fake root directory with these files.
-    fn made_up(files: &[(&str, &str)]) -> tempfile::TempDir {
+    fn fake_root(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in [("proc/meminfo", "MemTotal:       16777216 kB\nMemFree: 5 kB\n")].iter().chain(files) {
             let path = root.path().join(path);
@@ -205,18 +205,18 @@ mod tests {
 
     /// The limits of a fake system.
     fn limits(files: &[(&str, &str)]) -> SystemLimits {
-        SystemLimits::read_below(made_up(files).path())
+        SystemLimits::read_from_root(fake_root(files).path())
     }
 
     const MOUNTED_2: (&str, &str) =
         ("proc/self/mountinfo", "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n");
 
-    fn by_group(bytes: u64) -> Option<Limit> {
+    fn cgroup_limit(bytes: u64) -> Option<Limit> {
         Some((bytes, LimitedBy::ControlGroup))
     }
 
     #[test]
-    fn without_other_limits_it_is_the_machines_memory() {
+    fn physical_memory_is_the_default_limit() {
         let machine = SystemLimits { shared: Some((16 * GIB, LimitedBy::Machine)), own: None };
         assert_eq!(limits(&[]), machine);
         let at_most = ("sys/fs/cgroup/memory.max", "max\n");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn of_nested_groups_the_least_limit_counts() {
+    fn the_lowest_limit_of_nested_cgroups_applies() {
         let found = limits(&[
             MOUNTED_2,
             ("proc/self/cgroup", "0::/batch.slice/job.scope/own\n"),
@@ -233,43 +233,43 @@ mod tests {
             ("sys/fs/cgroup/batch.slice/job.scope/own/memory.max", "max\n"),
             ("sys/fs/cgroup/other/memory.max", "1000\n"),
         ]);
-        assert_eq!(found.shared, by_group(3 * GIB));
+        assert_eq!(found.shared, cgroup_limit(3 * GIB));
     }
 
     #[test]
     #[cfg(target_os = "linux")]
     fn the_innermost_group_with_a_limit_is_found() {
-        let root = made_up(&[
+        let root = fake_root(&[
             MOUNTED_2,
             ("proc/self/cgroup", "0::/batch.slice/job.scope/own\n"),
             ("sys/fs/cgroup/batch.slice/memory.max", "3221225472\n"),
             ("sys/fs/cgroup/batch.slice/job.scope/memory.max", "4294967296\n"),
             ("sys/fs/cgroup/batch.slice/job.scope/own/memory.max", "max\n"),
         ]);
-        let found = limiting_folder(root.path());
+        let found = limiting_cgroup_dir(root.path());
         assert_eq!(found, Some(root.path().join("sys/fs/cgroup/batch.slice/job.scope")));
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_limit_beyond_the_machines_memory_is_none() {
-        let root = made_up(&[
+    fn a_limit_above_physical_memory_is_ignored() {
+        let root = fake_root(&[
             ("proc/self/mountinfo", "36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"),
             ("proc/self/cgroup", "4:memory:/\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
         ]);
-        assert_eq!(limiting_folder(root.path()), None);
+        assert_eq!(limiting_cgroup_dir(root.path()), None);
     }
 
     #[test]
-    fn a_group_that_is_slowed_down_at_a_limit_is_kept_below_it() {
+    fn a_soft_cgroup_limit_applies() {
         let high = ("sys/fs/cgroup/own/memory.high", "1073741824\n");
         let max = ("sys/fs/cgroup/own/memory.max", "2147483648\n");
-        assert_eq!(limits(&[MOUNTED_2, ("proc/self/cgroup", "0::/own\n"), high, max]).shared, by_group(GIB));
+        assert_eq!(limits(&[MOUNTED_2, ("proc/self/cgroup", "0::/own\n"), high, max]).shared, cgroup_limit(GIB));
     }
 
     #[test]
-    fn a_container_finds_its_own_group_by_the_name_that_it_has_outside() {
+    fn a_container_finds_its_cgroup_by_the_host_path() {
         let mounts = "700 690 0:33 /docker/4e96 /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n\
                       701 690 0:29 /docker/4e96 /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n";
         let found = limits(&[
@@ -278,7 +278,7 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "2147483648\n"),
             ("sys/fs/cgroup/memory/memory.soft_limit_in_bytes", "9223372036854771712\n"),
         ]);
-        assert_eq!(found.shared, by_group(2 * GIB));
+        assert_eq!(found.shared, cgroup_limit(2 * GIB));
         // A container with its own cgroup namespace does not see the host's path.
         let inside = [
             MOUNTED_2,
@@ -286,30 +286,30 @@ mod tests {
             ("sys/fs/cgroup/memory.max", "1073741824\n"),
             ("outside/memory.max", "5\n"),
         ];
-        assert_eq!(limits(&inside).shared, by_group(GIB));
+        assert_eq!(limits(&inside).shared, cgroup_limit(GIB));
     }
 
     #[test]
-    fn in_version_1_groups_above_those_that_are_mounted_count_too() {
+    fn cgroup_v1_includes_unmounted_ancestors() {
         let found = limits(&[
             ("proc/self/mountinfo", "36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"),
             ("proc/self/cgroup", "4:memory:/\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("sys/fs/cgroup/memory/memory.stat", "cache 7\nhierarchical_memory_limit 1073741824\n"),
         ]);
-        assert_eq!(found.shared, by_group(GIB));
+        assert_eq!(found.shared, cgroup_limit(GIB));
     }
 
     #[test]
-    fn what_is_only_reserved_is_taken_off_a_limit_of_the_address_space() {
+    fn reserved_memory_is_subtracted_from_the_address_space_limit() {
         let limits = SoftLimits { address_space_bytes: Some(4 * GIB), ..SoftLimits::default() };
         let status = ProcessStatus("VmSize:\t 1100000 kB\nVmRSS:\t   51424 kB\nVmData:\t  90000 kB\n".to_owned());
-        assert_eq!(own_bytes_by(limits, &status), Some(3 * GIB));
-        assert_eq!(own_bytes_by(SoftLimits::default(), &status), None);
+        assert_eq!(rlimit_bytes_from(limits, &status), Some(3 * GIB));
+        assert_eq!(rlimit_bytes_from(SoftLimits::default(), &status), None);
     }
 
     #[test]
-    fn workers_share_what_is_shared() {
+    fn workers_split_the_shared_limit() {
         let limits = SystemLimits { shared: Some((16 * GIB, LimitedBy::Machine)), own: Some(6 * GIB) };
         // The process's own limit says nothing about other processes.
         assert_eq!(limits.of_worker(1, 4), Some((4 * GIB, LimitedBy::Machine)));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn this_system_says_how_much_there_is() {
+    fn a_limit_is_detected_on_this_system() {
         let (bytes, _) = SystemLimits::read().of_each(1).unwrap();
         assert!(bytes > 100 << 20, "{bytes}");
     }

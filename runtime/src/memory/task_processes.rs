@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use super::{excess, resident_bytes};
+use super::{excess_bytes, resident_bytes};
 use crate::store::{MemoryConfig, Store, Thresholds};
 
 /// A handle for reporting the memory of a worker's task subprocesses. It does not keep the store alive.
@@ -48,10 +48,10 @@ impl TaskProcessMemory {
         store.task_process_bytes.store(nbytes, Ordering::Relaxed);
         let outputs = store.nbytes();
         let total = nbytes + self.counts_process.then(resident_bytes).flatten().unwrap_or(outputs);
-        store.set_other_bytes(total.saturating_sub(outputs));
+        store.set_unmanaged_bytes(total.saturating_sub(outputs));
         // The worker's own poll comes too late for a task that allocates fast.
         let thresholds = Thresholds { spill: self.thresholds.spill.min(self.thresholds.refuse), ..self.thresholds };
-        store.relieve(excess(thresholds, total, outputs), total > thresholds.refuse);
+        store.request_spill(excess_bytes(thresholds, total, outputs), total > thresholds.refuse);
         WorkerUse { total, outputs, spilled: store.spilled_bytes_total() }
     }
 }
@@ -64,7 +64,7 @@ mod tests {
     use crate::value::Value;
 
     #[tokio::test]
-    async fn the_processes_of_tasks_pause_the_worker_and_have_its_outputs_spilled() {
+    async fn task_process_memory_pauses_the_worker_and_triggers_spilling() {
         let config = MemoryConfig::limited(10_000);
         let store = Store::start(&config).unwrap();
         store.insert(TaskId::new(JobId(0), 0), Value::live("x".repeat(998))).unwrap();

@@ -153,8 +153,8 @@ pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, MeshErro
 }
 
 /// Selects the listen addresses to advertise. Loopback addresses are included only if there are no others.
-pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
-    let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !link_local(&ip));
+pub(crate) fn advertised_addrs(listening: &[Multiaddr]) -> Vec<Multiaddr> {
+    let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !is_link_local(&ip));
     let loopback = |addr: &Multiaddr| socket(addr).is_some_and(|(ip, _)| ip.is_loopback());
     let (near, far): (Vec<_>, Vec<_>) = listening.iter().filter(known).cloned().partition(loopback);
     let mut addrs = if far.is_empty() { near } else { far };
@@ -165,7 +165,7 @@ pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
 }
 
 /// True for a link-local address, which is meaningless without an interface name.
-fn link_local(ip: &IpAddr) -> bool {
+fn is_link_local(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => Ipv4Addr::is_link_local(ip),
         IpAddr::V6(ip) => Ipv6Addr::is_unicast_link_local(ip),
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_id_and_its_peer_id_become_each_other() {
+    fn node_ids_and_peer_ids_round_trip() {
         let peer = identity::Keypair::generate_ed25519().public().to_peer_id();
         let node = node_of(&peer).unwrap();
         assert_eq!(peer_of(&node), Some(peer));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_type_is_understood() {
+    fn common_address_forms_are_parsed() {
         for (text, addr) in [
             ("10.12.0.10:8786", "/ip4/10.12.0.10/tcp/8786"),
             (" 10.12.0.10 ", "/ip4/10.12.0.10/tcp/8786"),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_dialed_is_refused_with_the_reason() {
+    fn invalid_addresses_are_rejected_with_a_reason() {
         for text in ["", "host:port", "1.2.3.4:99999", "/ip4/1.2.3.4", "/ip4/1.2.3.4/udp/1", "a b:1", "/nonsense", ":1"]
         {
             let error = parse_addr(text).unwrap_err();
@@ -216,8 +216,8 @@ mod tests {
     fn loopback_is_advertised_only_where_there_is_nothing_else() {
         let addrs = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Multiaddr>>();
         let near = addrs(&["/ip4/127.0.0.1/tcp/1"]);
-        assert_eq!(advertised(&near), near);
+        assert_eq!(advertised_addrs(&near), near);
         let both = addrs(&["/ip4/127.0.0.1/tcp/1", "/ip4/10.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1"]);
-        assert_eq!(advertised(&both), addrs(&["/ip4/10.0.0.1/tcp/1"]));
+        assert_eq!(advertised_addrs(&both), addrs(&["/ip4/10.0.0.1/tcp/1"]));
     }
 }

@@ -4,8 +4,8 @@
 //! The transport authenticates the peer's identity; this handshake proves cluster membership. The hellos negotiate the
 //! protocol version and exchange nonces. Then the dialer sends its proof, then the listener, and then each sends a
 //! welcome. A proof is a signature over the prover's side, the plane, the version, both identities and both nonces, so
-//! it cannot be replayed on another connection or reflected, and no key is sent. An unauthenticated peer learns only the
-//! version and whether a secret is required, since the dialer proves first.
+//! it cannot be replayed on another connection or reflected, and no key is sent. An unauthenticated peer learns only
+//! the version and whether a secret is required, since the dialer proves first.
 //!
 //! ```text
 //! dialer                    listener
@@ -112,7 +112,7 @@ pub(crate) enum AdmitError {
 }
 
 /// The two nodes of a handshake, as this side sees them.
-pub(crate) struct Parties<'a> {
+pub(crate) struct HandshakePeers<'a> {
     pub(crate) keyring: &'a Keyring,
     pub(crate) me: NodeId,
     pub(crate) peer: NodeId,
@@ -122,11 +122,11 @@ const MAGIC: [u8; 8] = *b"starling";
 const HELLO_BYTES: usize = MAGIC.len() + 4 + 1 + 1 + 32;
 
 /// The earliest protocol that this release speaks.
-const PROTOCOL_BEFORE: u32 = PROTOCOL_VERSION - 1;
+const PROTOCOL_PREVIOUS: u32 = PROTOCOL_VERSION - 1;
 
 /// The prefix of a dialer's nonce if it also supports the version after the one in its hello. A listener that does not
 /// know the prefix treats it as random bytes.
-const AND_NEXT: [u8; 8] = *b"and next";
+const NEXT_VERSION_MARK: [u8; 8] = *b"and next";
 
 /// The first message of each side, with the same layout in every version. The dialer sends its oldest version, and the
 /// listener the newest common one, or else its own.
@@ -141,18 +141,18 @@ struct AdmissionHello {
 impl AdmissionHello {
     fn of_dialer(plane: Plane, keyring: &Keyring) -> AdmissionHello {
         let mut nonce: [u8; 32] = rand::random();
-        nonce[..AND_NEXT.len()].copy_from_slice(&AND_NEXT);
-        AdmissionHello { version: PROTOCOL_BEFORE, plane, secret: keyring.secret().is_some(), nonce }
+        nonce[..NEXT_VERSION_MARK.len()].copy_from_slice(&NEXT_VERSION_MARK);
+        AdmissionHello { version: PROTOCOL_PREVIOUS, plane, secret: keyring.secret().is_some(), nonce }
     }
 
     fn of_listener(dialer: &AdmissionHello, keyring: &Keyring) -> AdmissionHello {
-        let version = if dialer.latest_version() == PROTOCOL_BEFORE { PROTOCOL_BEFORE } else { PROTOCOL_VERSION };
+        let version = if dialer.latest_version() == PROTOCOL_PREVIOUS { PROTOCOL_PREVIOUS } else { PROTOCOL_VERSION };
         AdmissionHello { version, plane: dialer.plane, secret: keyring.secret().is_some(), nonce: rand::random() }
     }
 
     /// The newest protocol version that the sending dialer supports.
     fn latest_version(&self) -> u32 {
-        self.version.saturating_add(self.nonce.starts_with(&AND_NEXT).into())
+        self.version.saturating_add(self.nonce.starts_with(&NEXT_VERSION_MARK).into())
     }
 
     fn encode(&self) -> [u8; HELLO_BYTES] {
@@ -243,7 +243,7 @@ impl Transcript<'_> {
         io.read_exact(&mut body).await?;
         let Proof { grant, signature } = postcard::from_bytes(&body).map_err(|_| Refusal::Malformed)?;
         match self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()) {
-            Ok(()) => Ok(Admitted { protocol: self.version, grant, is_hearsay: false }),
+            Ok(()) => Ok(Admitted { protocol: self.version, grant, is_unverified: false }),
             Err(refusal) => {
                 let mut body = [0; 32];
                 body[0] = REASONS.iter().position(|reason| *reason == refusal).unwrap_or_default() as u8;
@@ -305,16 +305,16 @@ async fn read_hello(io: &mut (impl AsyncRead + Unpin)) -> Result<AdmissionHello,
 /// Runs the dialer's part. Calls `admit` when the listener may open streams.
 pub(crate) async fn dial(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    parties: &Parties<'_>,
+    parties: &HandshakePeers<'_>,
     plane: Plane,
     admit: impl FnOnce(Admitted),
 ) -> Result<(), AdmitError> {
-    let Parties { keyring, me, peer } = *parties;
+    let HandshakePeers { keyring, me, peer } = *parties;
     let mine = AdmissionHello::of_dialer(plane, keyring);
     write_hello(io, &mine).await?;
     let theirs = read_hello(io).await?;
     let version = theirs.version;
-    if !(PROTOCOL_BEFORE..=PROTOCOL_VERSION).contains(&version) {
+    if !(PROTOCOL_PREVIOUS..=PROTOCOL_VERSION).contains(&version) {
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
     }
     mine.check_secret(&theirs)?;
@@ -328,10 +328,10 @@ pub(crate) async fn dial(
 /// Runs the listener's part. Calls `admit` when the dialer may open streams.
 pub(crate) async fn listen(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    parties: &Parties<'_>,
+    parties: &HandshakePeers<'_>,
     admit: impl FnOnce(Admitted),
 ) -> Result<Plane, AdmitError> {
-    let Parties { keyring, me, peer } = *parties;
+    let HandshakePeers { keyring, me, peer } = *parties;
     let theirs = read_hello(io).await?;
     let mine = AdmissionHello::of_listener(&theirs, keyring);
     write_hello(io, &mine).await?;

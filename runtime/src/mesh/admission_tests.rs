@@ -22,8 +22,8 @@ async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, k
     let (mut near, mut far) = (near.compat(), far.compat());
     let (admits, accepts) = (Cell::new(false), Cell::new(false));
     let (dialer, listener) = (Keyring::new(dialer.cloned()), Keyring::new(listener.cloned()));
-    let here = Parties { keyring: &dialer, me: DIALER, peer: LISTENER };
-    let there = Parties { keyring: &listener, me: LISTENER, peer: known_as };
+    let here = HandshakePeers { keyring: &dialer, me: DIALER, peer: LISTENER };
+    let there = HandshakePeers { keyring: &listener, me: LISTENER, peer: known_as };
     let dialing = async {
         let outcome = dial(&mut near, &here, Plane::Bulk, |_| admits.set(true)).await;
         drop(near);
@@ -46,7 +46,7 @@ fn refusal<T: fmt::Debug>(outcome: Result<T, AdmitError>) -> Refusal {
 }
 
 #[tokio::test]
-async fn two_that_share_a_secret_admit_each_other_on_the_plane_that_the_dialer_named() {
+async fn nodes_with_the_same_secret_are_admitted_on_the_dialers_plane() {
     let secret = ClusterSecret::generate();
     let outcome = run(Some(&secret), Some(&secret), DIALER).await;
     outcome.dialer.unwrap();
@@ -55,7 +55,7 @@ async fn two_that_share_a_secret_admit_each_other_on_the_plane_that_the_dialer_n
 }
 
 #[tokio::test]
-async fn two_without_a_secret_admit_each_other() {
+async fn insecure_nodes_admit_each_other() {
     let outcome = run(None, None, DIALER).await;
     outcome.dialer.unwrap();
     outcome.listener.unwrap();
@@ -70,7 +70,7 @@ async fn another_secret_is_refused_and_neither_side_admits() {
 }
 
 #[tokio::test]
-async fn a_secret_and_no_secret_do_not_go_together() {
+async fn secure_and_insecure_nodes_reject_each_other() {
     let secret = ClusterSecret::generate();
     let outcome = run(Some(&secret), None, DIALER).await;
     assert_eq!(refusal(outcome.dialer), Refusal::TheyAreInsecure);
@@ -81,7 +81,7 @@ async fn a_secret_and_no_secret_do_not_go_together() {
 }
 
 #[tokio::test]
-async fn a_proof_made_for_another_identity_is_worth_nothing() {
+async fn a_proof_for_another_identity_is_rejected() {
     // The listener sees a different dialer identity, as it would in a relayed handshake.
     let secret = ClusterSecret::generate();
     let outcome = run(Some(&secret), Some(&secret), NodeId([3; 32])).await;
@@ -90,7 +90,7 @@ async fn a_proof_made_for_another_identity_is_worth_nothing() {
 }
 
 #[tokio::test]
-async fn a_listener_that_echoes_what_it_hears_is_refused() {
+async fn a_reflected_proof_is_rejected() {
     let secret = ClusterSecret::generate();
     let (near, far) = tokio::io::duplex(1024);
     let mut near = near.compat();
@@ -98,7 +98,7 @@ async fn a_listener_that_echoes_what_it_hears_is_refused() {
         let (mut read, mut write) = tokio::io::split(far);
         drop(tokio::io::copy(&mut read, &mut write).await);
     });
-    let parties = Parties { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
+    let parties = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
     let outcome = dial(&mut near, &parties, Plane::Control, |_| panic!("admitted an echo")).await;
     assert_eq!(refusal(outcome), Refusal::Unproven);
     drop(near);
@@ -106,17 +106,17 @@ async fn a_listener_that_echoes_what_it_hears_is_refused() {
 }
 
 #[tokio::test]
-async fn a_listener_proves_nothing_to_one_that_has_not_proved_itself() {
+async fn a_listener_sends_no_proof_to_an_unauthenticated_dialer() {
     let secret = ClusterSecret::generate();
     let (near, far) = tokio::io::duplex(1024);
     let (mut near, mut far) = (near.compat(), far.compat());
     let listening = tokio::spawn(async move {
-        let parties = Parties { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
+        let parties = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
         let outcome = listen(&mut far, &parties, |_| panic!("admitted a stranger")).await;
         drop(far);
         refusal(outcome)
     });
-    let hello = AdmissionHello { version: PROTOCOL_BEFORE, plane: Plane::Control, secret: true, nonce: [7; 32] };
+    let hello = AdmissionHello { version: PROTOCOL_PREVIOUS, plane: Plane::Control, secret: true, nonce: [7; 32] };
     write_hello(&mut near, &hello).await.unwrap();
     let signature = Keyring::new(Some(ClusterSecret::generate())).sign(b"another statement");
     let proof = postcard::to_stdvec(&Proof { grant: None, signature }).unwrap();
@@ -129,7 +129,7 @@ async fn a_listener_proves_nothing_to_one_that_has_not_proved_itself() {
 }
 
 #[tokio::test]
-async fn other_versions_are_told_apart_from_other_programs() {
+async fn a_version_mismatch_is_distinguished_from_another_program() {
     let hello = AdmissionHello { version: PROTOCOL_VERSION + 1, plane: Plane::Control, secret: false, nonce: [7; 32] };
     for (said, expected) in [
         (hello.encode().to_vec(), Refusal::Version { ours: PROTOCOL_VERSION, theirs: PROTOCOL_VERSION + 1 }),
@@ -138,18 +138,18 @@ async fn other_versions_are_told_apart_from_other_programs() {
         let (near, far) = tokio::io::duplex(1024);
         let (mut near, mut far) = (near.compat(), far.compat());
         near.write_all(&said).await.unwrap();
-        let parties = Parties { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+        let parties = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
         assert_eq!(refusal(listen(&mut far, &parties, |_| ()).await), expected);
     }
 }
 
 #[tokio::test]
-async fn half_a_hello_is_an_io_error_and_not_a_wait() {
+async fn a_truncated_hello_is_an_io_error() {
     let (near, far) = tokio::io::duplex(1024);
     let (mut near, mut far) = (near.compat(), far.compat());
     near.write_all(&MAGIC).await.unwrap();
     drop(near);
-    let parties = Parties { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+    let parties = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
     assert!(matches!(listen(&mut far, &parties, |_| ()).await, Err(AdmitError::Io(_))));
 }
 
@@ -180,5 +180,5 @@ fn the_listener_chooses_the_latest_protocol_of_both() {
     assert_eq!(answer(own), PROTOCOL_VERSION);
     assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }), PROTOCOL_VERSION);
     // The previous release names the protocol before its own, and marks its nonce.
-    assert_eq!(answer(AdmissionHello { version: PROTOCOL_BEFORE - 1, ..own }), PROTOCOL_BEFORE);
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_PREVIOUS - 1, ..own }), PROTOCOL_PREVIOUS);
 }

@@ -31,7 +31,7 @@ const SMALL_BYTES: usize = 32 * 1024;
 const READ_AHEAD: usize = 64 * 1024;
 
 /// The number of bytes after which a transfer yields to other tasks: about a millisecond on a fast stream.
-const TURN_BYTES: usize = 1024 * 1024;
+const YIELD_BYTES: usize = 1024 * 1024;
 
 /// The lengths of a block's parts in bytes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl BlockShape {
     /// Fails if the block is larger than the limit.
     pub(crate) fn check(&self, bytes_max: u64) -> io::Result<()> {
         let is_within = self.nbytes().is_some_and(|nbytes| nbytes <= bytes_max);
-        if is_within { Ok(()) } else { Err(invalid("a block is larger than the limit")) }
+        if is_within { Ok(()) } else { Err(invalid_data("a block is larger than the limit")) }
     }
 
     fn nbytes(&self) -> Option<u64> {
@@ -66,8 +66,8 @@ pub(crate) struct BlockHeader {
 }
 
 /// A received block.
-pub(crate) enum Received {
-    Sound(Encoded),
+pub(crate) enum ReceivedBlock {
+    Valid(Encoded),
     /// The checksum does not match the bytes. The next block can still be read.
     Damaged,
 }
@@ -80,7 +80,7 @@ pub(crate) struct BlockStream<S> {
     /// A reusable buffer for headers.
     header: Vec<u8>,
     /// The number of bytes since the last yield.
-    turn_nbytes: usize,
+    bytes_since_yield: usize,
     /// False if checksums are disabled, and sent as 0.
     has_checksums: bool,
     stall: Duration,
@@ -89,7 +89,7 @@ pub(crate) struct BlockStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     pub(crate) fn new(io: S, stall: Duration) -> BlockStream<S> {
         let io = BufReader::with_capacity(READ_AHEAD, io);
-        BlockStream { io, out: Vec::new(), header: Vec::new(), turn_nbytes: 0, has_checksums: true, stall }
+        BlockStream { io, out: Vec::new(), header: Vec::new(), bytes_since_yield: 0, has_checksums: true, stall }
     }
 
     /// Disables checksums. The underlying stream must detect corruption itself, and the peer must disable them too.
@@ -111,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         }
         self.out.extend_from_slice(&(self.header.len() as u32).to_le_bytes());
         self.out.extend_from_slice(&self.header);
-        self.write_if_much().await
+        self.write_if_full().await
     }
 
     /// Adds the bytes of a block, which follow the header with their lengths.
@@ -121,19 +121,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
             if part.len() <= SMALL_BYTES {
                 self.add_to(&mut crc, part);
                 self.out.extend_from_slice(part);
-                self.write_if_much().await?;
+                self.write_if_full().await?;
                 continue;
             }
             self.write_out().await?;
             for chunk in part.chunks(CHUNK_BYTES) {
                 // Checksum each chunk just before writing it, while it is in the CPU cache.
                 self.add_to(&mut crc, chunk);
-                within(self.stall, self.io.write_all(chunk)).await?;
-                self.take_turns(chunk.len()).await;
+                with_stall_timeout(self.stall, self.io.write_all(chunk)).await?;
+                self.yield_periodically(chunk.len()).await;
             }
         }
         self.out.extend_from_slice(&crc.finalize().to_le_bytes());
-        self.write_if_much().await
+        self.write_if_full().await
     }
 
     /// Adds bytes to the checksum of their block.
@@ -146,18 +146,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     /// Writes the buffered bytes, and flushes the underlying stream.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.write_out().await?;
-        within(self.stall, self.io.flush()).await
+        with_stall_timeout(self.stall, self.io.flush()).await
     }
 
-    async fn write_if_much(&mut self) -> io::Result<()> {
+    async fn write_if_full(&mut self) -> io::Result<()> {
         if self.out.len() >= CHUNK_BYTES { self.write_out().await } else { Ok(()) }
     }
 
     /// Writes the buffered bytes without flushing the underlying stream.
     pub(crate) async fn write_out(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
-            within(self.stall, self.io.write_all(&self.out)).await?;
-            self.take_turns(self.out.len()).await;
+            with_stall_timeout(self.stall, self.io.write_all(&self.out)).await?;
+            self.yield_periodically(self.out.len()).await;
             self.out.clear();
         }
         Ok(())
@@ -165,10 +165,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
 
     /// Counts transferred bytes, and yields to other tasks periodically. A fast stream is always ready, so the transfer
     /// would otherwise never yield.
-    async fn take_turns(&mut self, nbytes: usize) {
-        self.turn_nbytes += nbytes;
-        if self.turn_nbytes >= TURN_BYTES {
-            self.turn_nbytes = 0;
+    async fn yield_periodically(&mut self, nbytes: usize) {
+        self.bytes_since_yield += nbytes;
+        if self.bytes_since_yield >= YIELD_BYTES {
+            self.bytes_since_yield = 0;
             tokio::task::yield_now().await;
         }
     }
@@ -176,14 +176,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     /// Writes a single-byte message. The write buffer must be empty.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn write_byte(&mut self, byte: u8) -> io::Result<()> {
-        within(self.stall, self.io.write_all(&[byte])).await
+        with_stall_timeout(self.stall, self.io.write_all(&[byte])).await
     }
 
     /// Reads what [`write_byte`](BlockStream::write_byte) wrote.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn read_byte(&mut self) -> io::Result<u8> {
         let mut byte = [0];
-        within(self.stall, self.io.read_exact(&mut byte)).await?;
+        with_stall_timeout(self.stall, self.io.read_exact(&mut byte)).await?;
         Ok(byte[0])
     }
 
@@ -197,13 +197,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
 
     pub(crate) async fn read_header<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut length = [0; 4];
-        within(self.stall, self.io.read_exact(&mut length)).await?;
+        with_stall_timeout(self.stall, self.io.read_exact(&mut length)).await?;
         let length = u32::from_le_bytes(length) as usize;
         if length > HEADER_BYTES_MAX {
-            return Err(invalid("a header is too large"));
+            return Err(invalid_data("a header is too large"));
         }
         self.header.resize(length, 0);
-        within(self.stall, self.io.read_exact(&mut self.header)).await?;
+        with_stall_timeout(self.stall, self.io.read_exact(&mut self.header)).await?;
         let header = postcard::from_bytes(&self.header);
         if length > READ_AHEAD {
             // An idle stream does not keep the memory of a large header.
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     }
 
     /// Reads the bytes of a block with these lengths.
-    pub(crate) async fn read_block(&mut self, shape: &BlockShape, bytes_max: u64) -> io::Result<Received> {
+    pub(crate) async fn read_block(&mut self, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
         shape.check(bytes_max)?;
         let mut crc = Hasher::new();
         let head = self.read_part(shape.head, &mut crc).await?;
@@ -222,37 +222,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
             buffers.push(self.read_part(length, &mut crc).await?);
         }
         let mut sum = [0; 4];
-        within(self.stall, self.io.read_exact(&mut sum)).await?;
+        with_stall_timeout(self.stall, self.io.read_exact(&mut sum)).await?;
         let sound = crc.finalize() == u32::from_le_bytes(sum);
-        Ok(if sound { Received::Sound(Encoded { head, buffers }) } else { Received::Damaged })
+        Ok(if sound { ReceivedBlock::Valid(Encoded { head, buffers }) } else { ReceivedBlock::Damaged })
     }
 
     async fn read_part(&mut self, length: u64, crc: &mut Hasher) -> io::Result<Bytes> {
-        let length = usize::try_from(length).map_err(|_| invalid("a block is larger than memory"))?;
+        let length = usize::try_from(length).map_err(|_| invalid_data("a block is larger than memory"))?;
         let mut part: Vec<u8> = Vec::new();
         part.try_reserve_exact(length)?;
         #[cfg(target_os = "linux")]
-        super::huge_pages::ask_for(&mut part);
+        super::huge_pages::advise(&mut part);
         while part.len() < length {
             // Zero one chunk at a time: it is then in the CPU cache when it is filled, and a claimed length alone
             // commits no memory.
             let filled = part.len();
             part.resize(length.min(filled + CHUNK_BYTES), 0);
             let chunk = &mut part[filled..];
-            within(self.stall, self.io.read_exact(chunk)).await?;
+            with_stall_timeout(self.stall, self.io.read_exact(chunk)).await?;
             self.add_to(crc, chunk);
-            self.take_turns(chunk.len()).await;
+            self.yield_periodically(chunk.len()).await;
         }
         Ok(Bytes::from(part))
     }
 }
 
-pub(crate) fn invalid(why: &'static str) -> io::Error {
+pub(crate) fn invalid_data(why: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// Awaits an I/O operation, and fails if it does not complete within `stall`.
-pub(crate) async fn within<T>(stall: Duration, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn with_stall_timeout<T>(
+    stall: Duration,
+    operation: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let mut operation = std::pin::pin!(operation);
     // Most operations only copy some bytes, which takes less time than reading the clock.
     if let Poll::Ready(outcome) = futures::poll!(&mut operation) {

@@ -43,7 +43,7 @@ async fn blocks_of_every_shape_arrive_as_they_were() {
         assert!(far.wait().await.unwrap());
         let header: BlockHeader = far.read_header().await.unwrap();
         assert_eq!(header.task, task(index as u32));
-        let Received::Sound(value) = far.read_block(&header.shape.unwrap(), u64::MAX).await.unwrap() else {
+        let ReceivedBlock::Valid(value) = far.read_block(&header.shape.unwrap(), u64::MAX).await.unwrap() else {
             panic!("block {index} is damaged");
         };
         assert_eq!(value, *expected);
@@ -53,7 +53,7 @@ async fn blocks_of_every_shape_arrive_as_they_were() {
 }
 
 #[tokio::test]
-async fn a_damaged_block_is_seen_and_the_next_is_sound() {
+async fn a_corrupt_block_is_detected_and_the_next_is_readable() {
     let (near, far) = tokio::io::duplex(1 << 20);
     let mut far = BlockStream::new(far.compat(), STALL);
     let (bad, good) = (value(10, &[20]), value(5, &[]));
@@ -66,8 +66,8 @@ async fn a_damaged_block_is_seen_and_the_next_is_sound() {
     bytes[15] ^= 1;
     let mut near = near.compat();
     near.write_all(&bytes).await.unwrap();
-    assert!(matches!(far.read_block(&shapes[0], 1000).await.unwrap(), Received::Damaged));
-    assert!(matches!(far.read_block(&shapes[1], 1000).await.unwrap(), Received::Sound(value) if value == good));
+    assert!(matches!(far.read_block(&shapes[0], 1000).await.unwrap(), ReceivedBlock::Damaged));
+    assert!(matches!(far.read_block(&shapes[1], 1000).await.unwrap(), ReceivedBlock::Valid(value) if value == good));
 }
 
 #[tokio::test]
@@ -83,15 +83,15 @@ async fn lengths_beyond_the_limits_are_refused_before_anything_is_read() {
 }
 
 #[tokio::test]
-async fn other_tasks_get_a_turn_while_a_large_block_is_written() {
+async fn writing_a_large_block_yields_to_other_tasks() {
     let mut stream = BlockStream::new(Cursor::new(Vec::new()), STALL);
-    assert!(stream.write_block(&value(0, &[TURN_BYTES])).now_or_never().is_none());
+    assert!(stream.write_block(&value(0, &[YIELD_BYTES])).now_or_never().is_none());
 }
 
 #[tokio::test]
-async fn other_tasks_get_a_turn_while_a_large_block_is_read() {
-    let mut stream = BlockStream::new(Cursor::new(vec![0; TURN_BYTES + 4]), STALL);
-    let shape = BlockShape { head: 0, buffers: vec![TURN_BYTES as u64] };
+async fn reading_a_large_block_yields_to_other_tasks() {
+    let mut stream = BlockStream::new(Cursor::new(vec![0; YIELD_BYTES + 4]), STALL);
+    let shape = BlockShape { head: 0, buffers: vec![YIELD_BYTES as u64] };
     assert!(stream.read_block(&shape, u64::MAX).now_or_never().is_none());
 }
 

@@ -1,10 +1,10 @@
 //! Data transfer between workers (the bulk plane): blocks move from store to store over dedicated, pooled streams.
 //!
-//! A stream carries one request at a time, and is then reused. Encoding can be slow, so blocks are loaded from the store
-//! on blocking threads, one batch ahead of the batch being written.
+//! A stream carries one request at a time, and is then reused. Encoding can be slow, so blocks are loaded from the
+//! store on blocking threads, one batch ahead of the batch being written.
 //!
-//! A multiplexed libp2p stream is slow, so it mostly serves to negotiate a faster side channel: a Unix socket within one
-//! host ([`same_host`](super::same_host)), or a dedicated TCP connection ([`direct`]).
+//! A multiplexed libp2p stream is slow, so it mostly serves to negotiate a faster side channel: a Unix socket within
+//! one host ([`same_host`](super::same_host)), or a dedicated TCP connection ([`direct`]).
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::ids::{Attempt, NodeId, TaskId};
 
 use super::access::{Access, Admitted, LinkTerms};
-use super::block::{BlockHeader, BlockShape, Received, invalid};
+use super::block::{BlockHeader, BlockShape, ReceivedBlock, invalid_data};
 use super::bulk_io::{Blocks, BulkIo};
 use super::direct::{self, Proposal};
 use super::net::Conn;
@@ -32,7 +32,7 @@ const REQUEST_TASKS_MAX: usize = 4096;
 pub(super) const TERMS: LinkTerms = LinkTerms::new("transferring values", Access::Client, Access::Client);
 
 /// The target size in bytes of a batch of blocks loaded from the store.
-const GROUP_BYTES: u64 = 1024 * 1024;
+const BATCH_BYTES: u64 = 1024 * 1024;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum BlockRequest {
@@ -40,10 +40,11 @@ pub(crate) enum BlockRequest {
     Get(Vec<TaskId>),
     /// Stores the block that follows. The response is a `Result<(), String>`.
     Put { task: TaskId, shape: BlockShape },
-    /// Requests the output of one attempt. The response is as for a [`Get`](BlockRequest::Get) of one task; the block is
-    /// absent if the node has the output of another attempt.
+    /// Requests the output of one attempt. The response is as for a [`Get`](BlockRequest::Get) of one task; the block
+    /// is absent if the node has the output of another attempt.
     GetTry { task: TaskId, attempt: Attempt },
-    /// Requests a Unix socket, if the receiver's host fingerprint equals `mark`. The response is an optional invitation.
+    /// Requests a Unix socket, if the receiver's host fingerprint equals `mark`. The response is an optional
+    /// invitation.
     SameHost { mark: [u8; 32] },
     /// Proposes a dedicated TCP connection. The response is the receiver's half of the key material, if it accepts.
     Direct(Proposal),
@@ -57,7 +58,7 @@ pub(crate) async fn fetch(
     on_block: &mut (dyn FnMut(TaskId, Option<Encoded>) + Send),
 ) -> Result<(), MeshError> {
     if node == shared.node {
-        return fetch_here(shared, tasks, on_block).await;
+        return fetch_local(shared, tasks, on_block).await;
     }
     let mut left = tasks;
     let mut retries = ExchangeRetries::default();
@@ -71,14 +72,16 @@ pub(crate) async fn fetch(
         };
         match exchange(shared, node, lease.blocks(), &BlockRequest::Get(now.to_vec()), now, &mut count).await {
             Ok(()) => {
-                shared.pool.give_back(node, lease);
+                shared.pool.release(node, lease);
                 left = later;
             }
-            Err(error) if retries.allow(shared, node, lease.is_arranged(), lease.used, lease.conn(), &error).await => {
+            Err(error)
+                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await =>
+            {
                 tracing::debug!(%node, %error, "a pooled stream or its connection had died");
                 left = &left[reported..];
             }
-            Err(error) => return Err(broken(node, error)),
+            Err(error) => return Err(broken_connection(node, error)),
         }
     }
     Ok(())
@@ -92,7 +95,7 @@ pub(crate) async fn fetch_try(
     attempt: Attempt,
 ) -> Result<Option<Encoded>, MeshError> {
     if node == shared.node {
-        return Ok(take_try(shared.store.clone(), task, attempt).await);
+        return Ok(load_attempt(shared.store.clone(), task, attempt).await);
     }
     let mut retries = ExchangeRetries::default();
     loop {
@@ -102,11 +105,12 @@ pub(crate) async fn fetch_try(
         let mut keep = |_, block| found = block;
         match exchange(shared, node, lease.blocks(), &request, &[task], &mut keep).await {
             Ok(()) => {
-                shared.pool.give_back(node, lease);
+                shared.pool.release(node, lease);
                 return Ok(found);
             }
-            Err(error) if retries.allow(shared, node, lease.is_arranged(), lease.used, lease.conn(), &error).await => {}
-            Err(error) => return Err(broken(node, error)),
+            Err(error)
+                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await => {}
+            Err(error) => return Err(broken_connection(node, error)),
         }
     }
 }
@@ -115,9 +119,9 @@ pub(crate) async fn fetch_try(
 #[derive(Default)]
 struct ExchangeRetries {
     /// True if a dead connection has already been replaced.
-    is_renewed: bool,
+    has_reconnected: bool,
     /// True if the transfer has already fallen back from a side channel to a mesh stream.
-    is_plain: bool,
+    has_fallen_back: bool,
 }
 
 impl ExchangeRetries {
@@ -128,21 +132,21 @@ impl ExchangeRetries {
         &mut self,
         shared: &MeshShared,
         node: NodeId,
-        is_arranged: bool,
+        is_side_channel: bool,
         was_used: bool,
         conn: &Conn,
         error: &io::Error,
     ) -> bool {
         let is_invalid = error.kind() == io::ErrorKind::InvalidData;
         let is_silent = error.kind() == io::ErrorKind::TimedOut;
-        let is_dead = is_silent && shared.give_up_if_dead(conn).await;
-        let failed_alone = is_arranged && conn.is_open() && !is_silent && (is_invalid || !was_used);
-        if failed_alone && !std::mem::replace(&mut self.is_plain, true) {
-            tracing::debug!(%node, %error, "blocks go over the mesh for a while");
-            shared.pool.stop_arranging(node);
+        let is_dead = is_silent && shared.close_if_dead(conn).await;
+        let failed_alone = is_side_channel && conn.is_open() && !is_silent && (is_invalid || !was_used);
+        if failed_alone && !std::mem::replace(&mut self.has_fallen_back, true) {
+            tracing::debug!(%node, %error, "falling back to mesh streams for a while");
+            shared.pool.suspend_side_channels(node);
             return true;
         }
-        !is_invalid && (was_used || is_dead && !std::mem::replace(&mut self.is_renewed, true))
+        !is_invalid && (was_used || is_dead && !std::mem::replace(&mut self.has_reconnected, true))
     }
 }
 
@@ -160,16 +164,16 @@ async fn exchange(
     for &task in tasks {
         let header: BlockHeader = blocks.read_header().await?;
         if header.task != task {
-            return Err(invalid("it answered for another task"));
+            return Err(invalid_data("it answered for another task"));
         }
         let block = match header.shape {
             None => None,
             Some(shape) => match blocks.read_value(&shape, shared.limits.block_bytes_max).await? {
-                Received::Sound(value) => {
+                ReceivedBlock::Valid(value) => {
                     fetched.fetch_add(value.nbytes(), Ordering::Relaxed);
                     Some(value)
                 }
-                Received::Damaged => {
+                ReceivedBlock::Damaged => {
                     tracing::warn!(%node, %task, "a block arrived damaged: its checksum does not match");
                     None
                 }
@@ -180,14 +184,14 @@ async fn exchange(
     Ok(())
 }
 
-fn broken(node: NodeId, source: io::Error) -> MeshError {
+fn broken_connection(node: NodeId, source: io::Error) -> MeshError {
     match source.kind() {
         io::ErrorKind::InvalidData => MeshError::Protocol { node, why: source.to_string() },
         _ => MeshError::Broken { node, source },
     }
 }
 
-async fn fetch_here(
+async fn fetch_local(
     shared: &MeshShared,
     tasks: &[TaskId],
     on_block: &mut (dyn FnMut(TaskId, Option<Encoded>) + Send),
@@ -195,7 +199,7 @@ async fn fetch_here(
     let tasks: Arc<[TaskId]> = tasks.into();
     let mut from = 0;
     while from < tasks.len() {
-        let group = group(shared.store.clone(), tasks.clone(), from, u64::MAX).await;
+        let group = load_batch(shared.store.clone(), tasks.clone(), from, u64::MAX).await;
         if group.is_empty() {
             return Err(MeshError::Closed);
         }
@@ -227,11 +231,12 @@ pub(crate) async fn put(shared: &Arc<MeshShared>, node: NodeId, task: TaskId, va
         };
         match outcome.await {
             Ok(answer) => {
-                shared.pool.give_back(node, lease);
+                shared.pool.release(node, lease);
                 return answer.map_err(refused);
             }
-            Err(error) if retries.allow(shared, node, lease.is_arranged(), lease.used, lease.conn(), &error).await => {}
-            Err(error) => return Err(broken(node, error)),
+            Err(error)
+                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await => {}
+            Err(error) => return Err(broken_connection(node, error)),
         }
     }
 }
@@ -257,16 +262,16 @@ pub(crate) async fn serve(
             return account.report(Offence::Malformed, error);
         }
         let outcome = match (served, &conn) {
-            (Ok(Served::Closed), _) => return,
-            (Ok(Served::Answered), _) => Ok(()),
+            (Ok(ServeOutcome::Closed), _) => return,
+            (Ok(ServeOutcome::Answered), _) => Ok(()),
             #[cfg(target_os = "linux")]
-            (Ok(Served::Arranging(BlockRequest::SameHost { mark })), _) => {
+            (Ok(ServeOutcome::SideChannel(BlockRequest::SameHost { mark })), _) => {
                 same_host::serve(&shared, &account, &mut blocks, mark).await
             }
-            (Ok(Served::Arranging(BlockRequest::Direct(proposal))), Some(conn)) => {
+            (Ok(ServeOutcome::SideChannel(BlockRequest::Direct(proposal))), Some(conn)) => {
                 direct::serve(&shared, peer, conn, &mut blocks, proposal).await
             }
-            (Ok(Served::Arranging(request)), _) => answer(&shared, &mut blocks, request).await,
+            (Ok(ServeOutcome::SideChannel(request)), _) => answer(&shared, &mut blocks, request).await,
             (Err(error), _) => Err(error),
         };
         if let Err(error) = outcome {
@@ -277,7 +282,7 @@ pub(crate) async fn serve(
 }
 
 /// Serves a side channel once it is open, until it closes or data arrives on the mesh stream that negotiated it.
-pub(crate) async fn serve_beside(
+pub(crate) async fn serve_side_channel(
     shared: &MeshShared,
     account: &PeerAccount,
     mesh: &mut Blocks,
@@ -287,38 +292,40 @@ pub(crate) async fn serve_beside(
         let mut blocks = Blocks::on(opening.await?, shared.limits.stall_timeout);
         loop {
             match serve_request(shared, account, &mut blocks).await? {
-                Served::Closed => return Ok::<_, io::Error>(()),
-                Served::Answered => {}
-                Served::Arranging(request) => answer(shared, &mut blocks, request).await?,
+                ServeOutcome::Closed => return Ok::<_, io::Error>(()),
+                ServeOutcome::Answered => {}
+                ServeOutcome::SideChannel(request) => answer(shared, &mut blocks, request).await?,
             }
         }
     };
     tokio::select! {
         served = serving => if let Err(error) = served {
-            tracing::debug!(%error, "a socket or connection for blocks broke");
+            tracing::debug!(%error, "a side channel failed");
         },
         _ = mesh.wait() => {}
     }
     Ok(())
 }
 
-enum Served {
+enum ServeOutcome {
     /// The peer has closed the stream.
     Closed,
     Answered,
     /// The request is for a side channel, and has not been answered.
-    Arranging(BlockRequest),
+    SideChannel(BlockRequest),
 }
 
 /// Waits for the next request. A block request is answered once the peer's transfer quota allows.
-async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut Blocks) -> io::Result<Served> {
+async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut Blocks) -> io::Result<ServeOutcome> {
     if !blocks.wait().await? {
-        return Ok(Served::Closed);
+        return Ok(ServeOutcome::Closed);
     }
     let _turn = account.reserve_transfer().await;
     let served = match blocks.read_header().await {
-        Ok(request @ (BlockRequest::SameHost { .. } | BlockRequest::Direct(_))) => Ok(Served::Arranging(request)),
-        Ok(request) => answer(shared, blocks, request).await.map(|()| Served::Answered),
+        Ok(request @ (BlockRequest::SameHost { .. } | BlockRequest::Direct(_))) => {
+            Ok(ServeOutcome::SideChannel(request))
+        }
+        Ok(request) => answer(shared, blocks, request).await.map(|()| ServeOutcome::Answered),
         Err(error) => Err(error),
     };
     if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::TimedOut) {
@@ -331,18 +338,18 @@ async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut 
 async fn answer(shared: &MeshShared, blocks: &mut Blocks, request: BlockRequest) -> io::Result<()> {
     match request {
         BlockRequest::Get(tasks) if tasks.len() > REQUEST_TASKS_MAX => {
-            return Err(invalid("too many tasks in a request"));
+            return Err(invalid_data("too many tasks in a request"));
         }
         BlockRequest::Get(tasks) => serve_blocks(shared, blocks, tasks).await?,
         BlockRequest::GetTry { task, attempt } => {
-            let value = take_try(shared.store.clone(), task, attempt).await;
+            let value = load_attempt(shared.store.clone(), task, attempt).await;
             let value = value.filter(|block| block.nbytes() <= shared.limits.block_bytes_max);
             write_answer(shared, blocks, task, value).await?;
         }
         BlockRequest::Put { task, shape } => {
             let answer = match blocks.read_value(&shape, shared.limits.block_bytes_max).await? {
-                Received::Sound(value) => store(shared.store.clone(), task, value).await,
-                Received::Damaged => Err("it arrived damaged: its checksum does not match".to_owned()),
+                ReceivedBlock::Valid(value) => store(shared.store.clone(), task, value).await,
+                ReceivedBlock::Damaged => Err("it arrived damaged: its checksum does not match".to_owned()),
             };
             blocks.write_header(&answer).await?;
         }
@@ -355,7 +362,8 @@ async fn answer(shared: &MeshShared, blocks: &mut Blocks, request: BlockRequest)
 async fn serve_blocks(shared: &MeshShared, blocks: &mut Blocks, tasks: Vec<TaskId>) -> io::Result<()> {
     let max = shared.limits.block_bytes_max;
     let tasks: Arc<[TaskId]> = tasks.into();
-    let load = |from| (from < tasks.len()).then(|| tokio::spawn(group(shared.store.clone(), tasks.clone(), from, max)));
+    let load =
+        |from| (from < tasks.len()).then(|| tokio::spawn(load_batch(shared.store.clone(), tasks.clone(), from, max)));
     let mut from = 0;
     let mut next = load(from);
     while let Some(loading) = next {
@@ -388,11 +396,11 @@ async fn write_answer(
     Ok(())
 }
 
-type BlockGroup = Vec<(TaskId, Option<Encoded>)>;
+type BlockBatch = Vec<(TaskId, Option<Encoded>)>;
 
-/// Loads blocks starting at index `from`: at least one, and up to [`GROUP_BYTES`] in total. A block larger than `max`
+/// Loads blocks starting at index `from`: at least one, and up to [`BATCH_BYTES`] in total. A block larger than `max`
 /// bytes is reported as absent.
-async fn group(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, max: u64) -> BlockGroup {
+async fn load_batch(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, max: u64) -> BlockBatch {
     let taking = tokio::task::spawn_blocking(move || {
         let mut bytes = 0;
         let mut group = Vec::new();
@@ -400,7 +408,7 @@ async fn group(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, ma
             let block = take(task, || store.get(task)).filter(|block| block.nbytes() <= max);
             bytes += block.as_ref().map_or(0, Encoded::nbytes);
             group.push((task, block));
-            if bytes >= GROUP_BYTES {
+            if bytes >= BATCH_BYTES {
                 break;
             }
         }
@@ -419,7 +427,7 @@ fn take(task: TaskId, get: impl FnOnce() -> Option<Encoded>) -> Option<Encoded> 
     })
 }
 
-async fn take_try(store: Arc<dyn BlockStore>, task: TaskId, attempt: Attempt) -> Option<Encoded> {
+async fn load_attempt(store: Arc<dyn BlockStore>, task: TaskId, attempt: Attempt) -> Option<Encoded> {
     let taking = tokio::task::spawn_blocking(move || take(task, || store.get_try(task, attempt)));
     taking.await.unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{AsyncRead, AsyncWrite};
 
-use super::block::{BlockShape, BlockStream, Received};
+use super::block::{BlockShape, BlockStream, ReceivedBlock};
 use super::direct::CipherStream;
 #[cfg(target_os = "linux")]
 use super::same_host::{self, FileSocket};
@@ -69,8 +69,8 @@ impl Blocks {
         if is_direct { blocks.without_checksums() } else { blocks }
     }
 
-    /// Writes a block after its header. For a peer on this host, buffers of at least `shared_bytes_min` bytes are passed
-    /// in shared memory.
+    /// Writes a block after its header. For a peer on this host, buffers of at least `shared_bytes_min` bytes are
+    /// passed in shared memory.
     #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
     pub(crate) async fn write_value(&mut self, value: &Encoded, shared_bytes_min: u64) -> io::Result<()> {
         match self.io_mut() {
@@ -81,7 +81,7 @@ impl Blocks {
     }
 
     /// Reads a block with these lengths that [`write_value`](Blocks::write_value) wrote.
-    pub(crate) async fn read_value(&mut self, shape: &BlockShape, bytes_max: u64) -> io::Result<Received> {
+    pub(crate) async fn read_value(&mut self, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
         match self.io_mut() {
             BulkIo::Mesh(_) | BulkIo::Direct(_) => self.read_block(shape, bytes_max).await,
             #[cfg(target_os = "linux")]

@@ -23,10 +23,10 @@ impl BlockStore for Numbers {
     }
 }
 
-async fn mesh(patience: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<MeshEvent>) {
+async fn mesh(stall_timeout: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<MeshEvent>) {
     let limits = crate::mesh::MeshLimits {
-        stall_timeout: patience,
-        handshake_timeout: patience,
+        stall_timeout,
+        handshake_timeout: stall_timeout,
         // Between processes of one host, blocks would not need the connection.
         shared_bytes_min: u64::MAX,
         ..crate::mesh::MeshLimits::default()
@@ -37,7 +37,7 @@ async fn mesh(patience: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<MeshEven
 }
 
 /// A TCP proxy to an address. Once frozen, it discards all traffic.
-async fn passage(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr {
+async fn start_proxy(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr {
     let (ip, port) = crate::mesh::addr::socket(to).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
@@ -58,12 +58,12 @@ async fn passage(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fetch_over_a_connection_that_has_died_without_a_word_goes_on_over_a_new_one() {
-    let patience = Duration::from_secs(3);
-    let ((near, _near_events), (far, _far_events)) = (mesh(patience).await, mesh(patience).await);
+async fn a_fetch_reconnects_after_a_silent_connection_loss() {
+    let stall_timeout = Duration::from_secs(3);
+    let ((near, _near_events), (far, _far_events)) = (mesh(stall_timeout).await, mesh(stall_timeout).await);
     near.join(&far.listen_addrs()[0]).await.unwrap();
     let (freeze, is_frozen) = watch::channel(false);
-    let via = passage(&far.listen_addrs()[0], is_frozen).await;
+    let via = start_proxy(&far.listen_addrs()[0], is_frozen).await;
     let shared = near.shared().clone();
     let first = shared.dial(far.node(), vec![via], Plane::Bulk).await.unwrap();
 
@@ -72,7 +72,7 @@ async fn a_fetch_over_a_connection_that_has_died_without_a_word_goes_on_over_a_n
         let mut blocks = Vec::new();
         let mut on_block = |_, block: Option<Encoded>| blocks.push(block.unwrap().head[0]);
         let fetching = near.fetch(far.node(), &tasks, &mut on_block);
-        tokio::time::timeout(patience * 15, fetching).await.expect("the fetch stands still").unwrap();
+        tokio::time::timeout(stall_timeout * 15, fetching).await.expect("the fetch stands still").unwrap();
         blocks
     };
     assert_eq!(fetched(&near).await, [1, 2, 3]);

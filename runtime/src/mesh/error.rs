@@ -153,7 +153,7 @@ pub enum MeshError {
         path: PathBuf,
     },
     /// There was no answer in time.
-    #[error("{what} was not done within {ms} ms: the node may be overloaded or its network cut")]
+    #[error("{what} was not done within {ms} ms: the node may be overloaded or unreachable")]
     Timeout {
         /// The operation.
         what: String,
@@ -185,7 +185,7 @@ pub enum MeshError {
         why: String,
     },
     /// The node rejected the block.
-    #[error("node {node} did not take the block of task {task}: {why}")]
+    #[error("node {node} rejected the block of task {task}: {why}")]
     PutRefused {
         /// The node.
         node: NodeId,
@@ -205,7 +205,7 @@ pub enum MeshError {
         max: u64,
     },
     /// The node's own keypair is not an ed25519 one.
-    #[error("the node's key is not an ed25519 key: give another one, or none to have one made")]
+    #[error("the node's key is not an ed25519 key: give another one, or omit it to generate one")]
     KeyType,
     /// The transport could not be set up.
     #[error("the transport cannot be set up: {0}")]

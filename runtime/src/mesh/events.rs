@@ -13,7 +13,7 @@ use super::shared::MembersView;
 use super::{DownReason, Member, MeshEvent};
 
 /// Sends events until the receiver is dropped. No events are sent about this node, `me`.
-pub(crate) async fn pump(
+pub(crate) async fn forward_events(
     mut view: watch::Receiver<Arc<MembersView>>,
     mut arrivals: mpsc::Receiver<MeshEvent>,
     events: mpsc::Sender<MeshEvent>,
@@ -34,7 +34,7 @@ pub(crate) async fn pump(
             () = events.closed() => return,
         };
         let now = view.borrow_and_update().clone();
-        let news = if Arc::ptr_eq(&now, &compared) { Vec::new() } else { news(&mut reported, &now, me) };
+        let news = if Arc::ptr_eq(&now, &compared) { Vec::new() } else { diff_members(&mut reported, &now, me) };
         compared = now;
         for event in news.into_iter().chain(arrival) {
             if events.send(event).await.is_err() {
@@ -45,7 +45,7 @@ pub(crate) async fn pump(
 }
 
 /// The events that lead from the reported members to the current ones.
-fn news(reported: &mut BTreeMap<NodeId, Arc<Member>>, now: &MembersView, me: NodeId) -> Vec<MeshEvent> {
+fn diff_members(reported: &mut BTreeMap<NodeId, Arc<Member>>, now: &MembersView, me: NodeId) -> Vec<MeshEvent> {
     let gone: Vec<_> = reported.keys().filter(|node| !now.members.contains_key(node)).copied().collect();
     let mut events = Vec::new();
     for node in gone {
@@ -82,7 +82,7 @@ mod tests {
         let members = members.iter().map(|(node, member)| (*node, Arc::new(member.clone()))).collect();
         let down = down.iter().map(|(id, reason)| (NodeId([*id; 32]), Down { reason: *reason, has_ended: false }));
         let down = down.collect();
-        let events = news(reported, &MembersView { members, down }, NodeId([1; 32]));
+        let events = diff_members(reported, &MembersView { members, down }, NodeId([1; 32]));
         let words = events.iter().map(|event| match event {
             MeshEvent::MemberUp(member) => format!("+{}@{}", member.node.0[0], member.incarnation),
             MeshEvent::MemberDown { node, reason } => format!("-{} {reason:?}", node.0[0]),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_told_once_and_this_node_never() {
+    fn each_change_is_reported_once_except_for_this_node() {
         let mut known = BTreeMap::new();
         assert_eq!(reported(&mut known, &[member(1, 1), member(2, 1)], &[]), "+2@1");
         assert_eq!(reported(&mut known, &[member(1, 2), member(2, 1)], &[]), "");

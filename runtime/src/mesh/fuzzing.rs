@@ -12,9 +12,9 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::access::{Admitted, Keyring, saving};
-use super::admission::{self, Parties, Plane};
-use super::block::{BlockHeader, BlockShape, BlockStream, Received};
+use super::access::{Admitted, Keyring, persistence};
+use super::admission::{self, HandshakePeers, Plane};
+use super::block::{BlockHeader, BlockShape, BlockStream, ReceivedBlock};
 use super::bulk::BlockRequest;
 use super::profile::MemberProfile;
 use super::relay::{self, RelayHeader};
@@ -58,7 +58,7 @@ fn handshake(bytes: &[u8]) {
 /// The output of dialers and listeners that receive these bytes. Nonces are random, so no input is ever admitted.
 fn answers_to(heard: &[u8]) -> Vec<Vec<u8>> {
     let answers = KEYRINGS.iter().flat_map(|keyring| {
-        let parties = Parties { keyring, me: node(0), peer: node(1) };
+        let parties = HandshakePeers { keyring, me: node(0), peer: node(1) };
         let admit = |_| panic!("a recorded handshake was admitted");
         let (mut dialer, mut listener) = (Vec::new(), Vec::new());
         futures::executor::block_on(async {
@@ -74,11 +74,11 @@ decoder!(access_file, "handshake", {
     let revoked = vec![ticket().id().to_string()];
     [serde_json::json!({ "format": 1, "revoked": revoked, "retired": [secret().authority()] }).to_string()]
         .into_iter()
-        .inspect(|sample| assert!(saving::decode(sample.as_bytes()).is_ok()))
+        .inspect(|sample| assert!(persistence::decode(sample.as_bytes()).is_ok()))
 });
 
 fn access_file(bytes: &[u8]) {
-    drop(saving::decode(bytes).map(|(revoked, _)| KEYRINGS[0].with_revoked(&revoked, SystemTime::now())));
+    drop(persistence::decode(bytes).map(|(revoked, _)| KEYRINGS[0].with_revoked(&revoked, SystemTime::now())));
 }
 
 decoder!(link_frames, "mesh", [framed([&b""[..], b"frame", &[7; 300]])]);
@@ -178,7 +178,7 @@ decoder!(
 fn relay_headers(bytes: &[u8]) {
     futures::executor::block_on(async {
         drop(relay::read_header::<RelayHeader>(&mut &*bytes).await);
-        drop(relay::read_header::<Admitted>(&mut &*bytes).await.map(|peer| peer.behind(KEYRINGS[1].own()).access()));
+        drop(relay::read_header::<Admitted>(&mut &*bytes).await.map(|peer| peer.via_relay(KEYRINGS[1].own()).access()));
     });
 }
 
@@ -202,7 +202,7 @@ async fn read_block(blocks: &mut BlockStream<impl AsyncRead + AsyncWrite + Unpin
         blocks.read_header::<BlockHeader>().await?.shape
     };
     if let Some(shape) = shape
-        && let Received::Sound(value) = blocks.read_block(&shape, BLOCK_BYTES_MAX).await?
+        && let ReceivedBlock::Valid(value) = blocks.read_block(&shape, BLOCK_BYTES_MAX).await?
     {
         assert!(value.nbytes() <= BLOCK_BYTES_MAX && BlockShape::of(&value).buffers == shape.buffers);
     }

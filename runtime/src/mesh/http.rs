@@ -28,8 +28,8 @@ impl HttpHint {
         self.dashboard_port.get_or_init(|| port);
     }
 
-    /// Answers an inbound connection that starts like an HTTP method, which libp2p's transport sees as an error. Returns
-    /// any other connection unread. Node traffic never starts with a capital letter.
+    /// Answers an inbound connection that starts like an HTTP method, which libp2p's transport sees as an error.
+    /// Returns any other connection unread. Node traffic never starts with a capital letter.
     pub(crate) async fn intercept(
         self,
         mut connected: tcp::tokio::TcpStream,

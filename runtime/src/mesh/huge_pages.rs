@@ -7,7 +7,7 @@ const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
 /// Advises the kernel to use huge pages for the spare capacity of `buffer`. It falls back to small pages.
 #[allow(unsafe_code)]
-pub(super) fn ask_for(buffer: &mut Vec<u8>) {
+pub(super) fn advise(buffer: &mut Vec<u8>) {
     let unused = buffer.spare_capacity_mut();
     let first = unused.as_ptr().align_offset(HUGE_PAGE_BYTES);
     let nbytes = unused.len().saturating_sub(first) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
@@ -25,14 +25,14 @@ mod tests {
     use super::*;
 
     /// True if huge pages were requested for this address.
-    fn is_asked_for(address: usize) -> bool {
+    fn is_advised(address: usize) -> bool {
         let number = |text: &str| usize::from_str_radix(text, 16).ok();
-        let mut is_there = false;
+        let mut is_member = false;
         for line in std::fs::read_to_string("/proc/self/smaps").unwrap().lines() {
             let range = line.split(' ').next().and_then(|range| range.split_once('-'));
             if let Some((Some(from), Some(to))) = range.map(|(from, to)| (number(from), number(to))) {
-                is_there = (from..to).contains(&address);
-            } else if is_there && let Some(flags) = line.strip_prefix("VmFlags:") {
+                is_member = (from..to).contains(&address);
+            } else if is_member && let Some(flags) = line.strip_prefix("VmFlags:") {
                 return flags.split_whitespace().any(|flag| flag == "hg");
             }
         }
@@ -42,8 +42,8 @@ mod tests {
     #[test]
     fn a_large_buffer_gets_huge_pages_if_the_system_has_them() {
         let mut buffer = Vec::with_capacity(4 * HUGE_PAGE_BYTES);
-        ask_for(&mut buffer);
+        advise(&mut buffer);
         let middle = buffer.as_ptr() as usize + 2 * HUGE_PAGE_BYTES;
-        assert_eq!(is_asked_for(middle), Path::new("/sys/kernel/mm/transparent_hugepage").exists());
+        assert_eq!(is_advised(middle), Path::new("/sys/kernel/mm/transparent_hugepage").exists());
     }
 }

@@ -78,7 +78,7 @@ impl Link {
 
     /// True if a relay that has only a ticket carries the link. It may have invented the [ticket](Link::ticket).
     pub fn is_relayed_by_ticket(&self) -> bool {
-        self.rx.peer.is_hearsay
+        self.rx.peer.is_unverified
     }
 
     /// The protocol that both ends speak. Neither may send a message of a later one.
@@ -125,8 +125,8 @@ type QueuedFrame = (Bytes, OwnedSemaphorePermit);
 pub struct LinkSender {
     queue: mpsc::Sender<QueuedFrame>,
     /// A permit for each KiB that may wait.
-    room: Arc<Semaphore>,
-    room_max: u32,
+    capacity: Arc<Semaphore>,
+    capacity_max: u32,
     frame_bytes_max: usize,
 }
 
@@ -135,14 +135,14 @@ impl LinkSender {
     /// one sender leave in their order; those that several clones send at the same time leave in any order.
     pub async fn send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
-        let permit = self.room.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
+        let permit = self.capacity.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
         self.queue.send((frame, permit)).await.map_err(|_| LinkError::Closed)
     }
 
     /// Queues a frame unless the queue is full.
     pub fn try_send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
-        let permit = self.room.clone().try_acquire_many_owned(permits).map_err(|error| match error {
+        let permit = self.capacity.clone().try_acquire_many_owned(permits).map_err(|error| match error {
             tokio::sync::TryAcquireError::Closed => LinkError::Closed,
             tokio::sync::TryAcquireError::NoPermits => LinkError::Full,
         })?;
@@ -168,13 +168,13 @@ impl LinkSender {
             return Err(LinkError::TooLarge { size, max });
         }
         // A frame larger than the queue's capacity takes all permits.
-        Ok(u32::try_from(size / 1024 + 1).unwrap_or(u32::MAX).min(self.room_max))
+        Ok(u32::try_from(size / 1024 + 1).unwrap_or(u32::MAX).min(self.capacity_max))
     }
 }
 
 /// The frames of one read, or one large frame with the permits for its memory.
 #[derive(Debug, Default)]
-struct Batch {
+struct FrameBatch {
     frames: Vec<Bytes>,
     _of_link: Option<OwnedSemaphorePermit>,
     of_peer: Option<OwnedSemaphorePermit>,
@@ -195,7 +195,7 @@ impl AsRef<[u8]> for CountedFrame {
 /// The receiving half.
 #[derive(Debug)]
 pub struct LinkReceiver {
-    batches: mpsc::Receiver<Batch>,
+    batches: mpsc::Receiver<FrameBatch>,
     batch: VecDeque<Bytes>,
     peer: Box<Admitted>,
     account: PeerAccount,
@@ -251,11 +251,11 @@ pub(crate) fn spawn(
     let (read, write) = io.split();
     let (queue, queued) = mpsc::channel(limits.queue_frames);
     let (batches_tx, batches) = mpsc::channel(BATCHES_WAITING);
-    let room_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
-    let room = Arc::new(Semaphore::new(room_max as usize));
+    let capacity_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
+    let capacity = Arc::new(Semaphore::new(capacity_max as usize));
     // However the reader exits, stop the writer too: one of the two ends no longer receives.
     let ended = cancel.child_token();
-    on.spawn(write_task(write, queued, room.clone(), ended.clone()));
+    on.spawn(write_task(write, queued, capacity.clone(), ended.clone()));
     let rx = LinkReceiver {
         batches,
         batch: VecDeque::new(),
@@ -275,13 +275,13 @@ pub(crate) fn spawn(
         }
         ended.cancel();
     });
-    let tx = LinkSender { queue, room, room_max, frame_bytes_max: limits.frame_bytes_max };
+    let tx = LinkSender { queue, capacity, capacity_max, frame_bytes_max: limits.frame_bytes_max };
     Link { peer, tx, rx }
 }
 
 async fn read_frames(
     mut io: ReadHalf<impl Io>,
-    batches: &mpsc::Sender<Batch>,
+    batches: &mpsc::Sender<FrameBatch>,
     account: &PeerAccount,
     limits: LinkLimits,
 ) -> io::Result<()> {
@@ -302,7 +302,7 @@ async fn read_frames(
                 length => break length.unwrap_or(0),
             }
         };
-        if !frames.is_empty() && batches.send(Batch { frames, ..Batch::default() }).await.is_err() {
+        if !frames.is_empty() && batches.send(FrameBatch { frames, ..FrameBatch::default() }).await.is_err() {
             return Ok(());
         }
         if next_length > max {
@@ -316,7 +316,7 @@ async fn read_frames(
             let read = read_large(&mut io, &buffer[4..], next_length, account, limits.stall_timeout);
             let frames = vec![read.await?];
             buffer.clear();
-            if batches.send(Batch { frames, _of_link: of_link, of_peer }).await.is_err() {
+            if batches.send(FrameBatch { frames, _of_link: of_link, of_peer }).await.is_err() {
                 return Ok(());
             }
             continue;
@@ -370,7 +370,7 @@ pub(crate) async fn unless_stalled<T>(timeout: Duration, future: impl Future<Out
 async fn write_task(
     mut io: WriteHalf<impl Io>,
     mut queued: mpsc::Receiver<QueuedFrame>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     cancel: CancellationToken,
 ) {
     // Queued frames are still written after the cancellation, but a peer that does not read cannot delay the end.
@@ -386,7 +386,7 @@ async fn write_task(
         }
         () = overdue => {}
     }
-    room.close();
+    capacity.close();
     queued.close();
     drop(tokio::time::timeout(DRAIN_TIMEOUT, io.close()).await);
 }

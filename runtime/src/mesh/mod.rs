@@ -1,9 +1,9 @@
 //! The peer-to-peer network layer: authentication, membership, control messages and data transfer between nodes.
 //!
-//! libp2p provides identity, encryption and streams. The mesh adds authentication (`admission`), gossip-based membership
-//! (`starling_membership`), ordered message streams ([`Link`]), and transfers of encoded values, called blocks, between
-//! stores ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing about tasks but their ids, and its owner decides how to
-//! react when a member is down.
+//! libp2p provides identity, encryption and streams. The mesh adds authentication (`admission`), gossip-based
+//! membership (`starling_membership`), ordered message streams ([`Link`]), and transfers of encoded values, called
+//! blocks, between stores ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing about tasks but their ids, and its owner
+//! decides how to react when a member is down.
 //!
 //! A node keeps permanent connections to a few members, and connects to the others on demand.
 //!
@@ -25,7 +25,7 @@ mod admission;
 mod block;
 mod bulk;
 mod bulk_io;
-mod dialing;
+mod dial_errors;
 mod direct;
 mod driver;
 mod error;
@@ -302,10 +302,10 @@ impl Mesh {
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
     ) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
-        Mesh::starting(config, blocks).await
+        Mesh::start_boxed(config, blocks).await
     }
 
-    async fn start_here(
+    async fn start_inner(
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
     ) -> Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError> {
@@ -322,7 +322,7 @@ impl Mesh {
         let http = http::HttpHint::default();
         let mut swarm = net::swarm(&keypair, &limits, awaited.clone(), http.clone())?;
         let (listening, early) = listen::listen(&mut swarm, &listen).await?;
-        let advertised = addr::advertised(&listening);
+        let advertised = addr::advertised_addrs(&listening);
         let dialable = !advertised.is_empty();
         let profile = MemberProfile { info: member, addrs: advertised };
         let membership = Membership::new(Ident::new(node, listen::incarnation(), profile));
@@ -332,12 +332,12 @@ impl Mesh {
         let addrs = (listening, dialable);
         let shared = Arc::new(MeshShared::new(node, keyring, limits, blocks, awaited, addrs, cmds, arrivals));
         in_process::register(&shared);
-        shared.spawn(access::saving::keep_saving(shared.clone(), shared.keyring.subscribe()));
+        shared.spawn(access::persistence::persist_keyrings(shared.clone(), shared.keyring.subscribe()));
         let driver = driver::MeshDriver::new(shared.clone(), swarm, membership);
         shared.tasks.spawn(driver.run(commands, early));
-        shared.spawn(events::pump(shared.view.subscribe(), arrived, events, node));
+        shared.spawn(events::forward_events(shared.view.subscribe(), arrived, events, node));
         let pooled = shared.clone();
-        shared.spawn(async move { pooled.pool.keep_closing_unused().await });
+        shared.spawn(async move { pooled.pool.reap_idle_streams().await });
         Ok((Mesh { handle: Arc::new(Handle { shared, http }) }, received))
     }
 
@@ -360,7 +360,7 @@ impl Mesh {
     /// Connects to the node at an address, and discovers the other members through it. The address is kept as a seed
     /// even on failure, and is redialed whenever no member is known there.
     pub async fn join(&self, addr: &Multiaddr) -> Result<NodeId, MeshError> {
-        self.joining(addr).await
+        self.join_boxed(addr).await
     }
 
     /// Adds a seed address like [`join`](Self::join), without waiting for a connection.
@@ -368,8 +368,8 @@ impl Mesh {
         seeds::join_later(self.shared(), addr).await
     }
 
-    /// Redials these nodes whenever they are disconnected, even if they have left or gossip has forgotten them. Replaces
-    /// the list from the previous call.
+    /// Redials these nodes whenever they are disconnected, even if they have left or gossip has forgotten them.
+    /// Replaces the list from the previous call.
     pub fn keep_dialing(&self, nodes: Vec<(NodeId, Vec<Multiaddr>)>) {
         self.shared().always_dialed.send_if_modified(|always_dialed| {
             let is_news = *always_dialed != nodes;
@@ -408,8 +408,8 @@ impl Mesh {
         self.shared().member(node)
     }
 
-    /// True for a member, and for a node that may be a client which this node has not met. Clients connect by themselves
-    /// only with the nodes of a small mesh that can be dialed.
+    /// True for a member, and for a node that may be a client which this node has not met. Clients connect by
+    /// themselves only with the nodes of a small mesh that can be dialed.
     pub fn may_be_up(&self, node: NodeId) -> bool {
         let view = self.shared().view.borrow();
         let knows_all_clients = self.shared().dialable && view.members.len() <= GOSSIP_PEERS;
@@ -453,13 +453,13 @@ impl Mesh {
     /// Opens a link to a node, which receives `hello` with it. A third node relays the link if neither end can dial the
     /// other.
     pub async fn open_link(&self, node: NodeId, hello: Bytes) -> Result<Link, MeshError> {
-        self.opening(node, hello, LinkTerms::ANY).await
+        self.open_link_boxed(node, hello, LinkTerms::ANY).await
     }
 
     /// Like [`open_link`](Mesh::open_link), with access and protocol requirements. `hello` is not sent to a node that
     /// does not meet them.
     pub async fn open_link_on(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
-        self.opening(node, hello, terms).await
+        self.open_link_boxed(node, hello, terms).await
     }
 
     async fn link_to(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
@@ -479,7 +479,7 @@ impl Mesh {
         if let Some(link) = in_process::open(shared, node, &hello, terms).await {
             return Ok(link);
         }
-        let relay::Opened { stream, conn, peer } = relay::open(shared, node, relay::StreamService::Link).await?;
+        let relay::OpenedStream { stream, conn, peer } = relay::open(shared, node, relay::StreamService::Link).await?;
         terms.check(node, peer)?;
         let link = shared.link(stream, node, peer, shared.account_on(&conn, node));
         link.tx.send(hello).await.map_err(refused)?;
@@ -494,17 +494,17 @@ impl Mesh {
         tasks: &[TaskId],
         on_block: &mut (dyn FnMut(TaskId, Option<Encoded>) + Send),
     ) -> Result<(), MeshError> {
-        self.fetching(node, tasks, on_block).await
+        self.fetch_boxed(node, tasks, on_block).await
     }
 
     /// Fetches the output of one attempt of a task from a node's store; `None` if the node does not have that output.
     pub async fn fetch_try(&self, node: NodeId, task: TaskId, attempt: Attempt) -> Result<Option<Encoded>, MeshError> {
-        self.fetching_try(node, task, attempt).await
+        self.fetch_try_boxed(node, task, attempt).await
     }
 
     /// Puts a block into a node's store.
     pub async fn put(&self, node: NodeId, task: TaskId, value: Encoded) -> Result<(), MeshError> {
-        self.putting(node, task, value).await
+        self.put_boxed(node, task, value).await
     }
 
     /// The bytes of the blocks that this node has fetched from each other one since its start.
@@ -564,25 +564,25 @@ fn require_role(access: Access, role: Role) -> Result<(), MeshError> {
 /// Boxed implementations of the public methods, so that downstream crates do not compile their futures again.
 impl Mesh {
     #[inline(never)]
-    fn starting(
+    fn start_boxed(
         config: MeshConfig,
         blocks: Arc<dyn BlockStore>,
     ) -> BoxFuture<'static, Result<(Mesh, mpsc::Receiver<MeshEvent>), MeshError>> {
-        Box::pin(Mesh::start_here(config, blocks))
+        Box::pin(Mesh::start_inner(config, blocks))
     }
 
     #[inline(never)]
-    fn joining<'a>(&'a self, addr: &'a Multiaddr) -> BoxFuture<'a, Result<NodeId, MeshError>> {
+    fn join_boxed<'a>(&'a self, addr: &'a Multiaddr) -> BoxFuture<'a, Result<NodeId, MeshError>> {
         Box::pin(seeds::join(self.shared(), addr, None))
     }
 
     #[inline(never)]
-    fn opening(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> BoxFuture<'_, Result<Link, MeshError>> {
+    fn open_link_boxed(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> BoxFuture<'_, Result<Link, MeshError>> {
         Box::pin(self.link_to(node, hello, terms))
     }
 
     #[inline(never)]
-    fn fetching<'a>(
+    fn fetch_boxed<'a>(
         &'a self,
         node: NodeId,
         tasks: &'a [TaskId],
@@ -592,7 +592,7 @@ impl Mesh {
     }
 
     #[inline(never)]
-    fn fetching_try(
+    fn fetch_try_boxed(
         &self,
         node: NodeId,
         task: TaskId,
@@ -602,7 +602,7 @@ impl Mesh {
     }
 
     #[inline(never)]
-    fn putting(&self, node: NodeId, task: TaskId, value: Encoded) -> BoxFuture<'_, Result<(), MeshError>> {
+    fn put_boxed(&self, node: NodeId, task: TaskId, value: Encoded) -> BoxFuture<'_, Result<(), MeshError>> {
         Box::pin(bulk::put(self.shared(), node, task, value))
     }
 }

@@ -33,26 +33,26 @@ const STREAMS_MAX: usize = 512;
 const INBOUND_WAITING_MAX: usize = 256;
 
 /// The largest number of bytes that a peer may send before it is admitted. The handshake takes less than a KiB of it.
-const STRANGER_BYTES_MAX: usize = 64 * 1024;
+const PRE_AUTH_BYTES_MAX: usize = 64 * 1024;
 
 /// The upgrade of an authenticated connection to a multiplexed one.
 #[derive(Clone, Debug)]
-pub(crate) struct Upgrade {
+pub(crate) struct YamuxUpgrade {
     config: yamux::Config,
     admitted: Arc<AtomicBool>,
 }
 
-impl Upgrade {
+impl YamuxUpgrade {
     /// An upgrade that accepts few bytes from the peer until `admitted` is true.
-    pub(crate) fn new(admitted: Arc<AtomicBool>) -> Upgrade {
+    pub(crate) fn new(admitted: Arc<AtomicBool>) -> YamuxUpgrade {
         let mut config = yamux::Config::default();
         config.set_split_send_size(FRAME_BYTES_MAX);
         config.set_max_num_streams(STREAMS_MAX);
-        Upgrade { config, admitted }
+        YamuxUpgrade { config, admitted }
     }
 
     fn muxer<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, io: C, mode: yamux::Mode) -> Muxer<C> {
-        let io = Metered { io, admitted: self.admitted, taken: 0 };
+        let io = PreAuthLimit { io, admitted: self.admitted, taken: 0 };
         let connection = yamux::Connection::new(io, self.config, mode);
         Muxer {
             connection,
@@ -66,19 +66,19 @@ impl Upgrade {
 }
 
 /// A connection that fails if an unauthenticated peer sends more than a handshake needs.
-pub(crate) struct Metered<C> {
+pub(crate) struct PreAuthLimit<C> {
     io: C,
     admitted: Arc<AtomicBool>,
     /// The number of bytes received before the admission.
     taken: usize,
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Metered<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for PreAuthLimit<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let count = ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         if !self.admitted.load(Ordering::Acquire) {
             self.taken += count;
-            if self.taken > STRANGER_BYTES_MAX {
+            if self.taken > PRE_AUTH_BYTES_MAX {
                 return Poll::Ready(Err(io::Error::other("the peer sent too much before its admission")));
             }
         }
@@ -86,7 +86,7 @@ impl<C: AsyncRead + Unpin> AsyncRead for Metered<C> {
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Metered<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for PreAuthLimit<C> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
@@ -108,7 +108,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Metered<C> {
     }
 }
 
-impl UpgradeInfo for Upgrade {
+impl UpgradeInfo for YamuxUpgrade {
     type Info = &'static str;
     type InfoIter = iter::Once<&'static str>;
 
@@ -117,7 +117,7 @@ impl UpgradeInfo for Upgrade {
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for Upgrade {
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for YamuxUpgrade {
     type Output = Muxer<C>;
     type Error = io::Error;
     type Future = Ready<io::Result<Muxer<C>>>;
@@ -127,7 +127,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for Upgrade {
+impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for YamuxUpgrade {
     type Output = Muxer<C>;
     type Error = io::Error;
     type Future = Ready<io::Result<Muxer<C>>>;
@@ -139,7 +139,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 
 /// A multiplexed connection.
 pub(crate) struct Muxer<C> {
-    connection: yamux::Connection<Metered<C>>,
+    connection: yamux::Connection<PreAuthLimit<C>>,
     /// Cancelled when this side closes the connection, or drops it.
     closed: CancellationToken,
     /// Inbound streams that came while the connection was driven for another purpose.

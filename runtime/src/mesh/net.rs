@@ -61,19 +61,19 @@ pub(crate) fn swarm(
     http: HttpHint,
 ) -> Result<Swarm<Behaviour>, MeshError> {
     let noise = noise::Config::new(keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
-    let arrivals = Arrivals::default();
+    let arrivals = AdmissionFlags::default();
     let gates = arrivals.clone();
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| sockets::set_up(stream))
-        .and_then(move |stream, point| awaited.sort_out(stream, point))
+        .and_then(move |stream, point| awaited.intercept(stream, point))
         .and_then(move |stream, point| http.intercept(stream, point));
     let transport = TransportTimeout::new(transport, limits.handshake_timeout)
         .upgrade(Version::V1)
         .authenticate(noise)
         .multiplex_ext(move |_, point| match point {
-            ConnectedPoint::Listener { send_back_addr, .. } => muxer::Upgrade::new(gates.open(send_back_addr)),
+            ConnectedPoint::Listener { send_back_addr, .. } => muxer::YamuxUpgrade::new(gates.open(send_back_addr)),
             // Outbound connections have no byte limit: this node chose the peer, and the handshake has a timeout.
-            ConnectedPoint::Dialer { .. } => muxer::Upgrade::new(Arc::new(AtomicBool::new(true))),
+            ConnectedPoint::Dialer { .. } => muxer::YamuxUpgrade::new(Arc::new(AtomicBool::new(true))),
         })
         .timeout(limits.slow_handshake_timeout())
         .boxed();
@@ -98,7 +98,7 @@ pub(crate) enum OpenError {
 
 impl OpenError {
     /// True if the connection has closed, or the peer did not respond.
-    pub(crate) fn is_silence(&self) -> bool {
+    pub(crate) fn is_unresponsive(&self) -> bool {
         match self {
             OpenError::Closed => true,
             OpenError::Unsupported(_) => false,
@@ -179,7 +179,7 @@ impl std::fmt::Debug for Conn {
 /// The error when too many connections are pending admission.
 #[derive(Debug, thiserror::Error)]
 #[error("too many connections wait for admission")]
-struct TooManyStrangers;
+struct TooManyPending;
 
 /// Opens and accepts the streams of single connections.
 pub(crate) struct Behaviour {
@@ -188,16 +188,16 @@ pub(crate) struct Behaviour {
     conns: Vec<Conn>,
     /// Inbound connections that are being set up: all and only those that the swarm has not reported as up or failed.
     arriving: HashSet<ConnectionId>,
-    arrivals: Arrivals,
+    arrivals: AdmissionFlags,
     strangers_max: usize,
 }
 
 /// The "admitted" flag of each inbound connection, by remote address. The transport reads it to limit unauthenticated
 /// peers. An entry exists from the start of the transport upgrade until the swarm reports success or failure.
 #[derive(Clone, Default)]
-struct Arrivals(Arc<Mutex<HashMap<Multiaddr, Arc<AtomicBool>>>>);
+struct AdmissionFlags(Arc<Mutex<HashMap<Multiaddr, Arc<AtomicBool>>>>);
 
-impl Arrivals {
+impl AdmissionFlags {
     fn open(&self, remote: &Multiaddr) -> Arc<AtomicBool> {
         let admitted = Arc::new(AtomicBool::new(false));
         self.0.lock().insert(remote.clone(), admitted.clone());
@@ -210,7 +210,7 @@ impl Arrivals {
 }
 
 impl Behaviour {
-    fn new(strangers_max: usize, arrivals: Arrivals) -> Behaviour {
+    fn new(strangers_max: usize, arrivals: AdmissionFlags) -> Behaviour {
         Behaviour {
             arrivals,
             events: VecDeque::new(),
@@ -265,7 +265,7 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
         if self.strangers() >= self.strangers_max {
-            return Err(ConnectionDenied::new(TooManyStrangers));
+            return Err(ConnectionDenied::new(TooManyPending));
         }
         self.arriving.insert(id);
         Ok(())
@@ -340,14 +340,14 @@ pub(crate) struct Handler {
 impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
     type ToBehaviour = Inbound;
-    type InboundProtocol = Offer;
-    type OutboundProtocol = Offer;
+    type InboundProtocol = ProtocolOffer;
+    type OutboundProtocol = ProtocolOffer;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = OpenRequest;
 
-    fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
+    fn listen_protocol(&self) -> SubstreamProtocol<ProtocolOffer> {
         let offer = if self.admitted.load(Ordering::Acquire) { vec![LINK, BULK, RELAY] } else { vec![ADMIT] };
-        SubstreamProtocol::new(Offer(offer), ()).with_timeout(NEGOTIATION_TIMEOUT)
+        SubstreamProtocol::new(ProtocolOffer(offer), ()).with_timeout(NEGOTIATION_TIMEOUT)
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -355,7 +355,7 @@ impl ConnectionHandler for Handler {
         true
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Offer, OpenRequest, Inbound>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<ProtocolOffer, OpenRequest, Inbound>> {
         if let Some(inbound) = self.waiting.pop_front() {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(inbound));
         }
@@ -363,7 +363,8 @@ impl ConnectionHandler for Handler {
             Poll::Ready(Some(open)) => {
                 let may_be_bulk = open.protocol == BULK || open.protocol == RELAY;
                 let timeout = if may_be_bulk { BULK_NEGOTIATION_TIMEOUT } else { NEGOTIATION_TIMEOUT };
-                let protocol = SubstreamProtocol::new(Offer(vec![open.protocol.clone()]), open).with_timeout(timeout);
+                let protocol =
+                    SubstreamProtocol::new(ProtocolOffer(vec![open.protocol.clone()]), open).with_timeout(timeout);
                 Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
             }
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
@@ -374,7 +375,7 @@ impl ConnectionHandler for Handler {
         match event {}
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Offer, (), OpenRequest>) {
+    fn on_connection_event(&mut self, event: ConnectionEvent<'_, ProtocolOffer, ProtocolOffer, (), OpenRequest>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol, info: () }) => {
                 self.waiting.push_back(protocol);
@@ -398,9 +399,9 @@ impl ConnectionHandler for Handler {
 }
 
 /// The protocols that one side offers for a stream.
-pub(crate) struct Offer(Vec<StreamProtocol>);
+pub(crate) struct ProtocolOffer(Vec<StreamProtocol>);
 
-impl UpgradeInfo for Offer {
+impl UpgradeInfo for ProtocolOffer {
     type Info = StreamProtocol;
     type InfoIter = std::vec::IntoIter<StreamProtocol>;
 
@@ -409,7 +410,7 @@ impl UpgradeInfo for Offer {
     }
 }
 
-impl InboundUpgrade<Stream> for Offer {
+impl InboundUpgrade<Stream> for ProtocolOffer {
     type Output = Inbound;
     type Error = Infallible;
     type Future = Ready<Result<Inbound, Infallible>>;
@@ -419,7 +420,7 @@ impl InboundUpgrade<Stream> for Offer {
     }
 }
 
-impl OutboundUpgrade<Stream> for Offer {
+impl OutboundUpgrade<Stream> for ProtocolOffer {
     type Output = Inbound;
     type Error = Infallible;
     type Future = Ready<Result<Inbound, Infallible>>;

@@ -24,12 +24,12 @@ const IDLE_MAX: usize = 4;
 /// The time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum number of side channels, inbound and outbound together. Each needs a file descriptor, and a TCP one up to
-/// 512 KiB of buffers. Beyond the limit, blocks use mesh streams.
-const ARRANGED_MAX: usize = 256;
+/// The maximum number of side channels, inbound and outbound together. Each needs a file descriptor, and a TCP one up
+/// to 512 KiB of buffers. Beyond the limit, blocks use mesh streams.
+const SIDE_CHANNELS_MAX: usize = 256;
 
 /// The retry interval after a side channel to a node could not be negotiated.
-const PROPOSAL_PERIOD: Duration = Duration::from_secs(60);
+const NEGOTIATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time at which dialing a node last failed, if it did. Locked while the node is being dialed.
 pub(crate) type DialGate = Arc<tokio::sync::Mutex<Option<Instant>>>;
@@ -39,7 +39,7 @@ pub(crate) struct StreamPool {
     nodes: Mutex<HashMap<NodeId, NodePool>>,
     streams_max: usize,
     /// Permits for side channels.
-    arranged: Arc<Semaphore>,
+    side_channels: Arc<Semaphore>,
 }
 
 struct NodePool {
@@ -49,9 +49,9 @@ struct NodePool {
     bulk_gate: DialGate,
     /// No Unix socket is requested before this time, because the last request failed.
     #[cfg(target_os = "linux")]
-    far_until: Option<Instant>,
+    no_socket_until: Option<Instant>,
     /// No dedicated connection is proposed before this time, because the last proposal failed.
-    shares_connection_until: Option<Instant>,
+    no_direct_until: Option<Instant>,
 }
 
 struct IdleStream {
@@ -64,11 +64,11 @@ struct OpenStream {
     /// The connection of the mesh stream: `blocks` itself, or the stream that negotiated it.
     conn: Conn,
     /// `None` if `blocks` is a mesh stream.
-    arranged_by: Option<Arranger>,
+    negotiated_by: Option<NegotiatingStream>,
 }
 
 /// The mesh stream that negotiated a side channel. Closing it closes the side channel.
-struct Arranger {
+struct NegotiatingStream {
     _mesh: Blocks,
     _permit: OwnedSemaphorePermit,
 }
@@ -91,14 +91,14 @@ impl LeasedStream {
     }
 
     /// True for a side channel.
-    pub(crate) fn is_arranged(&self) -> bool {
-        self.stream.arranged_by.is_some()
+    pub(crate) fn is_side_channel(&self) -> bool {
+        self.stream.negotiated_by.is_some()
     }
 }
 
 impl StreamPool {
     pub(crate) fn new(streams_max: usize) -> StreamPool {
-        StreamPool { nodes: Mutex::default(), streams_max, arranged: Arc::new(Semaphore::new(ARRANGED_MAX)) }
+        StreamPool { nodes: Mutex::default(), streams_max, side_channels: Arc::new(Semaphore::new(SIDE_CHANNELS_MAX)) }
     }
 
     pub(crate) fn gate(&self, node: NodeId, plane: Plane) -> DialGate {
@@ -125,8 +125,8 @@ impl StreamPool {
             control_gate: DialGate::default(),
             bulk_gate: DialGate::default(),
             #[cfg(target_os = "linux")]
-            far_until: None,
-            shares_connection_until: None,
+            no_socket_until: None,
+            no_direct_until: None,
         });
         act(pool)
     }
@@ -150,25 +150,27 @@ impl StreamPool {
     /// Opens a stream to a node, and upgrades it to a side channel if possible.
     async fn open(&self, shared: &MeshShared, node: NodeId) -> Result<OpenStream, MeshError> {
         shared.keyring().own().access().require(bulk::TERMS.opener, bulk::TERMS.what)?;
-        let relay::Opened { stream, conn, peer } = relay::open(shared, node, StreamService::Bulk).await?;
+        let relay::OpenedStream { stream, conn, peer } = relay::open(shared, node, StreamService::Bulk).await?;
         bulk::TERMS.check(node, peer)?;
         let mut mesh = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
-        let Some(permit) = self.permit_arranged() else {
-            return Ok(OpenStream { blocks: mesh, conn, arranged_by: None });
+        let Some(permit) = self.reserve_side_channel() else {
+            return Ok(OpenStream { blocks: mesh, conn, negotiated_by: None });
         };
-        let arranged = self.arrange(shared, node, &conn, &mut mesh).await;
-        Ok(match arranged.map_err(|source| MeshError::Broken { node, source })? {
-            Some(blocks) => OpenStream { blocks, conn, arranged_by: Some(Arranger { _mesh: mesh, _permit: permit }) },
-            None => OpenStream { blocks: mesh, conn, arranged_by: None },
+        let side_channels = self.negotiate_side_channel(shared, node, &conn, &mut mesh).await;
+        Ok(match side_channels.map_err(|source| MeshError::Broken { node, source })? {
+            Some(blocks) => {
+                OpenStream { blocks, conn, negotiated_by: Some(NegotiatingStream { _mesh: mesh, _permit: permit }) }
+            }
+            None => OpenStream { blocks: mesh, conn, negotiated_by: None },
         })
     }
 
     /// A permit for another side channel. `None` at the limit.
-    pub(crate) fn permit_arranged(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.arranged).try_acquire_owned().ok()
+    pub(crate) fn reserve_side_channel(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.side_channels).try_acquire_owned().ok()
     }
 
-    async fn arrange(
+    async fn negotiate_side_channel(
         &self,
         shared: &MeshShared,
         node: NodeId,
@@ -178,20 +180,20 @@ impl StreamPool {
         let now = Instant::now();
         let is_ahead = |until: Option<Instant>| until.is_some_and(|until| now < until);
         #[cfg(target_os = "linux")]
-        if shared.limits.shared_bytes_min < u64::MAX && !self.with(node, |pool| is_ahead(pool.far_until)) {
+        if shared.limits.shared_bytes_min < u64::MAX && !self.with(node, |pool| is_ahead(pool.no_socket_until)) {
             let blocks = same_host::open(mesh, shared.limits.stall_timeout).await?;
-            self.with(node, |pool| pool.far_until = blocks.is_none().then(|| now + PROPOSAL_PERIOD));
+            self.with(node, |pool| pool.no_socket_until = blocks.is_none().then(|| now + NEGOTIATION_RETRY_INTERVAL));
             if blocks.is_some() {
                 return Ok(blocks);
             }
         }
         // A relay could read the keys of a connection negotiated through it.
         let is_relayed = node_of(&conn.peer) != Some(node);
-        if is_relayed || self.with(node, |pool| is_ahead(pool.shares_connection_until)) {
+        if is_relayed || self.with(node, |pool| is_ahead(pool.no_direct_until)) {
             return Ok(None);
         }
         let blocks = direct::open(shared, node, conn, mesh).await?;
-        self.with(node, |pool| pool.shares_connection_until = blocks.is_none().then(|| now + PROPOSAL_PERIOD));
+        self.with(node, |pool| pool.no_direct_until = blocks.is_none().then(|| now + NEGOTIATION_RETRY_INTERVAL));
         Ok(blocks)
     }
 
@@ -204,34 +206,34 @@ impl StreamPool {
     }
 
     /// Closes the idle side channels to a node, and negotiates no new ones for a while.
-    pub(crate) fn stop_arranging(&self, node: NodeId) {
-        let until = Some(Instant::now() + PROPOSAL_PERIOD);
+    pub(crate) fn suspend_side_channels(&self, node: NodeId) {
+        let until = Some(Instant::now() + NEGOTIATION_RETRY_INTERVAL);
         self.with(node, |pool| {
-            pool.idle.retain(|idle| idle.stream.arranged_by.is_none());
-            pool.shares_connection_until = until;
+            pool.idle.retain(|idle| idle.stream.negotiated_by.is_none());
+            pool.no_direct_until = until;
             #[cfg(target_os = "linux")]
             {
-                pool.far_until = until;
+                pool.no_socket_until = until;
             }
         });
     }
 
     /// Periodically closes idle streams, for as long as the future is polled.
-    pub(crate) async fn keep_closing_unused(&self) {
+    pub(crate) async fn reap_idle_streams(&self) {
         loop {
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
-            self.close_unused(IDLE_TIMEOUT);
+            self.close_idle(IDLE_TIMEOUT);
         }
     }
 
     /// Closes the streams that have been idle for `time`.
-    pub(super) fn close_unused(&self, time: Duration) {
+    pub(super) fn close_idle(&self, time: Duration) {
         for pool in self.lock().values_mut() {
             pool.idle.retain(|idle| idle.since.elapsed() < time);
         }
     }
 
-    pub(crate) fn give_back(&self, node: NodeId, lease: LeasedStream) {
+    pub(crate) fn release(&self, node: NodeId, lease: LeasedStream) {
         self.with(node, |pool| {
             if pool.idle.len() < IDLE_MAX {
                 pool.idle.push(IdleStream { stream: lease.stream, since: Instant::now() });

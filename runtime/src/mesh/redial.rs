@@ -10,7 +10,7 @@ use libp2p::Multiaddr;
 use starling_core::ids::NodeId;
 
 /// The largest number of dials in progress.
-const UNDER_WAY_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 
 /// The wait after the first failure. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(400);
@@ -19,34 +19,34 @@ const BACKOFF_MIN: Duration = Duration::from_millis(400);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The time after which a dial without a result counts as failed.
-const UNHEARD_MAX: Duration = Duration::from_secs(60);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The jitter of first dials, per member. While hundreds of nodes join, a node's neighbours change many times, and the
 /// delay avoids connecting to those that are replaced.
-const SPREAD_PER_MEMBER: Duration = Duration::from_millis(10);
+const JITTER_PER_MEMBER: Duration = Duration::from_millis(10);
 
 /// The maximum jitter.
-const SPREAD_MAX: Duration = Duration::from_secs(3);
+const JITTER_MAX: Duration = Duration::from_secs(3);
 
-struct Redial {
+struct DialState {
     addrs: Vec<Multiaddr>,
     at: Instant,
     failures: u32,
-    under_way: bool,
+    in_flight: bool,
 }
 
 /// The nodes to dial: all and only those that are wanted, not connected and dialable.
-pub(crate) struct Redials {
+pub(crate) struct DialScheduler {
     me: NodeId,
     dialable: bool,
     /// The number of live members.
     pub(crate) members: usize,
-    nodes: BTreeMap<NodeId, Redial>,
+    nodes: BTreeMap<NodeId, DialState>,
 }
 
-impl Redials {
-    pub(crate) fn new(me: NodeId, dialable: bool) -> Redials {
-        Redials { me, dialable, members: 1, nodes: BTreeMap::new() }
+impl DialScheduler {
+    pub(crate) fn new(me: NodeId, dialable: bool) -> DialScheduler {
+        DialScheduler { me, dialable, members: 1, nodes: BTreeMap::new() }
     }
 
     /// Sets the nodes that should be connected and are not. The first addresses count if a node is given several times.
@@ -55,17 +55,17 @@ impl Redials {
         let mut seen = BTreeSet::new();
         let wanted: Vec<_> = wanted.filter(|(node, addrs)| !addrs.is_empty() && seen.insert(*node)).collect();
         // Many nodes that start together should not all dial at the same time.
-        let of_mesh = (SPREAD_PER_MEMBER * self.members as u32).min(SPREAD_MAX);
+        let of_mesh = (JITTER_PER_MEMBER * self.members as u32).min(JITTER_MAX);
         let spread = Duration::from_millis(50) + of_mesh.max(Duration::from_millis(20) * wanted.len() as u32);
         for (node, addrs) in wanted {
             let redial = match self.nodes.remove(&node) {
                 Some(redial) if redial.addrs == addrs => redial,
-                Some(redial) => Redial { addrs: addrs.to_vec(), ..redial },
-                None => Redial {
+                Some(redial) => DialState { addrs: addrs.to_vec(), ..redial },
+                None => DialState {
                     addrs: addrs.to_vec(),
-                    at: now + self.courtesy(node, spread),
+                    at: now + self.tie_break_delay(node, spread),
                     failures: 0,
-                    under_way: false,
+                    in_flight: false,
                 },
             };
             nodes.insert(node, redial);
@@ -74,7 +74,7 @@ impl Redials {
     }
 
     /// The delay that lets the other side dial first.
-    fn courtesy(&self, node: NodeId, spread: Duration) -> Duration {
+    fn tie_break_delay(&self, node: NodeId, spread: Duration) -> Duration {
         let jitter = spread.mul_f64(rand::random_range(0.0..1.0));
         if self.dialable && node < self.me { Duration::from_millis(400) + 2 * spread + jitter } else { jitter }
     }
@@ -99,39 +99,39 @@ impl Redials {
 
     pub(crate) fn failed(&mut self, now: Instant, node: NodeId) {
         if let Some(redial) = self.nodes.get_mut(&node) {
-            redial.under_way = false;
+            redial.in_flight = false;
             redial.at = now + backoff(redial.failures);
             redial.failures = redial.failures.saturating_add(1);
         }
     }
 
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        let room = self.under_way() < UNDER_WAY_MAX;
+        let capacity = self.in_flight() < IN_FLIGHT_MAX;
         // A dial in progress is checked again when it times out.
-        self.nodes.values().filter(|redial| redial.under_way || room).map(|redial| redial.at).min()
+        self.nodes.values().filter(|redial| redial.in_flight || capacity).map(|redial| redial.at).min()
     }
 
-    fn under_way(&self) -> usize {
-        self.nodes.values().filter(|redial| redial.under_way).count()
+    fn in_flight(&self) -> usize {
+        self.nodes.values().filter(|redial| redial.in_flight).count()
     }
 
-    /// The nodes to dial at `now`. There may be at most `room` more connections.
-    pub(crate) fn due(&mut self, now: Instant, room: usize) -> Vec<(NodeId, Vec<Multiaddr>)> {
-        for redial in self.nodes.values_mut().filter(|redial| redial.under_way && redial.at <= now) {
-            redial.under_way = false;
+    /// The nodes to dial at `now`. There may be at most `capacity` more connections.
+    pub(crate) fn due(&mut self, now: Instant, capacity: usize) -> Vec<(NodeId, Vec<Multiaddr>)> {
+        for redial in self.nodes.values_mut().filter(|redial| redial.in_flight && redial.at <= now) {
+            redial.in_flight = false;
         }
-        let free = UNDER_WAY_MAX.saturating_sub(self.under_way());
-        let is_ready = |redial: &Redial| !redial.under_way && redial.at <= now;
+        let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight());
+        let is_ready = |redial: &DialState| !redial.in_flight && redial.at <= now;
         let mut ready: Vec<_> = self.nodes.iter_mut().filter(|(_, redial)| is_ready(redial)).collect();
         // Oldest first, so that many unresponsive nodes cannot starve the others.
         ready.sort_by_key(|(_, redial)| redial.at);
         let mut due = Vec::new();
         for (node, redial) in ready {
-            if due.len() < free.min(room) {
-                redial.under_way = true;
-                redial.at = now + UNHEARD_MAX;
+            if due.len() < free.min(capacity) {
+                redial.in_flight = true;
+                redial.at = now + DIAL_TIMEOUT;
                 due.push((*node, redial.addrs.clone()));
-            } else if room < free {
+            } else if capacity < free {
                 // Check again after a delay, to avoid a busy loop. In the other case, the next finished dial triggers
                 // the check.
                 redial.at = now + BACKOFF_MIN;
@@ -159,12 +159,12 @@ mod tests {
         vec!["/ip4/127.0.0.1/tcp/1".parse().unwrap()]
     }
 
-    fn want(redials: &mut Redials, now: Instant, nodes: &[NodeId]) {
+    fn want(redials: &mut DialScheduler, now: Instant, nodes: &[NodeId]) {
         let addrs = addrs();
         redials.want(now, nodes.iter().map(|node| (*node, addrs.as_slice())));
     }
 
-    fn due(redials: &mut Redials, now: Instant) -> Vec<NodeId> {
+    fn due(redials: &mut DialScheduler, now: Instant) -> Vec<NodeId> {
         let mut due: Vec<_> = redials.due(now, 100).into_iter().map(|(node, _)| node).collect();
         due.sort();
         due
@@ -173,24 +173,24 @@ mod tests {
     #[test]
     fn the_lower_id_dials_first_and_the_higher_one_later() {
         let start = Instant::now();
-        let mut redials = Redials::new(ME, true);
+        let mut redials = DialScheduler::new(ME, true);
         want(&mut redials, start, &[LOW, HIGH]);
         assert_eq!(due(&mut redials, start + Duration::from_millis(100)), [HIGH]);
         assert_eq!(due(&mut redials, start + Duration::from_millis(900)), [LOW]);
     }
 
     #[test]
-    fn a_node_that_nobody_can_dial_waits_for_nobody() {
+    fn an_undialable_node_dials_without_delay() {
         let start = Instant::now();
-        let mut redials = Redials::new(ME, false);
+        let mut redials = DialScheduler::new(ME, false);
         want(&mut redials, start, &[LOW, HIGH]);
         assert_eq!(due(&mut redials, start + Duration::from_millis(100)), [LOW, HIGH]);
     }
 
     #[test]
-    fn a_node_that_fails_is_dialed_ever_less_often_and_never_forgotten() {
+    fn a_failing_node_is_retried_forever_with_backoff() {
         let mut now = Instant::now();
-        let mut redials = Redials::new(ME, false);
+        let mut redials = DialScheduler::new(ME, false);
         want(&mut redials, now, &[LOW]);
         let mut waits = Vec::new();
         for _ in 0..12 {
@@ -205,9 +205,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_its_turn_however_many_others_do_not_answer() {
+    fn unresponsive_nodes_do_not_starve_others() {
         let mut now = Instant::now();
-        let mut redials = Redials::new(ME, false);
+        let mut redials = DialScheduler::new(ME, false);
         let silent = (0..200).map(|number| NodeId(std::array::from_fn(|at| if at == 1 { number } else { 0 })));
         let nodes: Vec<_> = silent.chain([HIGH]).collect();
         want(&mut redials, now, &nodes);
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_connected_or_unwanted_node_is_not_dialed() {
         let now = Instant::now();
-        let mut redials = Redials::new(ME, false);
+        let mut redials = DialScheduler::new(ME, false);
         want(&mut redials, now, &[LOW, HIGH]);
         redials.connected(LOW);
         want(&mut redials, now, &[]);
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn a_node_that_has_left_is_dialed_once_it_can_be_back() {
         let now = Instant::now();
-        let mut redials = Redials::new(ME, false);
+        let mut redials = DialScheduler::new(ME, false);
         want(&mut redials, now, &[LOW]);
         redials.postpone(LOW, now + Duration::from_secs(3));
         assert!(due(&mut redials, now + Duration::from_secs(2)).is_empty());

@@ -41,8 +41,8 @@ impl StreamService {
 /// The first message on a relay stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RelayHeader {
-    /// Asks the relay to forward the stream to `target`. The relay replies with one byte; [`THROUGH`] is followed by the
-    /// target's credentials as the relay admitted them.
+    /// Asks the relay to forward the stream to `target`. The relay replies with one byte; [`FORWARDED`] is followed by
+    /// the target's credentials as the relay admitted them.
     To { target: NodeId, service: StreamService },
     /// Never sent. It keeps the indices of the following variants.
     Reserved,
@@ -53,7 +53,7 @@ pub(super) enum RelayHeader {
 }
 
 /// A stream to a node.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStream {
     pub(crate) stream: CountedStream,
     /// The connection that carries the stream, which may be one with a relay.
     pub(crate) conn: Conn,
@@ -62,9 +62,9 @@ pub(crate) struct Opened {
 }
 
 /// The relay's reply if it forwards the stream.
-const THROUGH: u8 = 0;
+const FORWARDED: u8 = 0;
 /// The relay's reply if it cannot reach the target either.
-const NO_WAY: u8 = 1;
+const UNREACHABLE: u8 = 1;
 
 /// The number of bytes that the relay holds in each direction.
 const COPY_BYTES: usize = 256 * 1024;
@@ -76,7 +76,7 @@ const TRIES_MAX: usize = 3;
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a stream to a node for a service.
-pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamService) -> Result<Opened, MeshError> {
+pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamService) -> Result<OpenedStream, MeshError> {
     let broken = |error: OpenError| MeshError::Broken { node, source: io::Error::other(error) };
     let protocol = match service {
         StreamService::Link => LINK,
@@ -91,29 +91,29 @@ pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamServi
             Err(error) => return Err(error),
         };
         match conn.open(protocol.clone()).await {
-            Ok(stream) => return Ok(Opened { stream, peer: conn.admitted(), conn }),
-            Err(error) if may_be_dead && error.is_silence() => {
+            Ok(stream) => return Ok(OpenedStream { stream, peer: conn.admitted(), conn }),
+            Err(error) if may_be_dead && error.is_unresponsive() => {
                 may_be_dead = false;
-                shared.give_up(&conn).await;
+                shared.close_dead(&conn).await;
             }
             Err(error) => return Err(broken(error)),
         }
     };
     for relay in shared.relay_candidates(node).into_iter().take(TRIES_MAX) {
-        match through(shared, relay, node, service).await {
+        match open_via_relay(shared, relay, node, service).await {
             Ok(opened) => return Ok(opened),
-            Err(error) => tracing::debug!(%node, %relay, %error, "a relay did not help"),
+            Err(error) => tracing::debug!(%node, %relay, %error, "relaying failed"),
         }
     }
     Err(failure)
 }
 
-async fn through(
+async fn open_via_relay(
     shared: &MeshShared,
     relay: NodeId,
     target: NodeId,
     service: StreamService,
-) -> Result<Opened, MeshError> {
+) -> Result<OpenedStream, MeshError> {
     let conn = shared.connection(relay, service.plane()).await?;
     let broken = |source: io::Error| MeshError::Broken { node: relay, source };
     let mut stream = conn.open(RELAY).await.map_err(|error| broken(io::Error::other(error)))?;
@@ -122,10 +122,10 @@ async fn through(
     let header = if has_hub { RelayHeader::To { target, service } } else { RelayHeader::Dial { target, service } };
     let exchange = async {
         write_header(&mut stream, &header).await?;
-        let mut answer = [NO_WAY];
+        let mut answer = [UNREACHABLE];
         stream.read_exact(&mut answer).await?;
         match answer {
-            [THROUGH] => Ok(Some(read_header::<Admitted>(&mut stream).await?.behind(conn.admitted()))),
+            [FORWARDED] => Ok(Some(read_header::<Admitted>(&mut stream).await?.via_relay(conn.admitted()))),
             _ => Ok(None),
         }
     };
@@ -133,7 +133,7 @@ async fn through(
     let timeout = shared.limits.handshake_timeout + OPENING_TIMEOUT;
     let answer = tokio::time::timeout(timeout, exchange).await;
     match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(broken)? {
-        Some(peer) => Ok(Opened { stream, conn, peer }),
+        Some(peer) => Ok(OpenedStream { stream, conn, peer }),
         None => Err(MeshError::NoRoute { node: target, why: format!("node {relay} cannot reach it either") }),
     }
 }
@@ -151,19 +151,19 @@ pub(crate) async fn serve(
         Ok(RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
             return account.report(Offence::Refused, &"a client may not relay for another node");
         }
-        Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.behind(admitted)),
+        Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.via_relay(admitted)),
         Ok(RelayHeader::To { target, service }) => {
-            return pass_on(&shared, peer, admitted, target, service, stream).await;
+            return forward_stream(&shared, peer, admitted, target, service, stream).await;
         }
         Ok(RelayHeader::Dial { target, service }) => {
             if target != shared.node && shared.member(target).is_some() {
                 drop(shared.connection(target, Plane::Control).await);
             }
-            return pass_on(&shared, peer, admitted, target, service, stream).await;
+            return forward_stream(&shared, peer, admitted, target, service, stream).await;
         }
         Ok(RelayHeader::Reserved) => return account.report(Offence::Malformed, &"unknown relay header"),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => return account.report(Offence::Malformed, &error),
-        Err(error) => return tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
+        Err(error) => return tracing::debug!(%peer, %error, "a relay stream sent no valid header"),
     };
     if shared.accounts.is_banned(origin) {
         return;
@@ -187,11 +187,11 @@ pub(crate) async fn accept_link(
     match link::unless_stalled(OPENING_TIMEOUT, link.rx.recv_hello()).await {
         Some(Some(hello)) => drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await),
         Some(None) => {}
-        None => account.report(Offence::Stalled, &"the first frame of a link has not come: the link is closed"),
+        None => account.report(Offence::Stalled, &"timed out waiting for a link's first frame; closing the link"),
     }
 }
 
-async fn pass_on(
+async fn forward_stream(
     shared: &MeshShared,
     origin: NodeId,
     near: Admitted,
@@ -213,10 +213,10 @@ async fn pass_on(
         Some((onward, far, permit))
     };
     let Some((onward, far, _permit)) = onward.await else {
-        drop(answer(&mut stream, NO_WAY).await);
+        drop(answer(&mut stream, UNREACHABLE).await);
         return;
     };
-    if answer(&mut stream, THROUGH).await.is_err() || write_header(&mut stream, &far).await.is_err() {
+    if answer(&mut stream, FORWARDED).await.is_err() || write_header(&mut stream, &far).await.is_err() {
         return;
     }
     tracing::debug!(%origin, %target, ?service, "relaying");

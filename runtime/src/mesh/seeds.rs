@@ -24,11 +24,11 @@ pub(crate) enum JoinOutcome {
     /// This node answered.
     Found(NodeId),
     /// No node answered and admitted this one.
-    Nobody,
+    NoAnswer,
     /// There was no attempt yet.
     Untried,
     /// The address is this node's own, or is invalid, so no other node will ever answer there.
-    Nonsense,
+    Unusable,
 }
 
 struct Seed {
@@ -41,9 +41,9 @@ struct Seed {
 
 enum SeedState {
     /// The node is a member of the mesh.
-    There,
+    Connected,
     /// The address is dialed at the time `at`, after this number of failures.
-    Waits { at: Instant, failures: u32 },
+    Waiting { at: Instant, failures: u32 },
     /// The address is being dialed.
     Dialed { failures: u32 },
 }
@@ -60,14 +60,14 @@ impl SeedAddresses {
         }
         let known = self.0.iter().position(|seed| seed.addr == *addr).map(|at| self.0.remove(at));
         let (node, failures) = known.map_or((None, 0), |seed| match seed.state {
-            SeedState::There => (seed.node, 0),
-            SeedState::Waits { failures, .. } | SeedState::Dialed { failures } => (seed.node, failures),
+            SeedState::Connected => (seed.node, 0),
+            SeedState::Waiting { failures, .. } | SeedState::Dialed { failures } => (seed.node, failures),
         });
         let (node, state) = match outcome {
-            JoinOutcome::Nonsense => return,
-            JoinOutcome::Found(node) => (Some(node), SeedState::There),
-            JoinOutcome::Nobody | JoinOutcome::Untried => {
-                (node, SeedState::Waits { at: now + backoff(failures), failures: failures.saturating_add(1) })
+            JoinOutcome::Unusable => return,
+            JoinOutcome::Found(node) => (Some(node), SeedState::Connected),
+            JoinOutcome::NoAnswer | JoinOutcome::Untried => {
+                (node, SeedState::Waiting { at: now + backoff(failures), failures: failures.saturating_add(1) })
             }
         };
         if self.0.len() >= SEEDS_MAX {
@@ -77,12 +77,14 @@ impl SeedAddresses {
     }
 
     /// Updates the seeds' states after a membership change.
-    pub(crate) fn update(&mut self, now: Instant, is_there: impl Fn(NodeId) -> bool) {
+    pub(crate) fn update(&mut self, now: Instant, is_member: impl Fn(NodeId) -> bool) {
         for seed in &mut self.0 {
-            let is_there = seed.node.is_some_and(&is_there);
+            let is_member = seed.node.is_some_and(&is_member);
             match seed.state {
-                SeedState::There if !is_there => seed.state = SeedState::Waits { at: now + backoff(0), failures: 0 },
-                SeedState::Waits { .. } if is_there => seed.state = SeedState::There,
+                SeedState::Connected if !is_member => {
+                    seed.state = SeedState::Waiting { at: now + backoff(0), failures: 0 }
+                }
+                SeedState::Waiting { .. } if is_member => seed.state = SeedState::Connected,
                 _ => {}
             }
         }
@@ -92,7 +94,7 @@ impl SeedAddresses {
     pub(crate) fn due(&mut self, now: Instant) -> Vec<(Multiaddr, Option<NodeId>)> {
         let mut due = Vec::new();
         for seed in &mut self.0 {
-            if let SeedState::Waits { at, failures } = seed.state
+            if let SeedState::Waiting { at, failures } = seed.state
                 && at <= now
             {
                 seed.state = SeedState::Dialed { failures };
@@ -105,8 +107,8 @@ impl SeedAddresses {
     /// The time at which [`SeedAddresses::due`] has to be called next.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let times = self.0.iter().filter_map(|seed| match seed.state {
-            SeedState::Waits { at, .. } => Some(at),
-            SeedState::There | SeedState::Dialed { .. } => None,
+            SeedState::Waiting { at, .. } => Some(at),
+            SeedState::Connected | SeedState::Dialed { .. } => None,
         });
         times.min()
     }
@@ -153,7 +155,7 @@ impl LateJoins {
 /// Joins at an address: see [`Mesh::join`](super::Mesh::join). With `only`, no other node is accepted.
 pub(crate) async fn join(shared: &MeshShared, addr: &Multiaddr, only: Option<NodeId>) -> Result<NodeId, MeshError> {
     let joined = try_all(shared, addr, only.as_ref().and_then(peer_of)).await;
-    let outcome = outcome(addr, &joined);
+    let outcome = classify_join(addr, &joined);
     shared.cmds.send(Cmd::JoinEnded { addr: addr.clone(), outcome }).await.map_err(|_| MeshError::Closed)?;
     joined
 }
@@ -164,13 +166,13 @@ pub(crate) async fn join_later(shared: &MeshShared, addr: &Multiaddr) -> Result<
     shared.cmds.send(command).await.map_err(|_| MeshError::Closed)
 }
 
-fn outcome(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOutcome {
+fn classify_join(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOutcome {
     match joined {
         Ok(node) => JoinOutcome::Found(*node),
         // A host name may resolve to several nodes, and the others may come back.
-        Err(MeshError::Itself { .. }) if addr::socket(addr).is_none() => JoinOutcome::Nobody,
-        Err(MeshError::Itself { .. } | MeshError::BadAddress { .. }) => JoinOutcome::Nonsense,
-        Err(_) => JoinOutcome::Nobody,
+        Err(MeshError::Itself { .. }) if addr::socket(addr).is_none() => JoinOutcome::NoAnswer,
+        Err(MeshError::Itself { .. } | MeshError::BadAddress { .. }) => JoinOutcome::Unusable,
+        Err(_) => JoinOutcome::NoAnswer,
     }
 }
 
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_dialed_for_days_until_somebody_answers_and_again_when_that_one_is_gone() {
+    fn a_seed_is_redialed_until_it_answers_and_again_after_its_node_is_gone() {
         let mut now = Instant::now();
         let begun = now;
         let mut seeds = SeedAddresses::default();
@@ -235,7 +237,7 @@ mod tests {
             assert!(seeds.due(now).is_empty() && seeds.wake_at().is_none(), "dialed twice at a time");
             // Members that come and go meanwhile change nothing.
             seeds.update(now, |node| node == SECOND);
-            seeds.join_ended(now, &addr(), JoinOutcome::Nobody);
+            seeds.join_ended(now, &addr(), JoinOutcome::NoAnswer);
             tries += 1;
         }
         assert!((7_000..12_000).contains(&tries), "{tries} tries");
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_later_is_dialed_soon_and_disturbs_no_other() {
+    fn a_deferred_seed_is_dialed_soon_without_affecting_others() {
         let now = Instant::now();
         let mut seeds = SeedAddresses::default();
         seeds.join_ended(now, &addr(), JoinOutcome::Untried);
@@ -271,24 +273,24 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_leads_here_is_looked_up_again() {
+    fn a_host_name_that_resolves_to_this_node_is_resolved_again() {
         let itself = |text: &str| {
             let addr: Multiaddr = text.parse().unwrap();
-            outcome(&addr, &Err(MeshError::Itself { addr: addr.clone() }))
+            classify_join(&addr, &Err(MeshError::Itself { addr: addr.clone() }))
         };
-        assert_eq!(itself("/dns4/head/tcp/8786"), JoinOutcome::Nobody);
-        assert_eq!(itself("/ip4/10.0.0.1/tcp/8786"), JoinOutcome::Nonsense);
+        assert_eq!(itself("/dns4/head/tcp/8786"), JoinOutcome::NoAnswer);
+        assert_eq!(itself("/ip4/10.0.0.1/tcp/8786"), JoinOutcome::Unusable);
     }
 
     #[test]
-    fn an_address_that_leads_here_is_forgotten_and_there_are_only_so_many() {
+    fn the_own_address_is_dropped_and_seeds_are_bounded() {
         let now = Instant::now();
         let mut seeds = SeedAddresses::default();
-        seeds.join_ended(now, &addr(), JoinOutcome::Nobody);
-        seeds.join_ended(now, &addr(), JoinOutcome::Nonsense);
+        seeds.join_ended(now, &addr(), JoinOutcome::NoAnswer);
+        seeds.join_ended(now, &addr(), JoinOutcome::Unusable);
         assert_eq!(seeds.wake_at(), None);
         for port in 0..100 {
-            seeds.join_ended(now, &format!("/ip4/10.0.0.1/tcp/{port}").parse().unwrap(), JoinOutcome::Nobody);
+            seeds.join_ended(now, &format!("/ip4/10.0.0.1/tcp/{port}").parse().unwrap(), JoinOutcome::NoAnswer);
         }
         assert_eq!(seeds.due(now + Duration::from_secs(60)).len(), SEEDS_MAX);
     }

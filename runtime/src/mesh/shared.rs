@@ -30,7 +30,7 @@ use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, Me
 use crate::secret::Authority;
 
 /// The timeout for a dial-back that was requested through a relay.
-const ARRIVAL_WAIT: Duration = Duration::from_millis(500);
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a dial may be pending before a dial-back is requested as well.
 const DIAL_BACK_AFTER: Duration = Duration::from_millis(500);
@@ -150,7 +150,7 @@ impl ConnTable {
         all.filter(|(_, conn)| conn.dialer).map(|(node, conn)| (node, conn.id)).collect()
     }
 
-    pub(crate) fn has_room_for(&self, node: NodeId, peers_max: usize) -> bool {
+    pub(crate) fn can_admit(&self, node: NodeId, peers_max: usize) -> bool {
         self.peers.len() < peers_max || self.peers.contains_key(&node)
     }
 
@@ -378,7 +378,7 @@ impl MeshShared {
         };
         let conn = tokio::select! {
             Some(conn) = dialed => Some(conn),
-            Some(conn) = self.arrival(node, plane, addrs.is_empty()) => Some(conn),
+            Some(conn) = self.await_dial_back(node, plane, addrs.is_empty()) => Some(conn),
             else => None,
         };
         *failed_at = if conn.is_some() { None } else { Some(Instant::now()) };
@@ -386,7 +386,7 @@ impl MeshShared {
     }
 
     /// Requests a dial-back, and waits for the connection.
-    async fn arrival(&self, node: NodeId, plane: Plane, at_once: bool) -> Option<Conn> {
+    async fn await_dial_back(&self, node: NodeId, plane: Plane, at_once: bool) -> Option<Conn> {
         // A node that can be dialed answers before that.
         if !at_once && let Some(conn) = self.wait_for_conn(node, plane, DIAL_BACK_AFTER).await {
             return Some(conn);
@@ -394,7 +394,7 @@ impl MeshShared {
         let (through, timeout) = if self.table().has_control(node) {
             (vec![node], self.limits.handshake_timeout)
         } else if self.dialable {
-            (self.relay_candidates(node), ARRIVAL_WAIT)
+            (self.relay_candidates(node), DIAL_BACK_TIMEOUT)
         } else {
             return None;
         };
@@ -447,20 +447,20 @@ impl MeshShared {
 
     /// After a stalled transfer, closes the connection unless the node still responds on it. Returns true if it was
     /// closed.
-    pub(crate) async fn give_up_if_dead(&self, conn: &Conn) -> bool {
+    pub(crate) async fn close_if_dead(&self, conn: &Conn) -> bool {
         if conn.is_open() {
             let answer = tokio::time::timeout(self.limits.handshake_timeout, conn.open(net::BULK)).await;
             if matches!(answer, Ok(Ok(_) | Err(OpenError::Unsupported(_)))) {
                 return false;
             }
-            self.give_up(conn).await;
+            self.close_dead(conn).await;
         }
         true
     }
 
     /// Closes a dead connection. The next use redials.
-    pub(crate) async fn give_up(&self, conn: &Conn) {
-        tracing::info!(addr = %conn.remote, "a connection has died silently; the next use dials again");
+    pub(crate) async fn close_dead(&self, conn: &Conn) {
+        tracing::info!(addr = %conn.remote, "a connection is dead; it will be redialed on next use");
         // A graceful close may take long.
         conn.closed.cancel();
         drop(self.cmds.send(Cmd::Close { conn: conn.id }).await);

@@ -1,7 +1,7 @@
 //! Tracks the nodes that share a tokio runtime, as in a local cluster, to exempt them from failure detection.
 //!
-//! They cannot hang or be partitioned independently. If one seems unresponsive, the runtime is overloaded, and declaring
-//! the node down would only add load.
+//! They cannot hang or be partitioned independently. If one seems unresponsive, the runtime is overloaded, and
+//! declaring the node down would only add load.
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;

@@ -25,13 +25,13 @@ const SILENT_MAX: Duration = Duration::from_secs(20);
 
 /// Sets the options of a connection. If that fails, the connection is used as it is.
 pub(crate) fn set_up(stream: TcpStream) -> TcpStream {
-    if let Err(error) = watch(&SockRef::from(&stream.0)) {
+    if let Err(error) = enable_keepalive(&SockRef::from(&stream.0)) {
         tracing::debug!(%error, "TCP keep-alive could not be enabled for a connection");
     }
     stream
 }
 
-fn watch(socket: &SockRef<'_>) -> io::Result<()> {
+fn enable_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
     let keepalive =
         TcpKeepalive::new().with_time(PROBE_AFTER_IDLE).with_interval(PROBE_INTERVAL).with_retries(PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)?;
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_system_is_told_to_watch_a_connection() {
+    async fn keepalive_is_enabled() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let stream = set_up(TcpStream(stream));

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_too_many_takes_the_place_of_the_one_with_the_fewest_bytes() {
+    fn the_node_with_the_fewest_bytes_is_evicted_at_the_limit() {
         let traffic = BlockTraffic::default();
         for number in 0..NODES_MAX {
             traffic.fetched_from(node(number)).store(if number == 7 { 1 } else { 2 }, Ordering::Relaxed);

@@ -11,16 +11,16 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// The use of one connection. Clones share it.
 #[derive(Clone)]
-pub(crate) struct ConnUsage(Arc<Mutex<Streams>>);
+pub(crate) struct ConnUsage(Arc<Mutex<StreamCount>>);
 
-struct Streams {
+struct StreamCount {
     open: usize,
     last_closed: Instant,
 }
 
 impl ConnUsage {
     pub(crate) fn new() -> ConnUsage {
-        ConnUsage(Arc::new(Mutex::new(Streams { open: 0, last_closed: Instant::now() })))
+        ConnUsage(Arc::new(Mutex::new(StreamCount { open: 0, last_closed: Instant::now() })))
     }
 
     pub(crate) fn count<S>(&self, stream: S) -> CountedStream<S> {
@@ -38,7 +38,7 @@ impl ConnUsage {
         streams.open == 0 && streams.last_closed.elapsed() >= time
     }
 
-    fn lock(&self) -> MutexGuard<'_, Streams> {
+    fn lock(&self) -> MutexGuard<'_, StreamCount> {
         self.0.lock()
     }
 }

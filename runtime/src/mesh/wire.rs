@@ -13,8 +13,8 @@ use super::link::LinkLimits;
 use super::profile::MemberProfile;
 use crate::secret::TicketId;
 
-/// The limits of the gossip stream. Gossip tolerates loss, so a full queue drops messages. This stream is exempt from the
-/// peer's memory quota.
+/// The limits of the gossip stream. Gossip tolerates loss, so a full queue drops messages. This stream is exempt from
+/// the peer's memory quota.
 pub(crate) const LIMITS: LinkLimits = LinkLimits {
     frame_bytes_max: 1024 * 1024,
     queue_frames: 512,
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_survive_the_wire_and_rubbish_is_an_error() {
+    fn messages_round_trip_and_garbage_is_an_error() {
         let msg = PeerMsg::DialBack { from: NodeId([1; 32]), to: NodeId([2; 32]), plane: Plane::Bulk };
         let PeerMsg::DialBack { to, .. } = PeerMsg::decode(&msg.encode()).unwrap() else { panic!("another message") };
         assert_eq!(to, NodeId([2; 32]));

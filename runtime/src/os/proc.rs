@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_mount_has_the_file() {
+    fn the_longest_mount_point_wins() {
         let root = tempfile::tempdir().unwrap();
         let mounts =
             [("/", "ext4"), ("/tmp", "tmpfs"), ("/tmp/big\\040disk", "xfs"), ("/run", "tmpfs"), ("/run", "nfs")];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mappings_of_a_file_are_taken_together() {
+    fn the_mappings_of_a_file_are_merged() {
         let maps = "\
 1000-2000 r--p 00000000 fd:01 12                         /usr/lib/a library.so
 2000-5000 r-xp 00001000 fd:01 12                         /usr/lib/a library.so

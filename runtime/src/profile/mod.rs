@@ -4,22 +4,22 @@
 //! that run in other processes through [`ForeignTasks`].
 //!
 //! **Deferred unwinding.** Unwinding inside a signal handler can crash or deadlock if it interrupts the allocator or
-//! code with bad unwind tables, and profiling must never endanger a worker. So the handler only copies the registers and
-//! the used part of the stack. The sampler unwinds the copy on its own thread, with bounds-checked reads, and
+//! code with bad unwind tables, and profiling must never endanger a worker. So the handler only copies the registers
+//! and the used part of the stack. The sampler unwinds the copy on its own thread, with bounds-checked reads, and
 //! symbolizes the addresses after the last sample.
 //!
 //! **Only running threads are signalled.** A signal makes some system calls, such as `poll`, fail with `EINTR` in user
-//! code. A blocked thread therefore gets no signal, and its sample records only that it is waiting. A thread that blocks
-//! just before the signal arrives may still be interrupted, but most calls then restart (`SA_RESTART`). A process-wide
-//! timer would also interrupt the threads of tokio and actix, and would never see blocked tasks.
+//! code. A blocked thread therefore gets no signal, and its sample records only that it is waiting. A thread that
+//! blocks just before the signal arrives may still be interrupted, but most calls then restart (`SA_RESTART`). A
+//! process-wide timer would also interrupt the threads of tokio and actix, and would never see blocked tasks.
 //!
-//! **The signal** is SIGURG, which is otherwise unused and ignored by default, so a late one is harmless. If the program
-//! has its own handler for it, the profile reports that and has no stacks.
+//! **The signal** is SIGURG, which is otherwise unused and ignored by default, so a late one is harmless. If the
+//! program has its own handler for it, the profile reports that and has no stacks.
 
-mod names;
 mod report;
 #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), path = "no_sampler.rs")]
 mod sampler;
+mod symbols;
 mod threads;
 
 use std::collections::HashMap;
@@ -28,9 +28,9 @@ use std::time::{Duration, Instant};
 
 use starling_core::ids::{KindId, NodeId};
 
-use self::names::Names;
 pub use self::report::{Profile, ProfileStack, ProfileTable};
 use self::sampler::StackSampler;
+use self::symbols::SymbolCache;
 pub use self::threads::TaskThreads;
 pub(crate) use self::threads::in_task;
 use crate::task::{TaskDef, Tasks};
@@ -43,7 +43,7 @@ pub const FRAMES_MAX: usize = 64;
 pub const STACKS_MAX: usize = 10_000;
 
 /// The sampling interval.
-const EVERY: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// The frame of a task that waits, for example for a disk or for other tasks.
 const WAITS: &str = "(waits)";
 /// The reason why profiles have no stacks on other systems.
@@ -78,7 +78,7 @@ pub fn sample(node: NodeId, threads: Option<&TaskThreads>, duration: Duration) -
 
 /// The activity of a task in one sample.
 #[derive(PartialEq, Eq, Hash)]
-enum Activity {
+enum TaskActivity {
     Waits,
     /// The addresses of the calls on the task's stack, the innermost first. Empty if they are not known.
     Runs(Vec<u64>),
@@ -87,36 +87,36 @@ enum Activity {
 /// Samples the tasks on these threads, except those of the `foreign` kinds.
 fn sample_threads(threads: &TaskThreads, foreign: &[KindId], duration: Duration) -> Vec<ProfileStack> {
     let mut sampler =
-        if names::has_symbols() { StackSampler::start() } else { Err("the program has no symbols".to_owned()) };
-    let mut counts: HashMap<(KindId, Activity), u64> = HashMap::new();
+        if symbols::has_symbols() { StackSampler::start() } else { Err("the program has no symbols".to_owned()) };
+    let mut counts: HashMap<(KindId, TaskActivity), u64> = HashMap::new();
     let mut next = Instant::now();
     let ends = next + duration;
     while next < ends {
         for thread in threads.all() {
             // The thread cannot end while this is locked.
-            let is_there = thread.lock();
-            let task = thread.task().filter(|(kind, _)| *is_there && !foreign.contains(kind));
+            let is_alive = thread.lock();
+            let task = thread.task().filter(|(kind, _)| *is_alive && !foreign.contains(kind));
             let Some((kind, stack)) = task else { continue };
             let activity = match &mut sampler {
-                _ if !thread.computes() => Activity::Waits,
-                Ok(sampler) => Activity::Runs(sampler.calls(thread.id(), stack)),
-                Err(_) => Activity::Runs(Vec::new()),
+                _ if !thread.is_runnable() => TaskActivity::Waits,
+                Ok(sampler) => TaskActivity::Runs(sampler.calls(thread.id(), stack)),
+                Err(_) => TaskActivity::Runs(Vec::new()),
             };
             let mut seen = (kind, activity);
             if counts.len() >= STACKS_MAX && !counts.contains_key(&seen) {
-                seen.1 = Activity::Runs(Vec::new());
+                seen.1 = TaskActivity::Runs(Vec::new());
             }
             *counts.entry(seen).or_default() += 1;
         }
-        next = (next + EVERY).max(Instant::now());
+        next = (next + SAMPLE_INTERVAL).max(Instant::now());
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
-    let mut names = Names::default();
+    let mut names = SymbolCache::default();
     let stacks = counts.into_iter().map(|((kind, activity), samples)| {
         let frames = match (activity, &sampler) {
-            (Activity::Waits, _) => vec![WAITS.to_owned()],
-            (Activity::Runs(_), Err(reason)) => vec![format!("({reason})")],
-            (Activity::Runs(calls), Ok(_)) => names.frames(&calls),
+            (TaskActivity::Waits, _) => vec![WAITS.to_owned()],
+            (TaskActivity::Runs(_), Err(reason)) => vec![format!("({reason})")],
+            (TaskActivity::Runs(calls), Ok(_)) => names.frames(&calls),
         };
         let function = Tasks::linked().get(kind).map_or("(unknown)", |task| task.def.name).to_owned();
         ProfileStack { function, frames, samples }
@@ -133,7 +133,7 @@ mod tests {
 
     /// Computes until it is told to stop.
     #[inline(never)]
-    fn turn_the_crank(is_over: &AtomicBool) {
+    fn spin_until_stopped(is_over: &AtomicBool) {
         while !is_over.load(Ordering::Relaxed) {
             std::hint::spin_loop();
         }
@@ -160,21 +160,21 @@ mod tests {
     }
 
     #[test]
-    fn a_function_that_computes_is_a_frame() {
-        let stacks = stacks_of(turn_the_crank);
-        let is_named = |stack: &ProfileStack| stack.frames.iter().any(|frame| frame.ends_with("turn_the_crank"));
+    fn a_running_function_appears_as_a_frame() {
+        let stacks = stacks_of(spin_until_stopped);
+        let is_named = |stack: &ProfileStack| stack.frames.iter().any(|frame| frame.ends_with("spin_until_stopped"));
         assert!(stacks.iter().any(is_named), "{stacks:?}");
     }
 
     #[test]
     fn the_frames_of_the_thread_itself_are_left_out() {
-        let stacks = stacks_of(turn_the_crank);
+        let stacks = stacks_of(spin_until_stopped);
         let is_outside = |frame: &String| frame.contains("in_task") || frame.contains("std::thread");
         assert!(!stacks.iter().any(|stack| stack.frames.iter().any(is_outside)), "{stacks:?}");
     }
 
     #[test]
-    fn a_task_that_sleeps_waits() {
+    fn a_sleeping_task_is_sampled_as_waiting() {
         let stacks = stacks_of(|is_over| {
             while !is_over.load(Ordering::Relaxed) {
                 thread::sleep(Duration::from_millis(200));

@@ -41,10 +41,10 @@ pub struct ProfileStack {
 impl Profile {
     /// Builds a profile, merging identical stacks. Beyond [`STACKS_MAX`], the rarest stacks are merged into one entry.
     pub fn of(stacks: impl IntoIterator<Item = ProfileStack>) -> Profile {
-        Profile::counted(&mut stacks.into_iter())
+        Profile::merge_stacks(&mut stacks.into_iter())
     }
 
-    fn counted(stacks: &mut dyn Iterator<Item = ProfileStack>) -> Profile {
+    fn merge_stacks(stacks: &mut dyn Iterator<Item = ProfileStack>) -> Profile {
         let mut counts: HashMap<(String, Vec<String>), u64> = HashMap::new();
         for ProfileStack { function, frames, samples } in stacks {
             let count = counts.entry((function, frames)).or_default();
@@ -87,8 +87,8 @@ impl From<&Profile> for ProfileTable {
         let mut numbers: HashMap<&str, u32> = HashMap::new();
         let mut stacks = Vec::with_capacity(profile.stacks.len());
         for ProfileStack { function, frames, samples } in &profile.stacks {
-            let function = number_of(function, &mut numbers, &mut names);
-            let frames = frames.iter().map(|frame| number_of(frame, &mut numbers, &mut names)).collect();
+            let function = intern(function, &mut numbers, &mut names);
+            let frames = frames.iter().map(|frame| intern(frame, &mut numbers, &mut names)).collect();
             stacks.push((function, frames, *samples));
         }
         ProfileTable { names, stacks }
@@ -96,7 +96,7 @@ impl From<&Profile> for ProfileTable {
 }
 
 /// Interns a name, unless the table is full, and returns its index.
-fn number_of<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
+fn intern<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
     let has_room = names.len() < NAMES_MAX || numbers.contains_key(name);
     let name = if has_room { name } else { OTHER_FUNCTIONS };
     *numbers.entry(name).or_insert_with(|| {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_gives_the_stacks_back() {
+    fn stacks_round_trip_through_a_table() {
         let profile = Profile::of([stack("f", &["a", "b", "a"], 2), stack("a", &[], 1)]);
         assert_eq!(ProfileTable::from(&profile).into_stacks(), profile.stacks);
     }

@@ -32,7 +32,7 @@ pub(super) struct TaskThread {
     /// The address on the stack at which the task's part begins. 0 if no task runs.
     task_start: AtomicUsize,
     /// False once the thread is about to end.
-    is_there: Mutex<bool>,
+    is_alive: Mutex<bool>,
 }
 
 thread_local! {
@@ -42,11 +42,11 @@ thread_local! {
 
 impl TaskThreads {
     /// Registers the calling thread until the returned guard is dropped.
-    pub(crate) fn enter(self: &Arc<Self>) -> Entered {
+    pub(crate) fn enter(self: &Arc<Self>) -> ThreadRegistration {
         let thread = Arc::new(TaskThread::own());
         self.threads.lock().push(Arc::clone(&thread));
         OWN.set(Some(thread));
-        Entered(Arc::clone(self))
+        ThreadRegistration(Arc::clone(self))
     }
 
     pub(super) fn all(&self) -> Vec<Arc<TaskThread>> {
@@ -55,13 +55,13 @@ impl TaskThreads {
 }
 
 /// Unregisters a thread when dropped.
-pub(crate) struct Entered(Arc<TaskThreads>);
+pub(crate) struct ThreadRegistration(Arc<TaskThreads>);
 
-impl Drop for Entered {
+impl Drop for ThreadRegistration {
     fn drop(&mut self) {
         if let Some(thread) = OWN.take() {
             // This waits for a sample that is being taken.
-            *thread.is_there.lock() = false;
+            *thread.is_alive.lock() = false;
             self.0.threads.lock().retain(|other| !Arc::ptr_eq(other, &thread));
         }
     }
@@ -80,7 +80,7 @@ impl TaskThread {
             stack_end,
             kind: AtomicU64::new(0),
             task_start: AtomicUsize::new(0),
-            is_there: Mutex::new(true),
+            is_alive: Mutex::new(true),
         }
     }
 
@@ -90,7 +90,7 @@ impl TaskThread {
 
     /// The thread cannot exit while this is locked. False if it may already have exited.
     pub(super) fn lock(&self) -> MutexGuard<'_, bool> {
-        self.is_there.lock()
+        self.is_alive.lock()
     }
 
     /// The kind of the task whose function runs, and the addresses of the thread's stack up to the task's part.
@@ -102,7 +102,7 @@ impl TaskThread {
     }
 
     /// True if the thread runs or is ready to. False if it waits for anything, which only `/proc` reports.
-    pub(super) fn computes(&self) -> bool {
+    pub(super) fn is_runnable(&self) -> bool {
         os::is_portable() || os::proc::is_thread_running(self.id)
     }
 }
@@ -118,14 +118,14 @@ pub(crate) fn in_task<R>(kind: KindId, run: impl FnOnce() -> R) -> R {
             own.task_start.store(start, Ordering::Release);
         }
     });
-    let _running = Running;
+    let _running = TaskGuard;
     run()
 }
 
 /// Marks the task as finished when dropped, including during a panic.
-struct Running;
+struct TaskGuard;
 
-impl Drop for Running {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         OWN.with_borrow(|own| {
             if let Some(own) = own {

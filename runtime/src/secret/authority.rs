@@ -1,5 +1,5 @@
-//! The ed25519 signing key derived from the cluster's secret. It signs tickets and admission proofs. Its public key, the
-//! [`Authority`], lets a ticket holder verify both without being able to forge them.
+//! The ed25519 signing key derived from the cluster's secret. It signs tickets and admission proofs. Its public key,
+//! the [`Authority`], lets a ticket holder verify both without being able to forge them.
 
 use hmac::{Hmac, KeyInit, Mac};
 use libp2p::identity::ed25519;

@@ -29,8 +29,8 @@ pub fn take_from_environment() {
         return;
     }
     *taken() = Some(text);
-    // SAFETY: this thread is the only one of the process, and only it could start others. So nobody else reads or writes
-    // the environment.
+    // SAFETY: this thread is the only one of the process, and only it could start others. So nobody else reads or
+    // writes the environment.
     unsafe { env::remove_var(SECRET_ENV) };
 }
 

@@ -9,7 +9,7 @@
 
 mod authority;
 mod environment;
-mod replacing;
+mod rotation;
 mod ticket;
 
 use std::env;
@@ -95,7 +95,7 @@ pub enum SecretError {
     #[error(
         "the secret file {path} can be {} by others (mode {mode:03o}): run `chmod 600 {path}`, or, to share it with a group, \
          `sudo chown root {path}` and `sudo chmod 640 {path}`",
-        done_by_others(.mode)
+        exposed_access(.mode)
     )]
     Exposed {
         /// The file.
@@ -154,7 +154,7 @@ pub enum SecretError {
     NoHome,
 }
 
-fn done_by_others(mode: &u32) -> &'static str {
+fn exposed_access(mode: &u32) -> &'static str {
     if mode & 0o022 == 0 { "read" } else { "written" }
 }
 
@@ -291,7 +291,7 @@ impl ClusterSecret {
             return Ok((existing()?, false));
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        make_folder(folder).map_err(failed)?;
+        create_private_dir(folder).map_err(failed)?;
         let secret = ClusterSecret::generate();
         // Write a temporary file and hard-link it into place. Unlike a rename, linking never replaces an existing file.
         let draft = folder.join(format!(".secret-{:016x}", rand::random::<u64>()));
@@ -363,7 +363,7 @@ fn check_mode(path: &Path, metadata: &fs::Metadata) -> Result<(), SecretError> {
             tracing::warn!(
                 path = %path.display(),
                 mode = format!("{mode:03o}"),
-                "others on this machine can read the secret; it is used all the same, as nobody can change its mounted file"
+                "others on this machine can read the secret; using it anyway, as its mode cannot be changed"
             );
             Ok(())
         }
@@ -420,7 +420,7 @@ fn is_mounted_read_only(path: &Path) -> bool {
     statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-fn make_folder(folder: &Path) -> io::Result<()> {
+fn create_private_dir(folder: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]

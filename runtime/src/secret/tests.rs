@@ -14,7 +14,7 @@ fn private(path: &Path, text: &str) {
 }
 
 #[test]
-fn a_made_secret_is_read_back_from_its_text() {
+fn a_generated_secret_round_trips_as_text() {
     let secret = ClusterSecret::generate();
     let text = format!("  {}\n", secret.to_text());
     assert_eq!(ClusterSecret::from_text(&text, SecretSource::Environment).unwrap(), secret);
@@ -22,13 +22,13 @@ fn a_made_secret_is_read_back_from_its_text() {
 }
 
 #[test]
-fn debug_shows_nothing_of_it() {
+fn debug_redacts_the_secret() {
     let secret = ClusterSecret::generate();
     assert_eq!(format!("{secret:?}"), "ClusterSecret(..)");
 }
 
 #[test]
-fn a_short_cut_or_many_lined_text_is_refused() {
+fn a_short_truncated_or_multiline_secret_is_rejected() {
     let from = SecretSource::Environment;
     let text = ClusterSecret::generate().to_text().to_owned();
     let refused = |text: &str| ClusterSecret::from_text(text, from.clone()).unwrap_err();
@@ -39,7 +39,7 @@ fn a_short_cut_or_many_lined_text_is_refused() {
 }
 
 #[test]
-fn the_places_are_asked_in_order() {
+fn sources_are_tried_in_order() {
     let folder = folder();
     let (named, default) = (folder.path().join("named"), folder.path().join("default"));
     let [a, b, c, d] = [(); 4].map(|()| ClusterSecret::generate());
@@ -56,7 +56,7 @@ fn the_places_are_asked_in_order() {
 }
 
 #[test]
-fn a_place_that_holds_a_bad_secret_is_not_passed_over() {
+fn a_source_with_an_invalid_secret_is_not_skipped() {
     let folder = folder();
     let default = folder.path().join("default");
     private(&default, ClusterSecret::generate().to_text());
@@ -77,7 +77,7 @@ fn the_machines_secret_is_for_users_without_their_own() {
 }
 
 #[test]
-fn a_users_own_secret_goes_before_the_machines() {
+fn the_user_secret_takes_precedence_over_the_machine_secret() {
     let folder = folder();
     let (own, of_machine) = (folder.path().join("own"), folder.path().join("machine"));
     let secret = ClusterSecret::generate();
@@ -105,7 +105,7 @@ fn the_group_may_not_write_a_secret_of_root() {
 }
 
 #[test]
-fn nowhere_says_what_to_copy_from_where() {
+fn a_missing_secret_error_explains_how_to_copy_it() {
     let folder = folder();
     let path = folder.path().join("none");
     let error = find_in(None, None, None, Some(&path), Path::new(NO_MACHINE)).unwrap_err();
@@ -116,7 +116,7 @@ fn nowhere_says_what_to_copy_from_where() {
 }
 
 #[test]
-fn a_file_is_made_once_and_then_read() {
+fn a_file_is_created_once_and_then_read() {
     let folder = folder();
     let path = folder.path().join("deep/er/secret");
     let (made, new) = ClusterSecret::create(&path).unwrap();
@@ -129,7 +129,7 @@ fn a_file_is_made_once_and_then_read() {
 }
 
 #[test]
-fn many_that_make_it_at_once_agree() {
+fn concurrent_creators_get_the_same_secret() {
     let folder = folder();
     let path = folder.path().join("secret");
     let secrets: Vec<_> = std::thread::scope(|scope| {
@@ -142,7 +142,7 @@ fn many_that_make_it_at_once_agree() {
 
 #[cfg(unix)]
 #[test]
-fn a_made_file_is_private_and_an_exposed_one_is_refused() {
+fn a_created_file_is_private_and_an_exposed_one_is_rejected() {
     use std::os::unix::fs::PermissionsExt;
     let folder = folder();
     let path = folder.path().join("secret");
@@ -156,7 +156,7 @@ fn a_made_file_is_private_and_an_exposed_one_is_refused() {
 
 #[cfg(unix)]
 #[test]
-fn a_secret_as_containers_mount_it_is_taken_and_one_that_others_may_write_is_not() {
+fn a_container_mount_is_accepted_unless_others_can_write_it() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
     let folder = folder();
     // Kubernetes reaches the file through two links.

@@ -28,7 +28,8 @@ const FORMAT: u8 = 1;
 const VALID_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
 /// A credential for one cluster, with the addresses of its nodes. As text it is one line,
-/// `starling://ROLE:CREDENTIAL@HOST:PORT,HOST:PORT`, which is as confidential as a password. `Debug` does not reveal it.
+/// `starling://ROLE:CREDENTIAL@HOST:PORT,HOST:PORT`, which is as confidential as a password. `Debug` does not reveal
+/// it.
 ///
 /// ```
 /// # use std::time::Duration;

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_of_nothing_is_left_out_and_refuse_falls_back_to_the_limit() {
+    fn a_zero_threshold_is_disabled_and_refuse_falls_back_to_the_limit() {
         let config = MemoryConfig { target: 0.0, pause: 0.0, refuse: 0.0, ..MemoryConfig::limited(1000) };
         assert_eq!(config.check(), Ok(()));
         let expected = Thresholds { limit: 1000, target: u64::MAX, spill: 700, pause: u64::MAX, refuse: 1000 };
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_is_a_part_of_the_limit() {
+    fn a_threshold_is_a_fraction_of_the_limit() {
         assert_eq!(MemoryConfig::limited(1000).pause_bytes(), Some(800));
     }
 
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_fraction_or_out_of_order_is_refused_by_name() {
+    fn invalid_or_unordered_thresholds_are_rejected_by_name() {
         let of = |config: MemoryConfig| config.check().unwrap_err().to_string();
         let percent = of(MemoryConfig { pause: 80.0, ..MemoryConfig::default() });
         assert!(percent.starts_with("--memory-pause 80 is not a fraction"), "{percent}");

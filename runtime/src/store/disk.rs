@@ -40,7 +40,7 @@ const PREFIX: &str = "starling-spill-";
 const LOCK: &str = "lock";
 
 /// The size of a block's footer: the table's length and checksum.
-const TAIL_BYTES: u64 = 8;
+const FOOTER_BYTES: u64 = 8;
 
 /// A node's directory of spilled values. Dropping it, or closing it, removes it with all files.
 pub(super) struct SpillDirectory {
@@ -76,7 +76,7 @@ struct SpillFile {
 
 /// The location of a spilled value. Dropping the last clone releases it.
 #[derive(Clone)]
-pub(super) struct OnDisk {
+pub(super) struct DiskLocation {
     file: Arc<SpillFile>,
     offset: u64,
     length: u64,
@@ -109,7 +109,7 @@ impl SpillDirectory {
         crate::os::signals::survive_file_size_limit();
         let named = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
         let lock = create_locked(&named)?;
-        remove_leftovers(parent, &named);
+        remove_stale_directories(parent, &named);
         if is_in_memory(&named) {
             tracing::warn!(
                 directory = %named.display(),
@@ -142,10 +142,10 @@ impl SpillDirectory {
     }
 
     /// Begins a file, for one value or several.
-    pub(super) fn writer(self: &Arc<SpillDirectory>) -> io::Result<Writer> {
+    pub(super) fn writer(self: &Arc<SpillDirectory>) -> io::Result<SpillWriter> {
         let (number, file) = self.create_file()?;
         let target = SpillFile { disk: Arc::clone(self), number, nbytes: 0, was_shared: false };
-        Ok(Writer { file, target, gathered: Vec::new(), crc: Hasher::new(), error: None })
+        Ok(SpillWriter { file, target, buffered: Vec::new(), crc: Hasher::new(), error: None })
     }
 
     /// Creates a file, and returns its number with it.
@@ -177,10 +177,10 @@ impl SpillDirectory {
     }
 
     /// Writes one value to a file of its own.
-    pub(super) fn write(self: &Arc<SpillDirectory>, value: &Value) -> Result<OnDisk, SpillWriteError> {
+    pub(super) fn write(self: &Arc<SpillDirectory>, value: &Value) -> Result<DiskLocation, SpillWriteError> {
         let mut writer = self.writer()?;
-        let place = writer.append(value)?;
-        let mut placed = writer.finish([place])?;
+        let location = writer.append(value)?;
+        let mut placed = writer.finish([location])?;
         // One value was appended, so there is one location.
         placed.pop().ok_or_else(|| SpillWriteError::Disk(io::Error::other("nothing was written")))
     }
@@ -240,12 +240,12 @@ impl SpillDirectory {
     }
 
     /// Releases reserved bytes that were not written.
-    pub(super) fn give_back(&self, nbytes: u64) {
+    pub(super) fn release_bytes(&self, nbytes: u64) {
         self.used.fetch_sub(nbytes, Ordering::Relaxed);
     }
 
     /// Queues an unreferenced file for deletion.
-    pub(super) fn throw_away(&self, number: u64, nbytes: u64) {
+    pub(super) fn move_to_trash(&self, number: u64, nbytes: u64) {
         self.trash.lock().push((number, nbytes));
         if let Some(trashed) = self.trashed.get() {
             trashed();
@@ -285,7 +285,7 @@ impl Drop for SpillDirectory {
 
 impl Drop for SpillFile {
     fn drop(&mut self) {
-        self.disk.throw_away(self.number, self.nbytes);
+        self.disk.move_to_trash(self.number, self.nbytes);
     }
 }
 
@@ -297,7 +297,7 @@ fn is_in_memory(directory: &Path) -> bool {
 
 /// Removes stale siblings of `own`, left by dead nodes of the same user. Liveness is detected by the file lock, which
 /// the kernel releases on exit. Unlike a pid, that also works across containers.
-fn remove_leftovers(parent: &Path, own: &Path) {
+fn remove_stale_directories(parent: &Path, own: &Path) {
     let Ok(user) = fs::symlink_metadata(own).map(|metadata| metadata.uid()) else { return };
     let Ok(entries) = fs::read_dir(parent) else { return };
     for entry in entries.flatten() {
@@ -319,7 +319,7 @@ fn remove_leftovers(parent: &Path, own: &Path) {
         };
         if is_dead {
             match fs::remove_dir_all(&path) {
-                Ok(()) => tracing::info!(path = %path.display(), "removed the spilled values of an ended node"),
+                Ok(()) => tracing::info!(path = %path.display(), "removed a stale spill directory"),
                 Err(error) => {
                     tracing::debug!(path = %path.display(), %error, "a leftover spill directory cannot be removed")
                 }
@@ -328,13 +328,13 @@ fn remove_leftovers(parent: &Path, own: &Path) {
     }
 }
 
-/// A file that is being written. It is deleted if it is dropped before [`Writer::finish`].
-pub(super) struct Writer {
+/// A file that is being written. It is deleted if it is dropped before [`SpillWriter::finish`].
+pub(super) struct SpillWriter {
     file: SplitFile,
     /// The file on disk, whose size is the number of reserved bytes.
     target: SpillFile,
     /// The write buffer.
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     /// The running checksum of the current section of the block.
     crc: Hasher,
     /// The first I/O error during encoding. The encoder itself reports only that writing failed.
@@ -342,35 +342,38 @@ pub(super) struct Writer {
 }
 
 /// The offset and length of a block in an unfinished file.
-pub(super) type BlockPlace = (u64, u64);
+pub(super) type BlockRange = (u64, u64);
 
 /// A head or a buffer of a block: length and checksum.
-type BlockPiece = (u64, u32);
+type BlockSection = (u64, u32);
 
-impl Writer {
+impl SpillWriter {
     /// The number of bytes written or buffered.
     pub(super) fn nbytes(&self) -> u64 {
-        self.target.nbytes + self.gathered.len() as u64
+        self.target.nbytes + self.buffered.len() as u64
     }
 
     /// Appends a value. An encoding error leaves the file unchanged; after an I/O error, the file must be discarded.
-    pub(super) fn append(&mut self, value: &Value) -> Result<BlockPlace, SpillWriteError> {
+    pub(super) fn append(&mut self, value: &Value) -> Result<BlockRange, SpillWriteError> {
         let offset = self.nbytes();
         match self.write_block(value) {
             Ok(()) => Ok((offset, self.nbytes() - offset)),
             Err(SpillWriteError::Disk(error)) => Err(SpillWriteError::Disk(error)),
             Err(error) => {
-                self.cut(offset)?;
+                self.truncate(offset)?;
                 Err(error)
             }
         }
     }
 
     /// Flushes the buffer, and returns the location of each block.
-    pub(super) fn finish(mut self, places: impl IntoIterator<Item = BlockPlace>) -> io::Result<Vec<OnDisk>> {
-        self.write_out()?;
+    pub(super) fn finish(mut self, locations: impl IntoIterator<Item = BlockRange>) -> io::Result<Vec<DiskLocation>> {
+        self.flush_buffer()?;
         let file = Arc::new(self.target);
-        Ok(places.into_iter().map(|(offset, length)| OnDisk { file: Arc::clone(&file), offset, length }).collect())
+        Ok(locations
+            .into_iter()
+            .map(|(offset, length)| DiskLocation { file: Arc::clone(&file), offset, length })
+            .collect())
     }
 
     fn write_block(&mut self, value: &Value) -> Result<(), SpillWriteError> {
@@ -389,42 +392,42 @@ impl Writer {
                 encoded.buffers.clone()
             }
         };
-        let mut pieces: Vec<BlockPiece> = vec![(self.nbytes() - start, self.take_sum())];
+        let mut sections: Vec<BlockSection> = vec![(self.nbytes() - start, self.take_checksum())];
         for buffer in &buffers {
             self.target.was_shared |= shared::place_of(buffer).is_some();
             self.add(buffer)?;
-            pieces.push((buffer.len() as u64, self.take_sum()));
+            sections.push((buffer.len() as u64, self.take_checksum()));
         }
-        let pieces = postcard::to_stdvec(&pieces).map_err(io::Error::other)?;
-        self.add(&pieces)?;
-        self.add(&(pieces.len() as u32).to_le_bytes())?;
-        let sum = self.take_sum();
+        let sections = postcard::to_stdvec(&sections).map_err(io::Error::other)?;
+        self.add(&sections)?;
+        self.add(&(sections.len() as u32).to_le_bytes())?;
+        let sum = self.take_checksum();
         Ok(self.add(&sum.to_le_bytes())?)
     }
 
     /// The checksum of the bytes that were written since the last call.
-    fn take_sum(&mut self) -> u32 {
+    fn take_checksum(&mut self) -> u32 {
         std::mem::take(&mut self.crc).finalize()
     }
 
     /// Truncates the file to `nbytes` bytes.
-    fn cut(&mut self, nbytes: u64) -> io::Result<()> {
-        if let Some(gathered) = nbytes.checked_sub(self.target.nbytes) {
-            self.gathered.truncate(gathered as usize);
+    fn truncate(&mut self, nbytes: u64) -> io::Result<()> {
+        if let Some(buffered) = nbytes.checked_sub(self.target.nbytes) {
+            self.buffered.truncate(buffered as usize);
             return Ok(());
         }
-        self.gathered.clear();
+        self.buffered.clear();
         self.file.truncate(nbytes)?;
-        self.target.disk.give_back(self.target.nbytes - nbytes);
+        self.target.disk.release_bytes(self.target.nbytes - nbytes);
         self.target.nbytes = nbytes;
         Ok(())
     }
 
-    fn write_out(&mut self) -> io::Result<()> {
-        let gathered = std::mem::take(&mut self.gathered);
-        self.write_chunk(&gathered)?;
-        self.gathered = gathered;
-        self.gathered.clear();
+    fn flush_buffer(&mut self) -> io::Result<()> {
+        let buffered = std::mem::take(&mut self.buffered);
+        self.write_chunk(&buffered)?;
+        self.buffered = buffered;
+        self.buffered.clear();
         Ok(())
     }
 
@@ -440,13 +443,13 @@ impl Writer {
     fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         for chunk in bytes.chunks(CHUNK_BYTES) {
             self.crc.update(chunk);
-            if self.gathered.len() + chunk.len() > CHUNK_BYTES {
-                self.write_out()?;
+            if self.buffered.len() + chunk.len() > CHUNK_BYTES {
+                self.flush_buffer()?;
             }
             if chunk.len() == CHUNK_BYTES {
                 self.write_chunk(chunk)?;
             } else {
-                self.gathered.extend_from_slice(chunk);
+                self.buffered.extend_from_slice(chunk);
             }
         }
         Ok(())
@@ -454,7 +457,7 @@ impl Writer {
 }
 
 /// An encoder loses the error of its output, so the writer remembers it.
-impl Write for Writer {
+impl Write for SpillWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.add(bytes) {
             Ok(()) => Ok(bytes.len()),
@@ -471,7 +474,7 @@ impl Write for Writer {
     }
 }
 
-impl OnDisk {
+impl DiskLocation {
     pub(super) fn path(&self) -> PathBuf {
         self.file.disk.path(self.file.number)
     }
@@ -479,7 +482,7 @@ impl OnDisk {
     /// Reads the value, and checks it.
     pub(super) fn read(&self) -> Result<Encoded, SpillReadError> {
         let block = self.open()?;
-        let buffers: Vec<usize> = (1..block.pieces.len()).collect();
+        let buffers: Vec<usize> = (1..block.sections.len()).collect();
         Ok(Encoded { head: block.read(0)?, buffers: block.read_buffers(&buffers)? })
     }
 
@@ -491,10 +494,10 @@ impl OnDisk {
         layout.only(number, block.read_buffers(&buffers)?).map_err(|_| SpillReadError::Damaged)
     }
 
-    fn open(&self) -> Result<Block, SpillReadError> {
+    fn open(&self) -> Result<BlockReader, SpillReadError> {
         let file = SplitFile::open(self.path(), self.file.disk.extent_bytes)?;
-        let mut tail = [0; TAIL_BYTES as usize];
-        let tail_at = self.length.checked_sub(TAIL_BYTES).ok_or(SpillReadError::Damaged)?;
+        let mut tail = [0; FOOTER_BYTES as usize];
+        let tail_at = self.length.checked_sub(FOOTER_BYTES).ok_or(SpillReadError::Damaged)?;
         file.read_exact_at(&mut tail, self.offset + tail_at)?;
         let [a, b, c, d, sum @ ..] = tail;
         let table_nbytes = u64::from(u32::from_le_bytes([a, b, c, d]));
@@ -507,38 +510,40 @@ impl OnDisk {
         if crc.finalize() != u32::from_le_bytes(sum) {
             return Err(SpillReadError::Damaged);
         }
-        let table: Vec<BlockPiece> = postcard::from_bytes(&table).map_err(|_| SpillReadError::Damaged)?;
+        let table: Vec<BlockSection> = postcard::from_bytes(&table).map_err(|_| SpillReadError::Damaged)?;
         let mut at = self.offset;
-        let mut pieces = Vec::with_capacity(table.len());
+        let mut sections = Vec::with_capacity(table.len());
         for (length, sum) in table {
-            pieces.push((at, length, sum));
+            sections.push((at, length, sum));
             at = at.checked_add(length).ok_or(SpillReadError::Damaged)?;
         }
         if at != self.offset + pieces_nbytes {
             return Err(SpillReadError::Damaged);
         }
-        Ok(Block { file, pieces, segments: self.file.was_shared.then(|| Arc::clone(&self.file.disk.segments)) })
+        Ok(BlockReader { file, sections, segments: self.file.was_shared.then(|| Arc::clone(&self.file.disk.segments)) })
     }
 }
 
 /// A block that is being read.
-struct Block {
+struct BlockReader {
     file: SplitFile,
     /// For the head and each buffer: offset, length and checksum.
-    pieces: Vec<(u64, u64, u32)>,
+    sections: Vec<(u64, u64, u32)>,
     /// `None` unless its buffers came from shared memory.
     segments: Option<Arc<SegmentPool>>,
 }
 
-impl Block {
+impl BlockReader {
     /// Reads these sections into the kind of memory that they came from.
     fn read_buffers(&self, numbers: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
-        let pieces = numbers.iter().filter_map(|&number| self.pieces.get(number));
-        let nbytes = pieces.map(|piece| piece.1.next_multiple_of(ALIGNMENT)).sum();
+        let sections = numbers.iter().filter_map(|&number| self.sections.get(number));
+        let nbytes = sections.map(|piece| piece.1.next_multiple_of(ALIGNMENT)).sum();
         if let Some(segments) = self.segments.as_ref().filter(|_| nbytes >= CHUNK_BYTES as u64) {
             match self.read_shared(numbers, nbytes, segments) {
                 // If the disk is at fault, it fails again below.
-                Err(SpillReadError::Disk(error)) => tracing::debug!(%error, "a spilled value is not shared again"),
+                Err(SpillReadError::Disk(error)) => {
+                    tracing::debug!(%error, "a spilled value could not be read into shared memory")
+                }
                 read => return read,
             }
         }
@@ -556,7 +561,7 @@ impl Block {
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut ranges = Vec::with_capacity(numbers.len());
         for &number in numbers {
-            let &(at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
+            let &(at, length, sum) = self.sections.get(number).ok_or(SpillReadError::Damaged)?;
             let mut crc = Hasher::new();
             for done in (0..length).step_by(CHUNK_BYTES) {
                 let chunk = &mut chunk[..CHUNK_BYTES.min((length - done) as usize)];
@@ -576,7 +581,7 @@ impl Block {
 
     /// Reads a section. Index 0 is the head, and the buffers follow.
     fn read(&self, number: usize) -> Result<Bytes, SpillReadError> {
-        let &(mut at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
+        let &(mut at, length, sum) = self.sections.get(number).ok_or(SpillReadError::Damaged)?;
         let mut crc = Hasher::new();
         let mut piece = shared::try_zeroed(length)?;
         for chunk in piece.chunks_mut(CHUNK_BYTES) {

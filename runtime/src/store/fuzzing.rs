@@ -4,12 +4,12 @@ use std::os::unix::fs::FileExt;
 
 use starling_fuzzing::decoder;
 
-use super::disk::{OnDisk, SpillDirectory, default_parent};
+use super::disk::{DiskLocation, SpillDirectory, default_parent};
 use crate::fuzzing::values;
 use crate::value::shared::SegmentPool;
 
 /// Spills a partitioned value, and passes its location to `read`.
-fn with_spilled<T>(read: impl FnOnce(&OnDisk) -> T) -> T {
+fn with_spilled<T>(read: impl FnOnce(&DiskLocation) -> T) -> T {
     let directory = SpillDirectory::create(&default_parent(), u64::MAX, &SegmentPool::new(0));
     let directory = directory.expect("there is a temporary directory");
     let result = read(&directory.write(&values()[1]).expect("the disk has room"));

@@ -18,16 +18,17 @@
 //! **Threads.** Below the thresholds, an insert or get does no disk I/O and locks only one shard of the map. A
 //! background thread spills. Above `refuse`, the inserting thread waits while spilling makes progress, and then writes
 //! its value to disk itself, so call insert and get only from threads that may block. For actors, [`Store::admit`] and
-//! [`Store::place`] split an insert into a blocking and a non-blocking half. [`Store::remove`] never blocks on the disk.
+//! [`Store::place`] split an insert into a blocking and a non-blocking half. [`Store::remove`] never blocks on the
+//! disk.
 //!
-//! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files within
-//! `ulimit -f`, `losses` counts failed reads, and `scratch` provides temporary files for tasks.
+//! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files
+//! within `ulimit -f`, `read_failures` counts failed reads, and `scratch` provides temporary files for tasks.
 
 mod config;
 mod disk;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
-mod losses;
+mod read_failures;
 mod scratch;
 mod spill;
 mod split_file;
@@ -48,8 +49,8 @@ use starling_core::ids::TaskId;
 
 pub(crate) use self::config::Thresholds;
 pub use self::config::{MemoryConfig, MemoryConfigError};
-use self::disk::{OnDisk, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
-use self::losses::Losses;
+use self::disk::{DiskLocation, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
+use self::read_failures::ReadFailures;
 pub use self::scratch::{ScratchBlock, ScratchFile};
 use self::spill::{SPILL_BYTES_MIN, Spill};
 use crate::deep;
@@ -59,13 +60,13 @@ use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
 
 /// The size in bytes up to which an unspillable value is admitted even if unmanaged memory exceeds the threshold.
-const TAKEN_BYTES_MAX: u64 = 1024 * 1024;
+const SMALL_VALUE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The size from which an output is admitted only after a check of the address space, if that is limited.
 const ADDRESS_SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 /// Spare segments may use at most the memory limit divided by this.
-const SPARE_PART: u64 = 16;
+const SPARE_DIVISOR: u64 = 16;
 /// The maximum bytes of spare segments without a memory limit.
 const SPARE_BYTES_UNLIMITED: u64 = 512 * 1024 * 1024;
 
@@ -81,13 +82,13 @@ pub struct Store {
     /// `None` without a limit.
     spill: Option<Arc<Spill>>,
     segments: Arc<SegmentPool>,
-    losses: Mutex<Losses>,
+    losses: Mutex<ReadFailures>,
 }
 
 struct StoredValue {
     /// A value may be in memory, on disk, or both: then the copy on disk saves writing the value again.
     memory: Option<Value>,
-    disk: Option<Box<OnDisk>>,
+    disk: Option<Box<DiskLocation>>,
     /// The size of the whole value in bytes.
     nbytes: u64,
     /// The bytes in memory. Less than `nbytes` if the value keeps some data in scratch files.
@@ -201,19 +202,19 @@ pub struct Admitted {
     store: Arc<Store>,
     sizes: Sizes,
     /// `None` once the value is stored.
-    room: Option<ValuePlace>,
+    reservation: Option<Reservation>,
 }
 
-enum ValuePlace {
+enum Reservation {
     /// The bytes of this value are counted already.
     Memory(Value),
-    Disk(OnDisk),
+    Disk(DiskLocation),
 }
 
 /// A value that was removed from the store. Dropping it may take time, and may run the user's code.
 pub struct Removed {
     _memory: Option<Value>,
-    _disk: Option<Box<OnDisk>>,
+    _disk: Option<Box<DiskLocation>>,
     in_memory: u64,
 }
 
@@ -232,7 +233,7 @@ impl Store {
         if config.limit == 0 {
             return Ok(Store::unlimited());
         }
-        let segments = SegmentPool::new(config.limit / SPARE_PART);
+        let segments = SegmentPool::new(config.limit / SPARE_DIVISOR);
         let disk = match (config.spill_limit, &config.spill_directory) {
             (Some(0), _) => None,
             (limit, Some(parent)) => {
@@ -258,7 +259,7 @@ impl Store {
                 }
             });
             let store = Arc::downgrade(&store);
-            let thread = deep::spawn("spill", deep::PART_IF_SINGLE, {
+            let thread = deep::spawn("spill", deep::SINGLE_STACK_DIVISOR, {
                 let spill = Arc::clone(&spill);
                 move || Arc::clone(&spill).run(store.clone())
             });
@@ -300,16 +301,16 @@ impl Store {
 
     /// As [`insert`](Store::insert), for a value whose sizes are known.
     pub(crate) fn insert_measured(&self, task: TaskId, value: Value, sizes: Sizes) -> Result<(), StoreError> {
-        let room = self.find_room(value, sizes.in_memory)?;
-        self.hold(task, room, sizes);
+        let reservation = self.allocate(value, sizes.in_memory)?;
+        self.insert_reserved(task, reservation, sizes);
         Ok(())
     }
 
     /// Reserves space for `value`, in memory or on disk. May block on the disk if memory is low.
     pub fn admit(self: &Arc<Store>, value: Value) -> Result<Admitted, StoreError> {
         let sizes = value.sizes()?;
-        let room = self.find_room(value, sizes.in_memory)?;
-        Ok(Admitted { store: Arc::clone(self), sizes, room: Some(room) })
+        let reservation = self.allocate(value, sizes.in_memory)?;
+        Ok(Admitted { store: Arc::clone(self), sizes, reservation: Some(reservation) })
     }
 
     /// Reserves memory for `value` without blocking. Returns the value if it does not fit.
@@ -318,25 +319,25 @@ impl Store {
         if !self.reserve(sizes.in_memory) {
             return Ok(Err(value));
         }
-        Ok(Ok(Admitted { store: Arc::clone(self), sizes, room: Some(ValuePlace::Memory(value)) }))
+        Ok(Ok(Admitted { store: Arc::clone(self), sizes, reservation: Some(Reservation::Memory(value)) }))
     }
 
     /// Stores an admitted value as the output of `task`, in place of an earlier one. Returns its size in bytes. Never
     /// waits.
     pub fn place(&self, task: TaskId, mut admitted: Admitted) -> u64 {
         debug_assert!(std::ptr::eq(self, &*admitted.store), "a place in another store");
-        if let Some(room) = admitted.room.take() {
-            self.hold(task, room, admitted.sizes);
+        if let Some(reservation) = admitted.reservation.take() {
+            self.insert_reserved(task, reservation, admitted.sizes);
         }
         admitted.sizes.nbytes
     }
 
-    fn hold(&self, task: TaskId, room: ValuePlace, sizes: Sizes) {
+    fn insert_reserved(&self, task: TaskId, reservation: Reservation, sizes: Sizes) {
         let serial = self.spill.as_ref().map_or(0, |spill| spill.clock.fetch_add(1, Ordering::Relaxed) + 1);
         let nbytes = sizes.nbytes;
-        let (memory, disk, in_memory) = match room {
-            ValuePlace::Memory(value) => (Some(value), None, sizes.in_memory),
-            ValuePlace::Disk(place) => (None, Some(Box::new(place)), 0),
+        let (memory, disk, in_memory) = match reservation {
+            Reservation::Memory(value) => (Some(value), None, sizes.in_memory),
+            Reservation::Disk(place) => (None, Some(Box::new(place)), 0),
         };
         if in_memory < nbytes {
             self.spilled.fetch_add(nbytes - in_memory, Ordering::Relaxed);
@@ -345,7 +346,7 @@ impl Store {
         let used = AtomicU64::new(serial);
         let stored = StoredValue { memory, disk, nbytes, in_memory, serial, used, is_unspillable: false };
         if let Some(old) = self.values.insert(task, stored) {
-            self.count_out(&old);
+            self.subtract_sizes(&old);
         }
         if is_in_memory {
             self.enqueue(task, in_memory, serial, serial);
@@ -365,33 +366,33 @@ impl Store {
     /// The output of `task`. A spilled output is read back, and cached in memory if it fits. `None` if the store does
     /// not have it.
     pub fn get(&self, task: TaskId) -> Result<Option<Value>, StoreError> {
-        let (place, serial) = match self.use_now(task) {
+        let (place, serial) = match self.touch(task) {
             None => return Ok(None),
             Some(Ok(value)) => return Ok(Some(value)),
             Some(Err(on_disk)) => on_disk,
         };
-        let value = Value::Encoded(self.count_read(task, serial, read(task, &place))?);
+        let value = Value::Encoded(self.record_read(task, serial, read(task, &place))?);
         // This handle must not keep alive the file of a disk copy that is being deleted.
         drop(place);
-        self.keep_read(task, serial, &value);
+        self.cache_loaded(task, serial, &value);
         Ok(Some(value.lend()))
     }
 
     /// The output of `task` for a consumer of part `number`: the entire value if it is in memory, otherwise only that
     /// part, read from disk and not cached. `None` if the store does not have it.
     pub fn get_part(&self, task: TaskId, number: u32) -> Result<Option<Value>, StoreError> {
-        match self.use_now(task) {
+        match self.touch(task) {
             None => Ok(None),
             Some(Ok(value)) => Ok(Some(value)),
             Some(Err((place, serial))) => {
-                let part = place.read_part(number).map_err(|error| unreadable(task, &place, error));
-                Ok(Some(Value::Encoded(self.count_read(task, serial, part)?)))
+                let part = place.read_part(number).map_err(|error| read_error(task, &place, error));
+                Ok(Some(Value::Encoded(self.record_read(task, serial, part)?)))
             }
         }
     }
 
     /// Remembers whether an output could be read from disk.
-    fn count_read(&self, task: TaskId, serial: u64, read: Result<Encoded, StoreError>) -> Result<Encoded, StoreError> {
+    fn record_read(&self, task: TaskId, serial: u64, read: Result<Encoded, StoreError>) -> Result<Encoded, StoreError> {
         match &read {
             Ok(_) => self.losses.lock().forget(task),
             Err(error) => {
@@ -410,7 +411,7 @@ impl Store {
     }
 
     /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock.
-    fn use_now(&self, task: TaskId) -> Option<Result<Value, (OnDisk, u64)>> {
+    fn touch(&self, task: TaskId) -> Option<Result<Value, (DiskLocation, u64)>> {
         let stored = self.values.get(&task)?;
         if let Some(spill) = &self.spill {
             stored.used.store(spill.clock.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -428,16 +429,16 @@ impl Store {
     pub fn get_encoded(&self, task: TaskId) -> Result<Option<Encoded>, StoreError> {
         let Some((found, number)) = self.find(task) else { return Ok(None) };
         let encoded = match (found, number) {
-            (Ok(value), None) => encode_whole(value)?,
+            (Ok(value), None) => encode_value(value)?,
             (Ok(value), Some(number)) => encode_part(&value, number)?,
             (Err(place), None) => read(task, &place)?,
-            (Err(place), Some(number)) => place.read_part(number).map_err(|error| unreadable(task, &place, error))?,
+            (Err(place), Some(number)) => place.read_part(number).map_err(|error| read_error(task, &place, error))?,
         };
         Ok(Some(encoded))
     }
 
     /// The output in memory or its disk location, and the part to extract from it, if any.
-    fn find(&self, task: TaskId) -> Option<(Result<Value, OnDisk>, Option<u32>)> {
+    fn find(&self, task: TaskId) -> Option<(Result<Value, DiskLocation>, Option<u32>)> {
         let (stored, number) = match self.values.get(&task) {
             Some(stored) => (stored, None),
             None => (self.values.get(&task.whole()).filter(|_| task.is_part())?, task.part_number()),
@@ -457,7 +458,7 @@ impl Store {
     /// Removes the output of `task`, and returns it so that it can be dropped on a thread that may block.
     pub fn remove(&self, task: TaskId) -> Option<Removed> {
         let (_, old) = self.values.remove(&task)?;
-        self.count_out(&old);
+        self.subtract_sizes(&old);
         Some(Removed { _memory: old.memory, _disk: old.disk, in_memory: old.in_memory })
     }
 
@@ -525,7 +526,7 @@ impl Store {
 
     /// Requests spilling of `excess` bytes because process memory is too high. If `is_short` is true, all new outputs
     /// go straight to disk until the next call.
-    pub(crate) fn relieve(&self, excess: u64, is_short: bool) {
+    pub(crate) fn request_spill(&self, excess: u64, is_short: bool) {
         if let Some(spill) = &self.spill {
             spill.is_short.store(is_short || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
             if excess > 0 {
@@ -539,7 +540,8 @@ impl Store {
         self.spill.as_ref()?.address_space
     }
 
-    /// Sets whether address space is low. If so, new outputs bypass memory from the next [`relieve`](Store::relieve).
+    /// Sets whether address space is low. If so, new outputs bypass memory from the next
+    /// [`request_spill`](Store::request_spill).
     pub(crate) fn set_lacks_address_space(&self, lacks: bool) {
         if let Some(spill) = &self.spill {
             spill.lacks_address_space.store(lacks, Ordering::Relaxed);
@@ -548,11 +550,11 @@ impl Store {
 
     /// Sets the process's unmanaged memory. Spare segments are limited to what managed and unmanaged memory leave below
     /// the pause threshold, so they need not be counted.
-    pub(crate) fn set_other_bytes(&self, nbytes: u64) {
+    pub(crate) fn set_unmanaged_bytes(&self, nbytes: u64) {
         if let Some(spill) = &self.spill {
-            spill.other_bytes.store(nbytes, Ordering::Relaxed);
+            spill.unmanaged_bytes.store(nbytes, Ordering::Relaxed);
             let max = spill.thresholds.pause.min(spill.thresholds.refuse);
-            self.segments.set_room(max.saturating_sub(nbytes).saturating_sub(self.nbytes()));
+            self.segments.set_spare_limit(max.saturating_sub(nbytes).saturating_sub(self.nbytes()));
         }
     }
 
@@ -569,7 +571,7 @@ impl Store {
             return true;
         }
         spill.request_round();
-        if now <= spill.room_max(nbytes) {
+        if now <= spill.admission_limit(nbytes) {
             return true;
         }
         self.nbytes.fetch_sub(nbytes, Ordering::Relaxed);
@@ -582,39 +584,43 @@ impl Store {
         self.nbytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
-    fn find_room(&self, value: Value, nbytes: u64) -> Result<ValuePlace, StoreError> {
+    fn allocate(&self, value: Value, nbytes: u64) -> Result<Reservation, StoreError> {
         if self.reserve(nbytes) {
-            return Ok(ValuePlace::Memory(value));
+            return Ok(Reservation::Memory(value));
         }
         match &self.spill {
-            Some(spill) => self.find_room_by_spilling(spill, value, nbytes),
-            None => Ok(ValuePlace::Memory(value)),
+            Some(spill) => self.allocate_by_spilling(spill, value, nbytes),
+            None => Ok(Reservation::Memory(value)),
         }
     }
 
     #[cold]
-    fn find_room_by_spilling(&self, spill: &Spill, value: Value, nbytes: u64) -> Result<ValuePlace, StoreError> {
-        let max = spill.room_max(nbytes);
-        if nbytes <= max && spill.wait_for_room(nbytes, || self.reserve_below(nbytes, max)) {
-            return Ok(ValuePlace::Memory(value));
+    fn allocate_by_spilling(&self, spill: &Spill, value: Value, nbytes: u64) -> Result<Reservation, StoreError> {
+        let max = spill.admission_limit(nbytes);
+        if nbytes <= max && spill.wait_for_memory(nbytes, || self.reserve_below(nbytes, max)) {
+            return Ok(Reservation::Memory(value));
         }
-        let held = self.nbytes().saturating_add(spill.other_bytes.load(Ordering::Relaxed));
+        let held = self.nbytes().saturating_add(spill.unmanaged_bytes.load(Ordering::Relaxed));
         let limit = spill.thresholds.limit;
         let full = StoreError::Full { nbytes, held, limit };
         let Some(disk) = spill.disk.as_ref().filter(|_| nbytes >= SPILL_BYTES_MIN) else {
-            return if self.reserve_despite_process(spill, nbytes) { Ok(ValuePlace::Memory(value)) } else { Err(full) };
+            return if self.reserve_despite_unmanaged(spill, nbytes) {
+                Ok(Reservation::Memory(value))
+            } else {
+                Err(full)
+            };
         };
         let mut written = disk.write(&value);
-        if matches!(written, Err(SpillWriteError::Disk(_))) && self.drop_second_copies() {
+        if matches!(written, Err(SpillWriteError::Disk(_))) && self.drop_disk_copies() {
             written = disk.write(&value);
         }
         match written {
-            Ok(place) => Ok(ValuePlace::Disk(place)),
+            Ok(place) => Ok(Reservation::Disk(place)),
             Err(error) => {
                 disk.empty_trash();
                 // A value that cannot be encoded is refused, because that is a fault of the value and not of the disk.
-                if matches!(error, SpillWriteError::Disk(_)) && self.reserve_despite_process(spill, nbytes) {
-                    return Ok(ValuePlace::Memory(value));
+                if matches!(error, SpillWriteError::Disk(_)) && self.reserve_despite_unmanaged(spill, nbytes) {
+                    return Ok(Reservation::Memory(value));
                 }
                 Err(match error {
                     SpillWriteError::Disk(error) => StoreError::Spill {
@@ -634,18 +640,18 @@ impl Store {
     /// Reserves memory for an unspillable value that would fit but for unmanaged memory. Allocators retain freed memory
     /// for a while, so a small value is admitted immediately while outputs use less than half of the budget, and a
     /// larger one may wait.
-    fn reserve_despite_process(&self, spill: &Spill, nbytes: u64) -> bool {
+    fn reserve_despite_unmanaged(&self, spill: &Spill, nbytes: u64) -> bool {
         let refuse = spill.thresholds.refuse;
-        if nbytes <= TAKEN_BYTES_MAX && self.reserve_below(nbytes, refuse / 2) {
+        if nbytes <= SMALL_VALUE_BYTES_MAX && self.reserve_below(nbytes, refuse / 2) {
             return true;
         }
         let fits = || self.nbytes().saturating_add(nbytes) <= refuse;
-        spill.wait_for_process(nbytes, fits, || self.reserve_below(nbytes, spill.room_max(nbytes)))
+        spill.wait_for_unmanaged(nbytes, fits, || self.reserve_below(nbytes, spill.admission_limit(nbytes)))
     }
 
     /// Caches a value that was read from disk, if it is still stored and fits below the spill threshold. Above the
     /// target, this evicts the least recently used value.
-    fn keep_read(&self, task: TaskId, serial: u64, value: &Value) {
+    fn cache_loaded(&self, task: TaskId, serial: u64, value: &Value) {
         let Some(spill) = &self.spill else { return };
         let nbytes = self.nbytes_of(task);
         let Thresholds { target, spill: max, refuse, .. } = spill.thresholds;
@@ -686,7 +692,7 @@ impl Store {
         freed
     }
 
-    fn count_out(&self, old: &StoredValue) {
+    fn subtract_sizes(&self, old: &StoredValue) {
         self.nbytes.fetch_sub(old.in_memory, Ordering::Relaxed);
         if old.in_memory < old.nbytes {
             self.spilled.fetch_sub(old.nbytes - old.in_memory, Ordering::Relaxed);
@@ -695,7 +701,7 @@ impl Store {
 
     /// Deletes the copies on disk of values that are in memory, too, and returns when their files are gone. True if
     /// there were any.
-    fn drop_second_copies(&self) -> bool {
+    fn drop_disk_copies(&self) -> bool {
         let mut is_any = false;
         for mut stored in self.values.iter_mut() {
             is_any |= stored.memory.is_some() && stored.disk.take().is_some();
@@ -723,24 +729,24 @@ impl Drop for Store {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        if let Some(ValuePlace::Memory(_)) = &self.room {
+        if let Some(Reservation::Memory(_)) = &self.reservation {
             self.store.nbytes.fetch_sub(self.sizes.in_memory, Ordering::Relaxed);
         }
     }
 }
 
-fn encode_whole(value: Value) -> Result<Encoded, CodecError> {
+fn encode_value(value: Value) -> Result<Encoded, CodecError> {
     let encoded = value.encode();
     // The store may have dropped the value meanwhile.
-    value.drop_elsewhere();
+    value.drop_on_deep_stack();
     encoded
 }
 
-fn read(task: TaskId, place: &OnDisk) -> Result<Encoded, StoreError> {
-    place.read().map_err(|error| unreadable(task, place, error))
+fn read(task: TaskId, place: &DiskLocation) -> Result<Encoded, StoreError> {
+    place.read().map_err(|error| read_error(task, place, error))
 }
 
-fn unreadable(task: TaskId, place: &OnDisk, error: SpillReadError) -> StoreError {
+fn read_error(task: TaskId, place: &DiskLocation, error: SpillReadError) -> StoreError {
     match error {
         SpillReadError::Disk(source) => StoreError::Unreadable { task, path: place.path(), source: Arc::new(source) },
         SpillReadError::Damaged => StoreError::Damaged { task, path: place.path() },

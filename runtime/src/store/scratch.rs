@@ -46,7 +46,7 @@ impl ScratchFile {
     /// stays unchanged.
     pub fn append(&self, bytes: &[u8]) -> io::Result<()> {
         let written = self.try_append(bytes);
-        if written.is_err() && self.store.upgrade().is_some_and(|store| store.drop_second_copies()) {
+        if written.is_err() && self.store.upgrade().is_some_and(|store| store.drop_disk_copies()) {
             return self.try_append(bytes);
         }
         written
@@ -57,7 +57,7 @@ impl ScratchFile {
         self.disk.reserve(bytes.len() as u64)?;
         if let Err(error) = self.file.write_all_at(bytes, at) {
             // The bytes of a failed write are never read, and the next append overwrites them.
-            self.disk.give_back(bytes.len() as u64);
+            self.disk.release_bytes(bytes.len() as u64);
             return Err(error);
         }
         self.nbytes.store(at + bytes.len() as u64, Ordering::Release);
@@ -105,6 +105,6 @@ impl std::fmt::Debug for ScratchFile {
 
 impl Drop for ScratchFile {
     fn drop(&mut self) {
-        self.disk.throw_away(self.number, self.nbytes());
+        self.disk.move_to_trash(self.number, self.nbytes());
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::TaskId;
 
 use super::config::Thresholds;
-use super::disk::{OnDisk, SpillDirectory, SpillWriteError};
+use super::disk::{DiskLocation, SpillDirectory, SpillWriteError};
 use super::{Store, StoredValue};
 use crate::memory::AddressSpace;
 use crate::value::Value;
@@ -28,24 +28,24 @@ const SMALL_BYTES: u64 = 64 * 1024;
 const SHARED_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Spilling overshoots by the target divided by this, so that the thread is not woken for every value.
-const SLACK_PART: u64 = 16;
+const SLACK_DIVISOR: u64 = 16;
 
 /// The initial backoff after a round that spilled too little, unless a thread is waiting for memory. Values that were
-/// in use may be released by then. The backoff doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// in use may be released by then. The backoff doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The number of rounds that a waiting thread may lose the freed memory to other threads before it writes its value
 /// straight to disk.
 const ROUNDS_MAX: u32 = 8;
 
 /// The timeout and the poll interval of waiting for the allocator to return memory to the system.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
-const RETURN_PERIOD: Duration = Duration::from_millis(50);
+const UNMANAGED_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+const UNMANAGED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// After such a wait times out, no value waits for this long. The values of one fetch are stored sequentially, and
 /// would otherwise each wait in turn.
-const RETURN_PAUSE: Duration = Duration::from_secs(1);
+const UNMANAGED_WAIT_COOLDOWN: Duration = Duration::from_secs(1);
 
 /// The minimum queue length at which stale entries are compacted.
 const QUEUE_COMPACTED_MIN: usize = 4096;
@@ -74,7 +74,7 @@ pub(super) struct Spill {
     /// True if address space is nearly exhausted. Implies `is_short`.
     pub(super) lacks_address_space: AtomicBool,
     /// The process's unmanaged memory, if it is monitored. It reduces the budget for values.
-    pub(super) other_bytes: AtomicU64,
+    pub(super) unmanaged_bytes: AtomicU64,
     /// True if a round is requested and has not begun.
     is_requested: AtomicBool,
     queue: Mutex<SpillQueue>,
@@ -143,7 +143,7 @@ impl Spill {
             clock: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
             lacks_address_space: AtomicBool::new(false),
-            other_bytes: AtomicU64::new(0),
+            unmanaged_bytes: AtomicU64::new(0),
             is_requested: AtomicBool::new(false),
             queue: Mutex::new(SpillQueue { compact_at: QUEUE_COMPACTED_MIN, ..SpillQueue::default() }),
             state: Mutex::default(),
@@ -161,7 +161,7 @@ impl Spill {
     }
 
     /// The limit on managed bytes for admitting a value of `nbytes` bytes.
-    pub(super) fn room_max(&self, nbytes: u64) -> u64 {
+    pub(super) fn admission_limit(&self, nbytes: u64) -> u64 {
         match nbytes {
             ..SPILL_BYTES_MIN => self.thresholds.limit,
             _ if self.is_short.load(Ordering::Relaxed) => 0,
@@ -171,7 +171,7 @@ impl Spill {
 
     /// The limit on managed bytes, after subtracting unmanaged memory.
     pub(super) fn refuse_above(&self) -> u64 {
-        self.thresholds.refuse.saturating_sub(self.other_bytes.load(Ordering::Relaxed))
+        self.thresholds.refuse.saturating_sub(self.unmanaged_bytes.load(Ordering::Relaxed))
     }
 
     /// Requests a round of spilling. Costs nothing if one is requested already.
@@ -211,7 +211,7 @@ impl Spill {
     }
 
     /// Waits until `try_reserve` succeeds. Returns false if spilling stops making progress.
-    pub(super) fn wait_for_room(&self, nbytes: u64, try_reserve: impl Fn() -> bool) -> bool {
+    pub(super) fn wait_for_memory(&self, nbytes: u64, try_reserve: impl Fn() -> bool) -> bool {
         if self.disk.is_none() {
             return false;
         }
@@ -237,7 +237,7 @@ impl Spill {
 
     /// With spilling disabled, waits for unmanaged memory to shrink until `try_reserve` succeeds. Returns false on
     /// timeout, if another wait has just timed out, or if `fits` is false because managed memory alone is too high.
-    pub(super) fn wait_for_process(
+    pub(super) fn wait_for_unmanaged(
         &self,
         nbytes: u64,
         fits: impl Fn() -> bool,
@@ -251,17 +251,17 @@ impl Spill {
         if state.no_wait_until.is_some_and(|until| begun < until) {
             return false;
         }
-        let deadline = begun + RETURN_TIMEOUT;
+        let deadline = begun + UNMANAGED_WAIT_TIMEOUT;
         state.waiting += nbytes;
         let mut is_reserved = false;
         while !is_reserved && !state.is_closed && fits() && Instant::now() < deadline {
-            self.progress.wait_for(&mut state, RETURN_PERIOD);
+            self.progress.wait_for(&mut state, UNMANAGED_POLL_INTERVAL);
             is_reserved = try_reserve();
         }
         state.waiting -= nbytes;
         let ended = Instant::now();
         if !is_reserved && ended >= deadline {
-            state.no_wait_until = Some(ended + RETURN_PAUSE);
+            state.no_wait_until = Some(ended + UNMANAGED_WAIT_COOLDOWN);
         }
         is_reserved
     }
@@ -300,10 +300,10 @@ impl Spill {
             let managed = store.nbytes();
             let mut floor = refuse.saturating_sub(waiting).min(managed.saturating_sub(excess));
             if managed > target {
-                floor = floor.min(target - target / SLACK_PART);
+                floor = floor.min(target - target / SLACK_DIVISOR);
             }
             if managed > floor {
-                self.round(&store, floor);
+                self.spill_round(&store, floor);
             }
             if let Some(disk) = &self.disk {
                 disk.empty_trash();
@@ -315,8 +315,8 @@ impl Spill {
             state.ended = state.begun;
             pause = match pause {
                 _ if !is_left => None,
-                Some(pause) if state.freed == freed => Some(PAUSE_MAX.min(2 * pause)),
-                _ => Some(PAUSE_MIN),
+                Some(pause) if state.freed == freed => Some(BACKOFF_MAX.min(2 * pause)),
+                _ => Some(BACKOFF_MIN),
             };
             drop(state);
             self.progress.notify_all();
@@ -340,7 +340,7 @@ impl Spill {
     }
 
     /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
-    fn round(&self, store: &Store, floor: u64) {
+    fn spill_round(&self, store: &Store, floor: u64) {
         let Some(disk) = &self.disk else { return };
         let mut looks = self.queue().entries.len();
         let mut is_out_of_entries = false;
@@ -378,7 +378,7 @@ impl Spill {
                     break;
                 }
             }
-            files.flatten().for_each(|victim| self.give_back(victim));
+            files.flatten().for_each(|victim| self.requeue(victim));
         }
     }
 
@@ -400,7 +400,7 @@ impl Spill {
             let dropped = stored.memory.take();
             let freed = store.count_spilled(&mut stored);
             drop(stored);
-            drop_quietly(dropped);
+            drop_catching_panic(dropped);
             return QueueFront::Freed(freed);
         }
         let value = value.clone();
@@ -415,36 +415,36 @@ impl Spill {
     /// Writes victims into one file, and drops them from memory. An error leaves all of them in memory.
     fn spill(&self, store: &Store, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> std::io::Result<()> {
         let mut written = write(disk, &victims);
-        if written.is_err() && store.drop_second_copies() {
+        if written.is_err() && store.drop_disk_copies() {
             written = write(disk, &victims);
         }
         match written {
-            Ok(places) => {
-                for (victim, place) in victims.into_iter().zip(places) {
-                    match place {
-                        Some(place) => self.publish(store, victim, place),
+            Ok(locations) => {
+                for (victim, location) in victims.into_iter().zip(locations) {
+                    match location {
+                        Some(location) => self.publish(store, victim, location),
                         None => store.mark_unspillable(victim.entry.task, victim.entry.serial),
                     }
                 }
                 Ok(())
             }
             Err(error) => {
-                victims.into_iter().for_each(|victim| self.give_back(victim));
+                victims.into_iter().for_each(|victim| self.requeue(victim));
                 Err(error)
             }
         }
     }
 
     /// Records that a value is on disk, and drops it from memory unless it was accessed meanwhile.
-    fn publish(&self, store: &Store, victim: Victim, place: OnDisk) {
+    fn publish(&self, store: &Store, victim: Victim, location: DiskLocation) {
         let Victim { entry, value, .. } = victim;
         // This is the last copy of a value that was removed meanwhile.
-        drop_quietly(Some(value));
+        drop_catching_panic(Some(value));
         // If the value was removed or replaced meanwhile, returning drops the location and deletes the file.
         let Some(mut stored) = store.values.get_mut(&entry.task).filter(|stored| stored.serial == entry.serial) else {
             return;
         };
-        stored.disk = Some(Box::new(place));
+        stored.disk = Some(Box::new(location));
         if stored.memory.as_ref().is_some_and(Value::is_shared) {
             let used = stored.used.load(Ordering::Relaxed);
             drop(stored);
@@ -453,14 +453,14 @@ impl Spill {
         if let Some(dropped) = stored.memory.take() {
             let freed = store.count_spilled(&mut stored);
             drop(stored);
-            drop_quietly(Some(dropped));
+            drop_catching_panic(Some(dropped));
             self.count_freed(freed);
         }
     }
 
-    fn give_back(&self, victim: Victim) {
+    fn requeue(&self, victim: Victim) {
         let Victim { entry, value, .. } = victim;
-        drop_quietly(Some(value));
+        drop_catching_panic(Some(value));
         self.enqueue(entry.task, entry.serial, entry.used);
     }
 
@@ -471,12 +471,12 @@ impl Spill {
 }
 
 /// Writes victims into one file. Returns their locations; `None` for a value that cannot be encoded.
-fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<OnDisk>>> {
+fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<DiskLocation>>> {
     let mut writer = disk.writer()?;
-    let mut places = Vec::with_capacity(victims.len());
+    let mut locations = Vec::with_capacity(victims.len());
     for Victim { entry, value, .. } in victims {
-        places.push(match writer.append(value) {
-            Ok(place) => Some(place),
+        locations.push(match writer.append(value) {
+            Ok(location) => Some(location),
             Err(SpillWriteError::Disk(error)) => return Err(error),
             Err(error) => {
                 tracing::warn!(task = %entry.task, %error, "an output cannot be spilled");
@@ -484,12 +484,12 @@ fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<
             }
         });
     }
-    let mut written = writer.finish(places.iter().copied().flatten())?.into_iter();
-    Ok(places.into_iter().map(|place| place.and_then(|_| written.next())).collect())
+    let mut written = writer.finish(locations.iter().copied().flatten())?.into_iter();
+    Ok(locations.into_iter().map(|location| location.and_then(|_| written.next())).collect())
 }
 
 /// Drops a value, and catches a panic of the user's `Drop`.
-pub(super) fn drop_quietly(value: Option<Value>) {
+pub(super) fn drop_catching_panic(value: Option<Value>) {
     if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(value))).is_err() {
         tracing::warn!("a value panicked when it was dropped");
     }

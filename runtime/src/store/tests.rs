@@ -24,12 +24,12 @@ fn text(nbytes: usize, mark: u32) -> String {
 }
 
 /// A store with a limit that spills into a directory of its own.
-struct Spilling {
+struct SpillingStore {
     store: Arc<Store>,
     parent: TempDir,
 }
 
-impl std::ops::Deref for Spilling {
+impl std::ops::Deref for SpillingStore {
     type Target = Arc<Store>;
 
     fn deref(&self) -> &Arc<Store> {
@@ -37,22 +37,22 @@ impl std::ops::Deref for Spilling {
     }
 }
 
-fn spilling(limit: u64) -> Spilling {
+fn spilling(limit: u64) -> SpillingStore {
     spilling_with(MemoryConfig::limited(limit))
 }
 
-fn spilling_with(config: MemoryConfig) -> Spilling {
+fn spilling_with(config: MemoryConfig) -> SpillingStore {
     let parent = tempfile::tempdir().unwrap();
     let config = MemoryConfig { spill_directory: Some(parent.path().to_owned()), ..config };
-    Spilling { store: Store::start(&config).unwrap(), parent }
+    SpillingStore { store: Store::start(&config).unwrap(), parent }
 }
 
-impl Spilling {
+impl SpillingStore {
     fn put(&self, index: u32, nbytes: usize) {
         assert_eq!(self.insert(task(index), Value::live(text(nbytes, index))).unwrap(), nbytes as u64);
     }
 
-    /// Reads a value that [`Spilling::put`] has put.
+    /// Reads a value that [`SpillingStore::put`] has put.
     fn read(&self, index: u32, nbytes: usize) {
         let value = self.get(task(index)).unwrap().expect("it is held");
         assert!(*value.get::<String>().unwrap() == text(nbytes, index), "the value of {index} has changed");
@@ -104,7 +104,7 @@ fn bytes_are_counted_through_insert_replace_and_remove() {
 }
 
 #[test]
-fn what_does_not_fit_and_must_not_be_spilled_is_refused_and_nothing_changes() {
+fn an_oversized_value_is_rejected_if_spilling_is_disabled() {
     let store = Store::start(&MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(1000) }).unwrap();
     store.insert(task(0), Value::live(text(600, 0))).unwrap();
     let full = store.insert(task(1), Value::live(text(400, 1))).unwrap_err();
@@ -118,7 +118,7 @@ fn what_does_not_fit_and_must_not_be_spilled_is_refused_and_nothing_changes() {
 }
 
 #[test]
-fn values_over_the_target_go_to_disk_come_back_and_leave_nothing() {
+fn values_over_the_target_are_spilled_reloaded_and_cleaned_up() {
     let store = spilling(100_000);
     for index in 0..100 {
         store.put(index, 3_000);
@@ -141,7 +141,7 @@ fn values_over_the_target_go_to_disk_come_back_and_leave_nothing() {
 }
 
 #[test]
-fn the_least_recently_used_go_first() {
+fn least_recently_used_values_are_spilled_first() {
     let store = spilling(100_000);
     for index in 0..5 {
         store.put(index, 10_000);
@@ -160,7 +160,7 @@ fn the_least_recently_used_go_first() {
 }
 
 #[test]
-fn what_somebody_has_in_hand_stays_and_others_go() {
+fn values_in_use_are_spilled_last() {
     let store = spilling(100_000);
     store.put(0, 20_000);
     let in_hand = store.get(task(0)).unwrap().unwrap();
@@ -178,7 +178,7 @@ fn what_somebody_has_in_hand_stays_and_others_go() {
 }
 
 #[test]
-fn a_copy_on_disk_is_kept_with_what_came_back_and_not_written_again() {
+fn a_reloaded_value_keeps_its_disk_copy_and_is_not_rewritten() {
     let store = spilling(100_000);
     store.put(0, 30_000);
     store.put(1, 40_000);
@@ -197,7 +197,7 @@ fn a_copy_on_disk_is_kept_with_what_came_back_and_not_written_again() {
 }
 
 #[test]
-fn what_is_read_without_room_is_given_and_not_kept() {
+fn a_reloaded_value_that_does_not_fit_is_not_cached() {
     let store = spilling(100_000);
     store.put(0, 50_000);
     let in_hand = store.get(task(0)).unwrap().unwrap();
@@ -210,7 +210,7 @@ fn what_is_read_without_room_is_given_and_not_kept() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_buffer_in_shared_memory_that_a_task_has_read_is_not_free_to_be_spilled() {
+fn a_shared_buffer_in_use_by_a_task_is_not_spillable() {
     let buffer = Buffer::written(|out| out.write_all(&[7; 1 << 20])).unwrap();
     let store = Store::unlimited();
     store.insert(task(0), Value::Encoded(Encoded::of(&buffer).unwrap())).unwrap();
@@ -221,7 +221,7 @@ fn a_buffer_in_shared_memory_that_a_task_has_read_is_not_free_to_be_spilled() {
 }
 
 #[test]
-fn a_live_value_takes_the_place_of_what_it_was_decoded_from() {
+fn a_decoded_value_replaces_its_encoding() {
     let store = spilling(100_000);
     store.put(0, 30_000);
     store.put(1, 40_000);
@@ -251,7 +251,7 @@ fn a_value_larger_than_the_limit_goes_straight_to_disk() {
 }
 
 #[test]
-fn all_parts_of_a_value_come_back_however_large_they_are() {
+fn all_buffers_of_a_spilled_value_round_trip() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Parts {
         numbers: Vec<u32>,
@@ -275,7 +275,7 @@ fn all_parts_of_a_value_come_back_however_large_they_are() {
 }
 
 #[test]
-fn a_part_is_cut_out_of_the_whole_wherever_that_is() {
+fn a_part_is_extracted_from_memory_and_from_disk() {
     let parts = || Parts::live((0..4_u8).map(|number| Buffer::from(vec![number; 50_000])));
     let check = |store: &Store| {
         for number in 0..5 {
@@ -339,7 +339,7 @@ fn a_shared_buffer_returns_to_shared_memory_and_is_checked() {
 }
 
 #[test]
-fn a_file_that_was_changed_cut_or_removed_is_told_and_others_are_not_touched() {
+fn a_corrupt_truncated_or_missing_file_fails_only_its_own_value() {
     let store = spilling(10_000);
     for index in 0..4 {
         store.put(index, 20_000);
@@ -397,7 +397,7 @@ fn over_the_spill_limit_a_value_stays_in_memory_if_it_can_and_is_refused_if_not(
 }
 
 #[test]
-fn what_tasks_put_aside_counts_with_what_is_spilled_and_goes_when_it_is_dropped() {
+fn scratch_files_count_as_spilled_until_dropped() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(50_000), ..MemoryConfig::limited(10_000) });
     let aside = store.scratch().unwrap().unwrap();
     aside.append(&[1; 20_000]).unwrap();
@@ -415,7 +415,7 @@ fn what_tasks_put_aside_counts_with_what_is_spilled_and_goes_when_it_is_dropped(
 }
 
 #[test]
-fn a_block_that_was_put_aside_is_checked_when_it_is_read() {
+fn a_scratch_block_is_verified_on_read() {
     let store = spilling(10_000);
     let aside = store.scratch().unwrap().unwrap();
     let blocks = [1, 2].map(|byte| aside.append_block(&[byte; 1000]).unwrap());
@@ -428,9 +428,9 @@ fn a_block_that_was_put_aside_is_checked_when_it_is_read() {
 
 /// A value that keeps most of its data on disk.
 #[derive(Clone, Deserialize)]
-struct MostlyAside;
+struct MostlyOnDisk;
 
-impl Serialize for MostlyAside {
+impl Serialize for MostlyOnDisk {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if size::is_counting() {
             size::count_aside(90_000);
@@ -441,12 +441,12 @@ impl Serialize for MostlyAside {
 }
 
 #[test]
-fn what_a_value_has_put_aside_itself_takes_no_memory() {
+fn scratch_data_does_not_count_as_memory() {
     let store = spilling_with(MemoryConfig { target: 0.0, ..MemoryConfig::limited(60_000) });
-    assert_eq!(store.insert(task(0), Value::live(MostlyAside)).unwrap(), 100_000);
+    assert_eq!(store.insert(task(0), Value::live(MostlyOnDisk)).unwrap(), 100_000);
     assert_eq!((store.nbytes(), store.spilled_bytes(), store.nbytes_of(task(0))), (10_000, 90_000, 100_000));
     store.put(1, 39_000);
-    store.relieve(10_000, false);
+    store.request_spill(10_000, false);
     eventually("that it is on disk as a whole", || (store.nbytes(), store.spilled_bytes()) == (39_000, 100_000));
     assert_eq!(store.remove(task(1)).unwrap().memory_bytes(), 39_000);
     assert_eq!(store.remove(task(0)).unwrap().memory_bytes(), 0);
@@ -454,7 +454,7 @@ fn what_a_value_has_put_aside_itself_takes_no_memory() {
 }
 
 #[test]
-fn the_room_of_a_file_that_is_being_removed_is_waited_for() {
+fn a_write_waits_for_pending_file_deletions() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(50_000), ..MemoryConfig::limited(10_000) });
     for round in 0..2_000 {
         // The store's thread removes the file of the previous round.
@@ -471,8 +471,8 @@ struct WithFile {
 }
 
 #[test]
-fn a_store_whose_values_have_files_ends_with_its_last_handle() {
-    let Spilling { store, parent } = spilling(10_000);
+fn scratch_files_do_not_keep_the_store_alive() {
+    let SpillingStore { store, parent } = spilling(10_000);
     let aside = store.scratch().unwrap().unwrap();
     aside.append(&[1; 1000]).unwrap();
     store.insert(task(0), Value::live(WithFile { _file: Some(Arc::new(aside)) })).unwrap();
@@ -481,14 +481,14 @@ fn a_store_whose_values_have_files_ends_with_its_last_handle() {
 }
 
 #[test]
-fn nothing_is_put_aside_where_nothing_may_be_spilled() {
+fn no_scratch_file_is_created_if_spilling_is_disabled() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(10_000) });
     assert!(store.scratch().unwrap().is_none() && store.spill_directory().is_none());
     assert_eq!(fs::read_dir(store.parent.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn second_copies_make_room_on_a_full_disk() {
+fn disk_copies_are_dropped_when_the_disk_is_full() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(45_000), ..MemoryConfig::limited(100_000) });
     store.put(0, 40_000);
     store.put(1, 30_000);
@@ -546,7 +546,7 @@ fn on_a_full_disk(mounted: &Path) {
     // A value that is back in memory need not be on disk.
     let store = Store::start(&MemoryConfig { limit: 1_000_000, ..config }).unwrap();
     store.insert(task(0), Value::live(text(150_000, 0))).unwrap();
-    store.relieve(150_000, false);
+    store.request_spill(150_000, false);
     eventually("that it is on disk", || store.nbytes() == 0);
     assert!(store.get(task(0)).unwrap().is_some());
     assert_eq!((store.nbytes(), store.disk_bytes() >= 150_000), (150_000, true));
@@ -555,9 +555,9 @@ fn on_a_full_disk(mounted: &Path) {
 
 /// Fails to encode, but only past the prefix that size estimation samples.
 #[derive(Clone, Deserialize)]
-struct Touchy(u32);
+struct FailsToEncode(u32);
 
-impl Serialize for Touchy {
+impl Serialize for FailsToEncode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             500 => panic!("on purpose"),
@@ -568,8 +568,8 @@ impl Serialize for Touchy {
 }
 
 #[test]
-fn what_cannot_be_encoded_stays_in_memory_and_is_refused_when_there_is_no_room() {
-    let touchy = |numbers: std::ops::Range<u32>| Value::live(numbers.map(Touchy).collect::<Vec<_>>());
+fn an_unencodable_value_stays_in_memory_or_is_rejected() {
+    let touchy = |numbers: std::ops::Range<u32>| Value::live(numbers.map(FailsToEncode).collect::<Vec<_>>());
     for numbers in [400..5_400, 501..5_501] {
         let store = spilling(100_000);
         let nbytes = store.insert(task(0), touchy(numbers.clone())).unwrap();
@@ -588,7 +588,7 @@ fn what_cannot_be_encoded_stays_in_memory_and_is_refused_when_there_is_no_room()
         assert!(is_expected(&refused), "{refused}");
         assert_eq!((store.nbytes() + store.spilled_bytes(), store.len()), (held + spilled, 3));
         // Unmanaged memory is so high that even a small value must go to disk.
-        store.set_other_bytes(100_000);
+        store.set_unmanaged_bytes(100_000);
         let refused = store.insert(task(3), touchy(numbers.clone())).unwrap_err();
         assert!(is_expected(&refused), "{refused}");
         assert_eq!(store.len(), 3);
@@ -596,7 +596,7 @@ fn what_cannot_be_encoded_stays_in_memory_and_is_refused_when_there_is_no_room()
 }
 
 #[test]
-fn a_place_that_is_not_used_is_given_up() {
+fn an_unused_reservation_is_released() {
     let store = spilling(10_000);
     let room = store.admit_now(Value::live(text(9_000, 0))).unwrap().unwrap_or_else(|_| panic!("there is room"));
     assert_eq!(store.nbytes(), 9_000);
@@ -624,59 +624,59 @@ fn an_insert_over_the_limit_waits_for_spilling_rather_than_going_to_disk_itself(
 }
 
 #[test]
-fn a_process_that_is_too_large_has_values_spilled_below_the_target() {
+fn high_process_memory_spills_below_the_target() {
     let store = spilling(100_000);
     for index in 0..5 {
         store.put(index, 10_000);
     }
-    store.relieve(25_000, false);
+    store.request_spill(25_000, false);
     eventually("25000 bytes less", || store.nbytes() == 20_000);
     assert_eq!(store.in_memory(), [3, 4]);
     // Above refuse, only values that are too small to be spilled are kept in memory.
-    store.relieve(0, true);
+    store.request_spill(0, true);
     store.put(5, 10_000);
     store.put(6, 100);
     store.read(0, 10_000);
     assert!(!store.is_in_memory(0) && !store.is_in_memory(5) && store.is_in_memory(6));
-    store.relieve(0, false);
+    store.request_spill(0, false);
     store.read(0, 10_000);
     assert!(store.is_in_memory(0));
 }
 
 #[test]
-fn what_the_process_uses_besides_leaves_less_room() {
+fn unmanaged_memory_reduces_the_budget() {
     let store = spilling_with(MemoryConfig { target: 0.0, ..MemoryConfig::limited(100_000) });
-    store.set_other_bytes(60_000);
+    store.set_unmanaged_bytes(60_000);
     store.put(0, 30_000);
     store.put(1, 30_000);
     assert_eq!((store.nbytes(), store.spilled_bytes()), (30_000, 30_000));
-    store.set_other_bytes(0);
+    store.set_unmanaged_bytes(0);
     store.put(2, 50_000);
     assert_eq!(store.nbytes(), 80_000);
 }
 
 #[test]
-fn without_a_disk_a_large_process_refuses_no_small_value_and_has_a_larger_one_wait() {
+fn without_spilling_unmanaged_memory_admits_small_values_and_delays_large_ones() {
     let config = MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(64 << 20) };
     let store = Store::start(&config).unwrap();
     let spill = store.spill.as_ref().unwrap();
-    store.set_other_bytes(200 << 20);
-    store.relieve(0, true);
+    store.set_unmanaged_bytes(200 << 20);
+    store.request_spill(0, true);
     store.insert(task(0), Value::live(text(301, 0))).unwrap();
     let too_large = store.insert(task(1), Value::live(text(70 << 20, 1))).unwrap_err();
     assert!(matches!(too_large, StoreError::Full { held, .. } if held == (200 << 20) + 301), "{too_large}");
     std::thread::scope(|scope| {
         let inserting = scope.spawn(|| store.insert(task(2), Value::live(text(2 << 20, 2))));
         eventually("a value that waits", || spill.waiting() == 2 << 20);
-        store.set_other_bytes(0);
-        store.relieve(0, false);
+        store.set_unmanaged_bytes(0);
+        store.request_spill(0, false);
         assert_eq!(inserting.join().unwrap().unwrap(), 2 << 20);
     });
     assert_eq!((store.nbytes(), spill.waiting()), ((2 << 20) + 301, 0));
 }
 
 #[test]
-fn after_a_wait_in_vain_for_the_process_the_next_value_does_not_wait() {
+fn after_a_timed_out_wait_the_next_value_does_not_wait() {
     let store = Store::start(&MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(1_000) }).unwrap();
     let spill = store.spill.as_ref().unwrap();
     let looks = std::cell::Cell::new(0);
@@ -686,7 +686,7 @@ fn after_a_wait_in_vain_for_the_process_the_next_value_does_not_wait() {
             looks.set(looks.get() + 1);
             true
         };
-        assert!(!spill.wait_for_process(1, fits, || false));
+        assert!(!spill.wait_for_unmanaged(1, fits, || false));
         looks.get() - before
     };
     assert!(waits_in_vain() > 0);
@@ -694,13 +694,13 @@ fn after_a_wait_in_vain_for_the_process_the_next_value_does_not_wait() {
 }
 
 #[test]
-fn the_directory_is_its_owners_alone_and_goes_with_the_store() {
+fn the_spill_directory_is_private_and_removed_with_the_store() {
     let store = spilling(10_000);
     store.put(0, 20_000);
     let directory = store.spill_directory().unwrap();
     assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(fs::metadata(store.path_of(0)).unwrap().permissions().mode() & 0o777, 0o600);
-    let Spilling { store, parent } = store;
+    let SpillingStore { store, parent } = store;
     let weak = Arc::downgrade(&store);
     drop(store);
     eventually("nothing", || weak.upgrade().is_none() && fs::read_dir(parent.path()).unwrap().next().is_none());
@@ -715,7 +715,7 @@ fn the_directory_is_its_owners_alone_and_goes_with_the_store() {
 }
 
 #[test]
-fn what_an_ended_node_has_left_is_removed_and_what_others_use_is_not() {
+fn only_stale_spill_directories_are_removed() {
     let live = spilling(10_000);
     let parent = live.parent.path();
     let make = |name: &str, mode: u32, lock: bool| {
@@ -741,7 +741,7 @@ fn what_an_ended_node_has_left_is_removed_and_what_others_use_is_not() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_is_told_with_the_remedy() {
+fn a_directory_creation_error_names_the_remedy() {
     let parent = tempfile::tempdir().unwrap();
     let file = parent.path().join("file");
     fs::write(&file, "").unwrap();
@@ -755,7 +755,7 @@ fn a_directory_that_cannot_be_made_is_told_with_the_remedy() {
 }
 
 #[test]
-fn the_queue_of_values_that_may_be_spilled_forgets_those_that_are_gone() {
+fn the_spill_queue_drops_removed_values() {
     let store = spilling(100_000);
     for round in 0..40_000 {
         store.put(round % 10, 1_000);
@@ -770,13 +770,13 @@ fn many_threads_insert_get_and_remove_while_values_are_spilled() {
 }
 
 #[test]
-fn many_threads_meet_a_full_disk_again_and_again() {
+fn many_threads_repeatedly_hit_a_full_disk() {
     let config = MemoryConfig { spill_limit: Some(400_000), ..MemoryConfig::limited(200_000) };
     use_by_many_threads(&spilling_with(config), true);
 }
 
 /// Uses a store from many threads. Checks all values that are read, and that the counts end at zero.
-fn use_by_many_threads(store: &Spilling, may_be_full: bool) {
+fn use_by_many_threads(store: &SpillingStore, may_be_full: bool) {
     const THREADS: u32 = 4;
     const TASKS: u32 = 64;
     let contents = |index: u32| {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling_core::failure::FailureCause;
 
 use super::delayed::{Delayed, DelayedNode};
-use super::explained;
+use super::describe_codec_error;
 use super::future::{Future, FutureInner};
 use super::graph::Key;
 use crate::value::{CodecError, Data, Encoded, LiveValue, Value};
@@ -120,8 +120,8 @@ impl<T: Data, const N: usize> IntoArg<Vec<T>> for &[T; N] {
     }
 }
 
-/// Implements `IntoArg` for borrowed types that encode like the parameter's type. An owned value converts only to its own
-/// type, so that [`Call::arg`](super::Call::arg) can infer it.
+/// Implements `IntoArg` for borrowed types that encode like the parameter's type. An owned value converts only to its
+/// own type, so that [`Call::arg`](super::Call::arg) can infer it.
 macro_rules! borrowed {
     ($($given:ty => $taken:ty,)*) => {
         $(impl IntoArg<$taken> for $given {
@@ -235,7 +235,7 @@ impl<T> IntoArg<Vec<Arc<T>>> for Vec<Delayed<T>> {
 }
 
 /// An input that came encoded, and its decoded value.
-pub(crate) struct Decoded {
+pub(crate) struct DecodedInput {
     pub(crate) number: u32,
     pub(crate) encoded: Encoded,
     pub(crate) live: Value,
@@ -246,7 +246,7 @@ pub struct TaskArgs {
     args: Vec<Option<Arg>>,
     inputs: Vec<Value>,
     /// The inputs that came encoded and were decoded, by number.
-    decoded: Vec<Decoded>,
+    decoded: Vec<DecodedInput>,
 }
 
 impl TaskArgs {
@@ -290,7 +290,7 @@ impl TaskArgs {
     /// Argument `at`, shared with the store if it is another task's output.
     pub fn shared<T: Data>(&mut self, at: usize) -> Result<Arc<T>, FailureCause> {
         match self.take(at)? {
-            Arg::Value(encoded) => encoded.decode().map(Arc::new).map_err(codec),
+            Arg::Value(encoded) => encoded.decode().map(Arc::new).map_err(codec_failure),
             Arg::Input(number) => self.input(number),
             Arg::Inputs(_) => Err(FailureCause::Codec {
                 message: format!(
@@ -342,28 +342,28 @@ impl TaskArgs {
             .inputs
             .get_mut(number as usize)
             .ok_or_else(|| FailureCause::Codec { message: format!("input {number} is missing") })?;
-        let live: Arc<T> = value.get().map_err(codec)?;
+        let live: Arc<T> = value.get().map_err(codec_failure)?;
         if let Value::Encoded(encoded) = value {
             let encoded = encoded.clone();
             *value = Value::Live(Arc::clone(&live) as Arc<dyn LiveValue>);
-            self.decoded.push(Decoded { number, encoded, live: value.clone() });
+            self.decoded.push(DecodedInput { number, encoded, live: value.clone() });
         }
         Ok(live)
     }
 
     /// The inputs that came encoded, with their decoded values.
-    pub(crate) fn into_decoded(self) -> Vec<Decoded> {
+    pub(crate) fn into_decoded(self) -> Vec<DecodedInput> {
         self.decoded
     }
 }
 
-fn codec(error: CodecError) -> FailureCause {
-    FailureCause::Codec { message: explained(&error) }
+fn codec_failure(error: CodecError) -> FailureCause {
+    FailureCause::Codec { message: describe_codec_error(&error) }
 }
 
 /// Selects how an argument is extracted from its parameter's type, by autoref specialization. The macros call
-/// `(&&&Extract::<T>::new()).extract(..)`, and method lookup tries the traits below in order, so that a list may also be
-/// a list of futures.
+/// `(&&&Extract::<T>::new()).extract(..)`, and method lookup tries the traits below in order, so that a list may also
+/// be a list of futures.
 pub struct Extract<T>(PhantomData<fn() -> T>);
 
 impl<T> Extract<T> {

@@ -40,7 +40,7 @@ fn payload<R>(call: Call<R>) -> Vec<u8> {
 }
 
 #[test]
-fn a_borrowed_text_is_the_same_argument_as_an_owned_one() {
+fn borrowed_and_owned_strings_encode_alike() {
     let text = "a.txt".to_owned();
     let borrowed = [payload(lines_of::task("a.txt", 3)), payload(lines_of::task(&text, 3))];
     let owned = payload(lines_of::task(text, 3));
@@ -48,7 +48,7 @@ fn a_borrowed_text_is_the_same_argument_as_an_owned_one() {
 }
 
 #[test]
-fn a_path_may_be_a_text() {
+fn a_path_argument_accepts_a_string() {
     let (path, text) = (PathBuf::from("a.txt"), String::from("a.txt"));
     let borrowed = [
         payload(shown::task(path.as_path())),
@@ -61,7 +61,7 @@ fn a_path_may_be_a_text() {
 }
 
 #[test]
-fn a_list_may_be_a_slice_and_its_texts_borrowed() {
+fn a_list_argument_accepts_slices_and_borrowed_strings() {
     let numbers = vec![1, -2, 3];
     let borrowed =
         [payload(summed::task(&numbers[..])), payload(summed::task(&numbers)), payload(summed::task(&[1, -2, 3]))];
@@ -83,7 +83,7 @@ struct Account {
 }
 
 #[test]
-fn a_type_that_leaves_fields_out_is_an_error_that_says_which_attribute_to_take_away() {
+fn skipped_fields_fail_with_a_hint_about_the_attribute() {
     let account = Account { owner: None, name: "savings".to_owned() };
     let payload = payload(Call::<()>::new(&DEF).arg::<Account>(&account));
     let Err(failure) = TaskArgs::new(&payload, Vec::new()).unwrap().owned::<Account>(0) else { panic!("it was read") };

@@ -53,12 +53,12 @@ pub fn batches<R>(calls: impl IntoIterator<Item = Call<R>>, batch_size: usize) -
                 defs.push(parts.def);
             }
         }
-        batches.push(one_call(batch));
+        batches.push(batch_call(batch));
     }
     Ok((batches, defs))
 }
 
-fn one_call<R>(batch: Vec<CallParts>) -> Call<Vec<R>> {
+fn batch_call<R>(batch: Vec<CallParts>) -> Call<Vec<R>> {
     let first = batch.first().cloned();
     let mut inputs: Vec<Input> = Vec::new();
     let mut inner = Vec::with_capacity(batch.len());
@@ -68,41 +68,44 @@ fn one_call<R>(batch: Vec<CallParts>) -> Call<Vec<R>> {
         inputs.extend(parts.inputs);
     }
     let call = Call::new(&BATCH).arg::<Vec<BatchedCall>>(inner).with_inputs(inputs);
-    first.iter().fold(call, Call::treated_as)
+    first.iter().fold(call, Call::with_options_of)
 }
 
 /// Runs the calls in their order. The first that fails fails the batch. When the batch is cancelled, no further call
 /// begins.
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let calls: Arc<Vec<BatchedCall>> = args.shared(0)?;
-    let codec = |message: String| FailureCause::Codec { message };
-    let mut head = postcard::to_stdvec(&calls.len()).map_err(|error| codec(error.to_string()))?;
+    let codec_failure = |message: String| FailureCause::Codec { message };
+    let mut head = postcard::to_stdvec(&calls.len()).map_err(|error| codec_failure(error.to_string()))?;
     let mut buffers = Vec::new();
     let mut from = 0;
     for (inner, at) in calls.iter().zip(1..) {
         stop_if_cancelled();
         let until = from + inner.inputs as usize;
-        let inputs = args.inputs().get(from..until).ok_or_else(|| codec(format!("call {at} lacks inputs")))?.to_vec();
+        let inputs =
+            args.inputs().get(from..until).ok_or_else(|| codec_failure(format!("call {at} lacks inputs")))?.to_vec();
         from = until;
         let task = Tasks::linked().get(inner.kind).ok_or(FailureCause::UnknownKind)?;
         let output = TaskArgs::new(&inner.payload, inputs)
             .and_then(|mut args| (task.entries.call)(&mut args))
-            .map_err(|cause| of_call(cause, task.def.name, at, calls.len()))?;
+            .map_err(|cause| add_call_context(cause, task.def.name, at, calls.len()))?;
         match output {
             Value::Live(live) => live.encode_behind(&mut head, &mut buffers),
             Value::Encoded(encoded) if encoded.buffers.is_empty() => {
                 head.extend_from_slice(&encoded.head);
                 Ok(())
             }
-            Value::Encoded(_) => return Err(codec(format!("{} gives an encoded value with buffers", task.def.name))),
+            Value::Encoded(_) => {
+                return Err(codec_failure(format!("{} gives an encoded value with buffers", task.def.name)));
+            }
         }
-        .map_err(|error| codec(error.to_string()))?;
+        .map_err(|error| codec_failure(error.to_string()))?;
     }
     Ok(Value::Encoded(Encoded { head: head.into(), buffers }))
 }
 
 /// Adds the call's index to a failure's message, if it has one.
-fn of_call(cause: FailureCause, name: &str, at: usize, count: usize) -> FailureCause {
+fn add_call_context(cause: FailureCause, name: &str, at: usize, count: usize) -> FailureCause {
     let located = |message: String| format!("call {at} of {count}, of {name}: {message}");
     match cause {
         FailureCause::Error { message, sources } => FailureCause::Error { message: located(message), sources },
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_gives_the_list_of_its_calls_outputs_buffers_included() {
+    fn a_batch_returns_the_list_of_outputs_including_buffers() {
         let outputs = batched(&[1, 0, 3, 2, 5], 2);
         let lists = outputs.into_iter().map(|output| output.unwrap().get::<Vec<(u64, Buffer)>>().unwrap());
         let lengths: Vec<Vec<(u64, usize)>> =
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_call_that_fails_fails_its_batch_and_says_which_it_is() {
+    fn a_batch_fails_with_the_index_of_the_first_failing_call() {
         let outputs = batched(&[1, 13, 2, 4], 2);
         let Err(FailureCause::Error { message, .. }) = &outputs[0] else { panic!("it did not fail") };
         assert_eq!(message, "call 2 of 2, of crate::bytes: no");

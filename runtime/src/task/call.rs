@@ -20,12 +20,12 @@ use crate::value::{CodecError, Data, Encoded};
 /// A task with its arguments, whose output is an `R`. Submitting it gives a `Future<R>`.
 #[must_use = "a call does nothing until it is submitted"]
 pub struct Call<R> {
-    untyped: Untyped,
+    untyped: UntypedCall,
     result: PhantomData<fn() -> R>,
 }
 
 /// A type-erased call. Its code is compiled once, instead of once per output type.
-struct Untyped {
+struct UntypedCall {
     def: &'static TaskDef,
     args: ArgList,
     options: TaskOptions,
@@ -95,7 +95,7 @@ impl<R> Call<R> {
     /// A call of `def` without arguments. Written by the macros, which know that `def` gives an `R`.
     pub fn new(def: &'static TaskDef) -> Call<R> {
         let (args, options) = (ArgList::default(), TaskOptions::default());
-        let untyped = Untyped { def, args, options, priority: None, label: None, problem: None };
+        let untyped = UntypedCall { def, args, options, priority: None, label: None, problem: None };
         Call { untyped, result: PhantomData }
     }
 
@@ -132,7 +132,7 @@ impl<R> Call<R> {
     ///
     /// [`LABELS_MAX`]: starling_core::label::LABELS_MAX
     pub fn label(mut self, label: impl Into<Arc<str>>) -> Call<R> {
-        self.untyped.name_by(label.into());
+        self.untyped.set_label(label.into());
         self
     }
 
@@ -148,14 +148,14 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Call<R> {
-        self.untyped.limit(timeout);
+        self.untyped.set_timeout(timeout);
         self
     }
 
     /// Makes the task read only part `index` of `of` from each input numbered `from` or higher, so that only that part
-    /// of a remote input is fetched. Inputs are the futures among the arguments, including those in lists, numbered from
-    /// 0. They should be [`Parts`](crate::parts::Parts) with `of` parts of similar size; the task receives `Parts` in
-    /// which at least that part is present. Any other input is fetched in full.
+    /// of a remote input is fetched. Inputs are the futures among the arguments, including those in lists, numbered
+    /// from 0. They should be [`Parts`](crate::parts::Parts) with `of` parts of similar size; the task receives `Parts`
+    /// in which at least that part is present. Any other input is fetched in full.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -164,7 +164,7 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn part(mut self, index: usize, of: usize, from: usize) -> Call<R> {
-        self.untyped.take_part(index, of, from);
+        self.untyped.set_part(index, of, from);
         self
     }
 
@@ -178,12 +178,12 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn replicas(mut self, replicas: u8) -> Call<R> {
-        self.untyped.keep_on(replicas);
+        self.untyped.set_replicas(replicas);
         self
     }
 
-    /// Requires an amount of an abstract resource while the task runs, like Dask's `resources=`. The task runs only on a
-    /// worker whose `--resources` has enough of it available. Amounts have at most three decimals.
+    /// Requires an amount of an abstract resource while the task runs, like Dask's `resources=`. The task runs only on
+    /// a worker whose `--resources` has enough of it available. Amounts have at most three decimals.
     ///
     /// ```
     /// # use starling_runtime::task::Call;
@@ -192,7 +192,7 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn resource(mut self, name: impl Into<String>, amount: f64) -> Call<R> {
-        self.untyped.need(name.into(), amount);
+        self.untyped.add_resource(name.into(), amount);
         self
     }
 
@@ -235,7 +235,7 @@ impl<R> Call<R> {
     }
 
     /// Copies the options of `parts`.
-    pub(super) fn treated_as(mut self, parts: &CallParts) -> Call<R> {
+    pub(super) fn with_options_of(mut self, parts: &CallParts) -> Call<R> {
         self.untyped.options = parts.options.clone();
         self.untyped.priority = parts.has_priority.then_some(parts.options.priority);
         self.untyped.label = parts.label.clone();
@@ -251,15 +251,15 @@ impl<R> Call<R> {
     /// The call without the type of its output.
     ///
     /// # Errors
-    /// [`ClientError::Codec`] if an argument could not be encoded, [`ClientError::BadOptions`] if an option is out of its
-    /// bounds.
+    /// [`ClientError::Codec`] if an argument could not be encoded, [`ClientError::BadOptions`] if an option is out of
+    /// its bounds.
     pub fn into_parts(self) -> Result<CallParts, ClientError> {
         self.untyped.into_parts()
     }
 }
 
-impl Untyped {
-    fn name_by(&mut self, label: Arc<str>) {
+impl UntypedCall {
+    fn set_label(&mut self, label: Arc<str>) {
         let changed: Option<Arc<str>> = match label_text(&label) {
             Cow::Borrowed(_) => None,
             Cow::Owned(text) => Some(text.into()),
@@ -267,12 +267,12 @@ impl Untyped {
         self.label = changed.or(Some(label)).filter(|label| !label.is_empty());
     }
 
-    fn limit(&mut self, timeout: Duration) {
+    fn set_timeout(&mut self, timeout: Duration) {
         let rounded_up = timeout.as_nanos().div_ceil(1_000_000);
         match u32::try_from(rounded_up) {
-            Ok(0) => self.refuse("a timeout of 0 would let nothing run: leave it out for no limit".to_owned()),
+            Ok(0) => self.record_error("a timeout of 0 would let nothing run: leave it out for no limit".to_owned()),
             Ok(timeout_ms) => self.options.timeout_ms = timeout_ms,
-            Err(_) => self.refuse(format!(
+            Err(_) => self.record_error(format!(
                 "a timeout of {} s is too long: give at most {} s, or leave it out for no limit",
                 timeout.as_secs(),
                 u32::MAX / 1000
@@ -280,26 +280,26 @@ impl Untyped {
         }
     }
 
-    fn take_part(&mut self, index: usize, of: usize, from: usize) {
+    fn set_part(&mut self, index: usize, of: usize, from: usize) {
         let number = |number: usize| u32::try_from(number).ok();
         let of_parts = number(of).and_then(NonZeroU32::new);
         match (number(index).filter(|_| index < of), of_parts, number(from)) {
             (Some(index), Some(of), Some(from)) => self.options.part = Some(PartOf { index, of, from }),
-            _ => self.refuse(format!("part {index} of {of} does not exist: parts are numbered from 0")),
+            _ => self.record_error(format!("part {index} of {of} does not exist: parts are numbered from 0")),
         }
     }
 
-    fn keep_on(&mut self, replicas: u8) {
+    fn set_replicas(&mut self, replicas: u8) {
         if replicas == 0 {
-            self.refuse("an output with 0 replicas would be lost: give at least 1".to_owned());
+            self.record_error("an output with 0 replicas would be lost: give at least 1".to_owned());
         }
         self.options.replicas = replicas;
     }
 
-    fn need(&mut self, name: String, amount: f64) {
-        match (name_problem("resource", &name), amount_of(amount)) {
-            (Some(problem), _) => self.refuse(problem),
-            (None, None) => self.refuse(format!(
+    fn add_resource(&mut self, name: String, amount: f64) {
+        match (validate_name("resource", &name), amount_of(amount)) {
+            (Some(problem), _) => self.record_error(problem),
+            (None, None) => self.record_error(format!(
                 "{amount} is not a valid amount of {name}: give a number above 0 with at most three decimals"
             )),
             (None, Some(amount)) => {
@@ -309,8 +309,8 @@ impl Untyped {
     }
 
     fn allow(&mut self, worker: String) {
-        match name_problem("worker", &worker) {
-            Some(problem) => self.refuse(problem),
+        match validate_name("worker", &worker) {
+            Some(problem) => self.record_error(problem),
             None => self.requirements().workers.push(worker),
         }
     }
@@ -343,12 +343,12 @@ impl Untyped {
         Arc::make_mut(self.options.requirements.get_or_insert_default())
     }
 
-    fn refuse(&mut self, problem: String) {
+    fn record_error(&mut self, problem: String) {
         self.problem.get_or_insert(problem);
     }
 }
 
-fn name_problem(what: &str, name: &str) -> Option<String> {
+fn validate_name(what: &str, name: &str) -> Option<String> {
     if name.is_empty() {
         return Some(format!("a {what} was given without a name"));
     }
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn options_reach_the_task_as_they_were_said() {
+    fn options_reach_the_task_unchanged() {
         let parts = call()
             .timeout(Duration::from_micros(1500))
             .resource("gpu", 1.0)
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_is_told_from_the_default_even_if_it_is_the_same() {
+    fn an_explicit_priority_is_distinguished_from_the_default() {
         let parts = call().priority(0).into_parts().unwrap();
         assert_eq!((parts.options, parts.has_priority), (TaskOptions::default(), true));
     }
@@ -466,13 +466,13 @@ mod tests {
     }
 
     #[test]
-    fn no_restriction_is_said_by_nothing() {
+    fn empty_restrictions_set_no_requirements() {
         let parts = call().workers(Vec::<String>::new()).allow_other_workers().into_parts().unwrap();
         assert_eq!(parts.options, TaskOptions::default());
     }
 
     #[test]
-    fn what_is_out_of_bounds_is_refused_by_name() {
+    fn invalid_options_are_rejected_by_name() {
         let longest = Duration::from_millis(u64::from(u32::MAX));
         assert_eq!(call().timeout(longest).into_parts().unwrap().options.timeout_ms, u32::MAX);
         assert!(problem_of(call().timeout(Duration::ZERO)).contains("timeout of 0"));
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_problem_is_told_and_a_graph_tells_it_too() {
+    fn the_first_invalid_option_is_reported_also_by_a_graph() {
         let bad = || call().resource("", 1.0).timeout(Duration::ZERO);
         assert!(problem_of(bad()).contains("without a name"));
         let mut graph = Graph::new();

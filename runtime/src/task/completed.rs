@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
 
 use super::future::{ClientError, Future, FutureStatus};
-use super::progress::Bar;
+use super::progress::WaitProgress;
 use crate::value::{Data, Value};
 
 /// A stream that yields futures as their tasks finish, successfully or not. More can be added at any time, even after
@@ -119,11 +119,11 @@ impl<T> fmt::Debug for AsCompleted<T> {
 /// # }
 /// ```
 pub fn wait<'a, T: 'static>(futures: impl IntoIterator<Item = &'a Future<T>>) -> Wait<T> {
-    Wait { futures: futures.into_iter().cloned().collect(), until: Until::All, timeout: None, has_bar: false }
+    Wait { futures: futures.into_iter().cloned().collect(), until: ReturnWhen::All, timeout: None, has_bar: false }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Until {
+enum ReturnWhen {
     All,
     FirstCompleted,
     FirstFailure,
@@ -133,7 +133,7 @@ enum Until {
 #[must_use = "nothing is waited for until this is awaited"]
 pub struct Wait<T> {
     futures: Vec<Future<T>>,
-    until: Until,
+    until: ReturnWhen,
     timeout: Option<Duration>,
     has_bar: bool,
 }
@@ -141,12 +141,12 @@ pub struct Wait<T> {
 impl<T> Wait<T> {
     /// Returns as soon as any future is done, successfully or not.
     pub fn first_completed(self) -> Wait<T> {
-        Wait { until: Until::FirstCompleted, ..self }
+        Wait { until: ReturnWhen::FirstCompleted, ..self }
     }
 
     /// Returns as soon as any future fails or is cancelled, or else when all are done.
     pub fn first_failure(self) -> Wait<T> {
-        Wait { until: Until::FirstFailure, ..self }
+        Wait { until: ReturnWhen::FirstFailure, ..self }
     }
 
     /// Sets a timeout.
@@ -190,7 +190,7 @@ impl<T: 'static> IntoFuture for Wait<T> {
 
     fn into_future(self) -> BoxFuture<'static, Waited<T>> {
         let Wait { futures, until, timeout, has_bar } = self;
-        let waiting = waiting(futures.iter().map(Future::untyped).collect(), until, timeout, has_bar);
+        let waiting = wait_untyped(futures.iter().map(Future::untyped).collect(), until, timeout, has_bar);
         async move {
             let timed_out = waiting.await;
             let (done, not_done) = futures.into_iter().partition(Future::is_done);
@@ -202,15 +202,15 @@ impl<T: 'static> IntoFuture for Wait<T> {
 
 /// Waits until the condition holds, and returns true on timeout. Type-erased, so that it is compiled only once.
 #[inline(never)]
-fn waiting(
+fn wait_untyped(
     futures: Vec<Future<Value>>,
-    until: Until,
+    until: ReturnWhen,
     timeout: Option<Duration>,
     has_bar: bool,
 ) -> BoxFuture<'static, bool> {
     async move {
-        let bar = if has_bar { Bar::on_terminal(futures.len()) } else { None };
-        let enough = until_enough(futures, until, bar);
+        let bar = if has_bar { WaitProgress::on_terminal(futures.len()) } else { None };
+        let enough = wait_until(futures, until, bar);
         match timeout {
             Some(timeout) => tokio::time::timeout(timeout, enough).await.is_err(),
             None => {
@@ -222,12 +222,12 @@ fn waiting(
     .boxed()
 }
 
-async fn until_enough(futures: Vec<Future<Value>>, until: Until, mut bar: Option<Bar>) {
+async fn wait_until(futures: Vec<Future<Value>>, until: ReturnWhen, mut bar: Option<WaitProgress>) {
     let is_failed = |status| matches!(status, FutureStatus::Error | FutureStatus::Cancelled | FutureStatus::Lost);
     let is_enough = |future: &Future<Value>| match until {
-        Until::All => false,
-        Until::FirstCompleted => future.is_done(),
-        Until::FirstFailure => is_failed(future.status()),
+        ReturnWhen::All => false,
+        ReturnWhen::FirstCompleted => future.is_done(),
+        ReturnWhen::FirstFailure => is_failed(future.status()),
     };
     let (done, pending): (Vec<_>, Vec<_>) = futures.into_iter().partition(Future::is_done);
     if let Some(bar) = &mut bar {

@@ -19,7 +19,7 @@ fn call() -> Call<u64> {
 }
 
 #[test]
-fn what_is_shared_is_in_the_graph_once() {
+fn a_shared_dependency_is_added_once() {
     let shared = call().delayed();
     let left = call().arg::<u64>(&shared).delayed();
     let right = call().arg::<Vec<u64>>(vec![shared.clone(), left.clone()]).delayed();
@@ -32,7 +32,7 @@ fn what_is_shared_is_in_the_graph_once() {
 }
 
 #[test]
-fn named_tasks_and_delayed_calls_take_each_other() {
+fn named_tasks_and_delayed_calls_can_depend_on_each_other() {
     let mut graph = Graph::new();
     let delayed = call().arg::<u64>(key("named")).delayed();
     graph.add("last", call().arg::<u64>(&delayed)).unwrap();
@@ -42,7 +42,7 @@ fn named_tasks_and_delayed_calls_take_each_other() {
 }
 
 #[test]
-fn a_call_that_is_wrong_is_told_and_the_graph_stays_as_it_was() {
+fn an_invalid_call_is_reported_and_leaves_the_graph_unchanged() {
     let wrong = call().replicas(0).delayed();
     let needs = call().arg::<u64>(&wrong).delayed();
     let mut graph = Graph::new();

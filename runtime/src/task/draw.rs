@@ -14,7 +14,7 @@ use crate::whole_file;
 
 /// The maximum size of a layout: the tasks, plus one for each rank that an edge crosses. More would take many seconds.
 #[cfg(feature = "visualize")]
-const LAYOUT_PLACES_MAX: usize = 1_500;
+const LAYOUT_NODES_MAX: usize = 1_500;
 
 /// The number of characters of a name that are shown.
 const TITLE_CHARS_MAX: usize = 60;
@@ -59,13 +59,13 @@ pub enum DrawError {
 }
 
 /// The nodes and edges of a diagram.
-struct Picture {
-    nodes: Vec<PictureNode>,
+struct Diagram {
+    nodes: Vec<DiagramNode>,
     /// The distinct edges, from dependency to dependent.
     arrows: BTreeSet<(usize, usize)>,
 }
 
-struct PictureNode {
+struct DiagramNode {
     title: String,
     /// True for a task of the graph; false for a value that exists already, or is missing.
     is_task: bool,
@@ -89,12 +89,12 @@ impl Graph {
 
     /// The graph in Graphviz's DOT language.
     pub fn to_dot(&self) -> String {
-        let Picture { nodes, arrows } = self.picture();
+        let Diagram { nodes, arrows } = self.diagram();
         let mut dot = "digraph {\n  node [shape=box, style=rounded, fontname=\"sans-serif\"];\n".to_owned();
         for (number, node) in nodes.iter().enumerate() {
             let shape = if node.is_task { "" } else { ", shape=ellipse" };
             // Writing to a string does not fail.
-            let _ = writeln!(dot, "  n{number} [label=\"{}\"{shape}];", dot_escaped(&node.title));
+            let _ = writeln!(dot, "  n{number} [label=\"{}\"{shape}];", escape_dot(&node.title));
         }
         for (from, to) in arrows {
             let _ = writeln!(dot, "  n{from} -> n{to};");
@@ -103,7 +103,7 @@ impl Graph {
         dot
     }
 
-    fn picture(&self) -> Picture {
+    fn diagram(&self) -> Diagram {
         let tasks = self.tasks();
         let titles = self.titles();
         let mut number_of: HashMap<GraphInput, usize> =
@@ -111,26 +111,30 @@ impl Graph {
         let title = |task: &starling_core::graph::GraphTask<'_>| {
             titles.get(task.key).cloned().unwrap_or_else(|| {
                 let function = self.name_of(task.kind);
-                if function == task.key { function.to_owned() } else { format!("{}\n{function}", shortened(task.key)) }
+                if function == task.key {
+                    function.to_owned()
+                } else {
+                    format!("{}\n{function}", truncate_title(task.key))
+                }
             })
         };
-        let mut nodes: Vec<PictureNode> =
-            tasks.iter().map(|task| PictureNode { title: shortened(&title(task)), is_task: true }).collect();
+        let mut nodes: Vec<DiagramNode> =
+            tasks.iter().map(|task| DiagramNode { title: truncate_title(&title(task)), is_task: true }).collect();
         let mut arrows = BTreeSet::new();
         for (to, task) in tasks.iter().enumerate() {
             for input in task.inputs {
                 let from = *number_of.entry(input.clone()).or_insert_with(|| {
                     let title = match input {
-                        GraphInput::Key(key) => format!("{} is missing", shortened(key)),
+                        GraphInput::Key(key) => format!("{} is missing", truncate_title(key)),
                         GraphInput::Submitted(index) => format!("future {index}"),
                     };
-                    nodes.push(PictureNode { title, is_task: false });
+                    nodes.push(DiagramNode { title, is_task: false });
                     nodes.len() - 1
                 });
                 arrows.insert((from, to));
             }
         }
-        Picture { nodes, arrows }
+        Diagram { nodes, arrows }
     }
 
     #[cfg(not(feature = "visualize"))]
@@ -141,25 +145,25 @@ impl Graph {
     /// The graph as a picture in SVG.
     #[cfg(feature = "visualize")]
     fn to_svg(&self) -> Result<String, DrawError> {
-        let picture = self.picture();
-        let too_large = DrawError::TooLarge { tasks: self.len(), arrows: picture.arrows.len() };
-        if picture.nodes.len() > LAYOUT_PLACES_MAX {
+        let diagram = self.diagram();
+        let too_large = DrawError::TooLarge { tasks: self.len(), arrows: diagram.arrows.len() };
+        if diagram.nodes.len() > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
-        let rows = picture.rows().ok_or(DrawError::Cyclic)?;
-        let passed: usize = picture.arrows.iter().map(|(from, to)| rows[*to] - rows[*from] - 1).sum();
-        if picture.nodes.len() + passed > LAYOUT_PLACES_MAX {
+        let rows = diagram.ranks().ok_or(DrawError::Cyclic)?;
+        let passed: usize = diagram.arrows.iter().map(|(from, to)| rows[*to] - rows[*from] - 1).sum();
+        if diagram.nodes.len() + passed > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
         // A failed assertion in the layout library must not crash the user's program.
-        std::panic::catch_unwind(|| svg::draw(&picture)).map_err(|_| DrawError::Layout)
+        std::panic::catch_unwind(|| svg::draw(&diagram)).map_err(|_| DrawError::Layout)
     }
 }
 
 #[cfg(feature = "visualize")]
-impl Picture {
+impl Diagram {
     /// The rank of each node, which is the length of the longest path to it; `None` if there is a cycle.
-    fn rows(&self) -> Option<Vec<usize>> {
+    fn ranks(&self) -> Option<Vec<usize>> {
         let mut arrows_to = vec![0_usize; self.nodes.len()];
         let mut arrows_from = vec![Vec::new(); self.nodes.len()];
         for (from, to) in &self.arrows {
@@ -192,20 +196,20 @@ mod svg {
     use layout::std_shapes::shapes::{Arrow, Element, ShapeKind};
     use layout::topo::layout::VisualGraph;
 
-    use super::Picture;
+    use super::Diagram;
 
-    pub(super) fn draw(picture: &Picture) -> String {
+    pub(super) fn draw(diagram: &Diagram) -> String {
         let orientation = Orientation::TopToBottom;
         let mut graph = VisualGraph::new(orientation);
-        let mut handles = Vec::with_capacity(picture.nodes.len());
-        for node in &picture.nodes {
+        let mut handles = Vec::with_capacity(diagram.nodes.len());
+        for node in &diagram.nodes {
             let style = StyleAttr::simple();
             let size = get_size_for_str(&node.title, style.font_size);
             let shape = if node.is_task { ShapeKind::new_box(&node.title) } else { ShapeKind::new_circle(&node.title) };
             let size = Point::new(size.x + 20., size.y + 16.);
             handles.push(graph.add_node(Element::create(shape, style, orientation, size)));
         }
-        for (from, to) in &picture.arrows {
+        for (from, to) in &diagram.arrows {
             graph.add_edge(Arrow::simple(""), handles[*from], handles[*to]);
         }
         let mut writer = SVGWriter::new();
@@ -218,7 +222,7 @@ mod svg {
 }
 
 /// Truncates a name, and removes unprintable characters.
-fn shortened(name: &str) -> String {
+fn truncate_title(name: &str) -> String {
     let is_shown = |char: &char| !char.is_control() || *char == '\n';
     let mut shown: String = name.chars().filter(is_shown).take(TITLE_CHARS_MAX).collect();
     if name.chars().filter(is_shown).nth(TITLE_CHARS_MAX).is_some() {
@@ -227,7 +231,7 @@ fn shortened(name: &str) -> String {
     shown
 }
 
-fn dot_escaped(text: &str) -> String {
+fn escape_dot(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 

@@ -24,7 +24,7 @@ fn diamond() -> Delayed<u64> {
 }
 
 #[test]
-fn a_graph_is_told_to_graphviz_with_names_and_arrows() {
+fn dot_output_has_names_and_edges() {
     let mut graph = diamond().graph().unwrap();
     graph.add("of a name", call().arg::<u64>(key("gone"))).unwrap();
     let dot = graph.to_dot();
@@ -48,7 +48,7 @@ fn a_graph_is_told_to_graphviz_with_names_and_arrows() {
 
 #[cfg(feature = "visualize")]
 #[test]
-fn a_picture_has_all_names_escaped_and_an_arrow_for_each_dependence() {
+fn svg_output_has_escaped_names_and_an_edge_per_dependency() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("graph.svg");
     diamond().visualize(&path).unwrap();
@@ -63,7 +63,7 @@ fn a_picture_has_all_names_escaped_and_an_arrow_for_each_dependence() {
 
 #[cfg(feature = "visualize")]
 #[test]
-fn what_is_too_large_or_cyclic_is_refused_with_the_remedy_and_leaves_no_file() {
+fn a_large_or_cyclic_graph_is_rejected_with_a_remedy_and_no_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("graph.svg");
     // Few tasks, but arrows over many rows.
@@ -90,7 +90,7 @@ fn what_is_too_large_or_cyclic_is_refused_with_the_remedy_and_leaves_no_file() {
 }
 
 #[test]
-fn long_names_are_cut_between_characters() {
-    assert_eq!(shortened(&"ä".repeat(61)), format!("{}…", "ä".repeat(60)));
-    assert_eq!(shortened("a\u{7}b"), "ab");
+fn long_names_are_truncated_at_character_boundaries() {
+    assert_eq!(truncate_title(&"ä".repeat(61)), format!("{}…", "ä".repeat(60)));
+    assert_eq!(truncate_title("a\u{7}b"), "ab");
 }

@@ -146,7 +146,7 @@ impl Graph {
             at += 1;
         }
         for node in &new {
-            let key = self.free_key(&node.title());
+            let key = self.unique_key(&node.title());
             self.delayed.insert(address(node), (Arc::clone(node), key));
         }
         for node in new {
@@ -157,7 +157,7 @@ impl Graph {
     }
 
     /// A key that no task has, for a task without a given name.
-    fn free_key(&self, title: &str) -> String {
+    fn unique_key(&self, title: &str) -> String {
         (self.delayed.len()..)
             .map(|number| format!("{title}#{number}"))
             .find(|key| !self.graph.contains(key))

@@ -72,7 +72,7 @@ pub enum JsonResultError {
 #[derive(Debug, thiserror::Error)]
 pub enum JsonCallError {
     /// The program has no task of this name, nor one whose path ends in it.
-    #[error("this program has no task {name}: {}", advice(.known))]
+    #[error("this program has no task {name}: {}", format_suggestion(.known))]
     NoSuchTask {
         /// The name.
         name: String,
@@ -81,7 +81,7 @@ pub enum JsonCallError {
         known: Vec<&'static str>,
     },
     /// Several tasks have paths that end in this name.
-    #[error("{name} may be any of {}: give more of its path", listed(.matching))]
+    #[error("{name} may be any of {}: give more of its path", format_names(.matching))]
     AmbiguousTask {
         /// The name.
         name: String,
@@ -154,16 +154,16 @@ pub enum ArrayProblem {
 }
 
 /// Advice on a name that no task has.
-fn advice(known: &[&'static str]) -> String {
+fn format_suggestion(known: &[&'static str]) -> String {
     if known.is_empty() {
         return "it has none that can be called by name; run a program of yours that has tasks and calls \
                 starling::main()"
             .to_owned();
     }
-    format!("did you mean {}?", listed(known))
+    format!("did you mean {}?", format_names(known))
 }
 
-fn listed(names: &[&'static str]) -> String {
+fn format_names(names: &[&'static str]) -> String {
     let more = names.len().saturating_sub(LISTED_MAX);
     let mut list = names[..names.len() - more].join(", ");
     if more > 0 {
@@ -188,7 +188,7 @@ pub fn show_json<T: Data>(value: &Value) -> Result<String, JsonResultError> {
     // This stack is as large as the one for which the codec limits the depth of values.
     deep::on_deep_stack(u64::MAX, || {
         let result = value.get::<T>()?;
-        value::described(|| serde_json::to_string(&*result))
+        value::with_buffer_lengths(|| serde_json::to_string(&*result))
             .map_err(|source| JsonResultError::Json { type_name: std::any::type_name::<T>(), source })
     })
 }
@@ -206,7 +206,7 @@ impl TaskDef {
 
     /// The task with its parameters, such as `crate::count(path: &str, n: u64)`; without them if it cannot be called by
     /// name.
-    fn as_called(&self) -> String {
+    fn display_signature(&self) -> String {
         let Some(entry) = &self.json else { return self.name.to_owned() };
         let parameters =
             entry.parameters.iter().map(|JsonParameter { name, written, .. }| format!("{name}: {written}"));
@@ -235,7 +235,7 @@ impl Call<Value> {
     /// # Errors
     /// If there is no such task or more than one, or if the arguments are not those that it takes.
     pub fn from_json(name: &str, args: &str) -> Result<Call<Value>, JsonCallError> {
-        call_of(Tasks::linked().find(name)?, args)
+        parse_call(Tasks::linked().find(name)?, args)
     }
 }
 
@@ -261,7 +261,7 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
     match (matching.as_slice(), defs.iter().find(|def| ends_so(def))) {
         ([def], _) => Ok(def),
         ([], Some(def)) => Ok(def),
-        ([], None) => Err(JsonCallError::NoSuchTask { name: name.to_owned(), known: probable(name, &callable) }),
+        ([], None) => Err(JsonCallError::NoSuchTask { name: name.to_owned(), known: suggest_tasks(name, &callable) }),
         (several, _) => Err(JsonCallError::AmbiguousTask {
             name: name.to_owned(),
             matching: several.iter().map(|def| def.name).collect(),
@@ -270,7 +270,7 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
 }
 
 /// Suggestions for an unknown name: the tasks with similar names, or else all.
-fn probable(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
+fn suggest_tasks(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
     let last = |path: &'static str| path.rsplit("::").next().unwrap_or(path);
     let distance = |def: &TaskDef| {
         let whole = distance_if_near(name, def.name).filter(|_| name.contains("::"));
@@ -284,19 +284,20 @@ fn probable(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
     near.into_iter().map(|(_, name)| name).take(3).collect()
 }
 
-fn call_of(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallError> {
+fn parse_call(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallError> {
     let entry = def.json.as_ref().ok_or(JsonCallError::NotByJson { task: def.name })?;
-    let args = elements(args).map_err(|problem| JsonCallError::NoArray { call: def.as_called(), problem })?;
+    let args =
+        split_array(args).map_err(|problem| JsonCallError::NoArray { call: def.display_signature(), problem })?;
     let (takes, given) = (entry.parameters.len(), args.len());
     if takes != given {
-        return Err(JsonCallError::Count { call: def.as_called(), takes, given });
+        return Err(JsonCallError::Count { call: def.display_signature(), takes, given });
     }
     let mut call = Call::new(def);
     for (at, (parameter, arg)) in entry.parameters.iter().zip(args).enumerate() {
         let encoded = (parameter.encode)(arg).map_err(|source| JsonCallError::Argument {
-            call: def.as_called(),
+            call: def.display_signature(),
             position: at + 1,
-            given: cut(arg),
+            given: truncate_argument(arg),
             written: parameter.written,
             source,
         })?;
@@ -305,7 +306,7 @@ fn call_of(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallErr
     Ok(call)
 }
 
-fn cut(text: &str) -> String {
+fn truncate_argument(text: &str) -> String {
     match text.char_indices().nth(SHOWN_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
@@ -314,7 +315,7 @@ fn cut(text: &str) -> String {
 
 /// Splits a JSON array into the source text of its elements. Each is parsed later with its own type, since a generic
 /// JSON value cannot hold every number.
-fn elements(text: &str) -> Result<Vec<&str>, ArrayProblem> {
+fn split_array(text: &str) -> Result<Vec<&str>, ArrayProblem> {
     let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoBeginning)?.trim_ascii_start();
     let mut elements = Vec::new();
     if let Some(after) = rest.strip_prefix(']') {

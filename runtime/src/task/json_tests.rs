@@ -99,7 +99,7 @@ fn arguments_of_every_kind_reach_the_task_as_they_were_written() {
 }
 
 #[test]
-fn a_result_is_shown_as_what_is_in_its_ok_and_an_error_is_the_tasks_failure() {
+fn ok_is_unwrapped_and_err_fails_the_task() {
     assert_eq!(run("halved", "[7]").unwrap(), "3");
     assert!(matches!(run("halved", "[18446744073709551615]"), Err(FailureCause::Error { .. })));
 }
@@ -118,7 +118,7 @@ fn bulk_bytes_are_shown_by_their_size_and_written_as_a_string() {
 }
 
 #[test]
-fn what_cannot_be_written_down_is_refused_and_never_shown_as_something_else() {
+fn values_without_a_json_form_are_rejected() {
     assert!(refusal("of_parts", "[[1, 2, 3]]").contains("a value in parts cannot be written as text"));
     assert!(refusal("internal", "[]").ends_with(
         "internal cannot be called by its name: it has a parameter or a result that cannot be written as JSON"
@@ -134,7 +134,7 @@ fn what_cannot_be_written_down_is_refused_and_never_shown_as_something_else() {
 }
 
 #[test]
-fn a_wrong_argument_is_named_with_the_task_its_parameters_and_its_place() {
+fn an_argument_error_names_the_task_its_parameters_and_the_position() {
     assert_eq!(
         refusal("halved", r#"["three"]"#),
         format!(
@@ -154,7 +154,7 @@ fn a_wrong_argument_is_named_with_the_task_its_parameters_and_its_place() {
 }
 
 #[test]
-fn arguments_that_are_no_array_are_refused_by_what_is_wrong_with_them() {
+fn a_malformed_argument_array_is_rejected_with_its_cause() {
     for (args, problem) in [
         ("", "it does not begin with ["),
         ("7", "it does not begin with ["),
@@ -176,7 +176,7 @@ fn arguments_that_are_no_array_are_refused_by_what_is_wrong_with_them() {
 }
 
 #[test]
-fn a_task_is_found_by_the_end_of_its_path_if_that_fits_no_other() {
+fn a_task_is_found_by_an_unambiguous_path_suffix() {
     assert_eq!(Call::from_json("tests::halved", "[1]").unwrap().def().name, format!("{HERE}halved"));
     assert_eq!(
         refusal("nothing", "[]"),

@@ -1,8 +1,8 @@
 //! The task registry, and the client-side types for calling tasks.
 //!
 //! `#[task]` and `task!` link a [`TaskDef`] into the binary, and [`Tasks::linked`] collects them at startup. A [`Call`]
-//! is a task with its arguments, typed by its result. Submitting it returns a [`Future`], which can be passed to further
-//! calls.
+//! is a task with its arguments, typed by its result. Submitting it returns a [`Future`], which can be passed to
+//! further calls.
 
 mod args;
 mod batch;
@@ -42,12 +42,12 @@ use starling_core::wire::KindInfo;
 use crate::value::{CodecError, Value};
 
 /// The hint for a type that cannot be decoded from its own encoding. The offending attribute is not known at run time.
-const NOT_READ_BACK: &str = "if the type has serde's `skip_serializing_if`, `flatten`, `tag` or `untagged`, remove \
+const SERDE_ATTRIBUTE_HINT: &str = "if the type has serde's `skip_serializing_if`, `flatten`, `tag` or `untagged`, remove \
                              it, since values are sent without the names of their fields";
 
 /// The text of the error, with advice.
-fn explained(error: &CodecError) -> String {
-    if let CodecError::Decode { .. } = error { format!("{error}; {NOT_READ_BACK}") } else { error.to_string() }
+fn describe_codec_error(error: &CodecError) -> String {
+    if let CodecError::Decode { .. } = error { format!("{error}; {SERDE_ATTRIBUTE_HINT}") } else { error.to_string() }
 }
 
 /// A function of the binary that can be run as a task. Written by the macros.

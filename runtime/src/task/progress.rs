@@ -8,22 +8,22 @@ const TEMPLATE: &str = "[{bar:40}] {pos} of {len}{msg}, {elapsed}";
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A progress bar. Its last state stays on the screen when it is dropped.
-pub(super) struct Bar {
+pub(super) struct WaitProgress {
     bar: ProgressBar,
     failed: usize,
 }
 
-impl Bar {
+impl WaitProgress {
     /// A bar of `total` futures on stderr, if that is a terminal.
-    pub(super) fn on_terminal(total: usize) -> Option<Bar> {
+    pub(super) fn on_terminal(total: usize) -> Option<WaitProgress> {
         let bar = ProgressBar::new(total as u64);
-        (!bar.is_hidden()).then(|| Bar::new(bar))
+        (!bar.is_hidden()).then(|| WaitProgress::new(bar))
     }
 
-    fn new(bar: ProgressBar) -> Bar {
+    fn new(bar: ProgressBar) -> WaitProgress {
         bar.set_style(ProgressStyle::with_template(TEMPLATE).expect("the template is valid").progress_chars("#."));
         bar.enable_steady_tick(REDRAW_INTERVAL);
-        Bar { bar, failed: 0 }
+        WaitProgress { bar, failed: 0 }
     }
 
     /// Counts a future that has ended.
@@ -36,7 +36,7 @@ impl Bar {
     }
 }
 
-impl Drop for Bar {
+impl Drop for WaitProgress {
     fn drop(&mut self) {
         // `finish` would fill the bar, also after a timeout.
         self.bar.abandon();
@@ -51,7 +51,7 @@ mod tests {
     fn a_bar_that_ends_early_keeps_its_counts() {
         let shown = ProgressBar::hidden();
         shown.set_length(4);
-        let mut bar = Bar::new(shown.clone());
+        let mut bar = WaitProgress::new(shown.clone());
         bar.count(false);
         bar.count(true);
         drop(bar);

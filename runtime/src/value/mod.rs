@@ -4,9 +4,9 @@
 //! structure (the *head*). Each [`Buffer`] is carried out of band, as in pickle protocol 5, so bulk data is not copied.
 
 // For the host of Python, whose processes share values in the same way.
+mod buffer_writer;
 #[doc(hidden)]
 pub mod shared;
-mod written;
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -97,7 +97,7 @@ impl Encoded {
     pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Encoded, CodecError> {
         let type_name = std::any::type_name::<T>();
         let encoded = deep::with_retry(|| {
-            let scope = OutOfBand::enter(Buffers::Apart(Vec::new()));
+            let scope = BufferModeGuard::enter(BufferMode::OutOfBand(Vec::new()));
             deep::to_vec(value).map(|head| Encoded { head: head.into(), buffers: scope.leave() })
         });
         encoded
@@ -109,7 +109,7 @@ impl Encoded {
     /// buffers. An error of `out` is reported as if the value could not be encoded, since the codec cannot carry it:
     /// `out` has to remember its error.
     pub fn write<T: Serialize + ?Sized>(value: &T, out: &mut dyn Write) -> Result<Vec<Bytes>, CodecError> {
-        let scope = OutOfBand::enter(Buffers::Apart(Vec::new()));
+        let scope = BufferModeGuard::enter(BufferMode::OutOfBand(Vec::new()));
         // A half-written head cannot be written again on another stack, so the deep stack is used at once.
         deep::on_deep_stack(u64::MAX, || deep::to_io(value, BufWriter::with_capacity(WRITE_BYTES, out)))
             .map_err(|source| CodecError::Encode { type_name: std::any::type_name::<T>(), source })?;
@@ -122,8 +122,9 @@ impl Encoded {
         let decoded = deep::with_retry(|| {
             // If there are no separate buffers, those of the value are in the head, as in a list that was put together
             // from encoded items.
-            let buffers = if self.buffers.is_empty() { Buffers::Within } else { Buffers::Apart(self.buffers.clone()) };
-            let _scope = OutOfBand::enter(buffers);
+            let buffers =
+                if self.buffers.is_empty() { BufferMode::InBand } else { BufferMode::OutOfBand(self.buffers.clone()) };
+            let _scope = BufferModeGuard::enter(buffers);
             deep::from_bytes(&self.head)
         });
         decoded.map_err(|source| CodecError::TooDeep { type_name, source })?.map_err(|source| CodecError::Decode {
@@ -136,57 +137,57 @@ impl Encoded {
 
 /// How the bytes of a [`Buffer`] are serialized.
 #[derive(Default)]
-enum Buffers {
+enum BufferMode {
     /// In band, as in every format but [`Encoded`].
     #[default]
-    Within,
+    InBand,
     /// Out of band, in this list, by buffer index.
-    Apart(Vec<Bytes>),
+    OutOfBand(Vec<Bytes>),
     /// Omitted: only their length is written.
-    Described,
+    LengthOnly,
 }
 
 thread_local! {
     /// The buffers of the value that this thread is encoding or decoding.
-    static OUT_OF_BAND: RefCell<Buffers> = const { RefCell::new(Buffers::Within) };
+    static OUT_OF_BAND: RefCell<BufferMode> = const { RefCell::new(BufferMode::InBand) };
 }
 
 /// Runs `serialize` with each [`Buffer`] reduced to its length, as a map `{"bytes": 5}`, for people to read.
-pub(crate) fn described<R>(serialize: impl FnOnce() -> R) -> R {
-    let _scope = OutOfBand::enter(Buffers::Described);
+pub(crate) fn with_buffer_lengths<R>(serialize: impl FnOnce() -> R) -> R {
+    let _scope = BufferModeGuard::enter(BufferMode::LengthOnly);
     serialize()
 }
 
 /// Runs `deserialize` with each [`Buffer`] read as plain bytes, as in every format but [`Encoded`].
 pub(crate) fn plain<R>(deserialize: impl FnOnce() -> R) -> R {
-    let _scope = OutOfBand::enter(Buffers::Within);
+    let _scope = BufferModeGuard::enter(BufferMode::InBand);
     deserialize()
 }
 
 /// True if the value is being serialized for a person to read, so that bulk bytes are left out.
-pub(crate) fn is_described() -> bool {
-    OUT_OF_BAND.with_borrow(|buffers| matches!(buffers, Buffers::Described))
+pub(crate) fn is_length_only() -> bool {
+    OUT_OF_BAND.with_borrow(|buffers| matches!(buffers, BufferMode::LengthOnly))
 }
 
 /// Replaces the thread's buffers during a nested encoding, and restores them when it is dropped.
-struct OutOfBand {
-    outer: Buffers,
+struct BufferModeGuard {
+    outer: BufferMode,
 }
 
-impl OutOfBand {
-    fn enter(buffers: Buffers) -> OutOfBand {
-        OutOfBand { outer: OUT_OF_BAND.replace(buffers) }
+impl BufferModeGuard {
+    fn enter(buffers: BufferMode) -> BufferModeGuard {
+        BufferModeGuard { outer: OUT_OF_BAND.replace(buffers) }
     }
 
     fn leave(self) -> Vec<Bytes> {
         match OUT_OF_BAND.take() {
-            Buffers::Apart(buffers) => buffers,
-            Buffers::Within | Buffers::Described => Vec::new(),
+            BufferMode::OutOfBand(buffers) => buffers,
+            BufferMode::InBand | BufferMode::LengthOnly => Vec::new(),
         }
     }
 }
 
-impl Drop for OutOfBand {
+impl Drop for BufferModeGuard {
     fn drop(&mut self) {
         OUT_OF_BAND.replace(std::mem::take(&mut self.outer));
     }
@@ -227,15 +228,15 @@ impl fmt::Debug for Buffer {
 impl Serialize for Buffer {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let number = OUT_OF_BAND.with_borrow_mut(|buffers| match buffers {
-            Buffers::Apart(buffers) => {
+            BufferMode::OutOfBand(buffers) => {
                 buffers.push(self.0.clone());
                 Some(buffers.len() as u32 - 1)
             }
-            Buffers::Within | Buffers::Described => None,
+            BufferMode::InBand | BufferMode::LengthOnly => None,
         });
         match number {
             Some(number) => serializer.serialize_u32(number),
-            None if is_described() => serializer.collect_map([("bytes", self.0.len())]),
+            None if is_length_only() => serializer.collect_map([("bytes", self.0.len())]),
             None => serializer.serialize_bytes(&self.0),
         }
     }
@@ -243,14 +244,14 @@ impl Serialize for Buffer {
 
 impl<'de> Deserialize<'de> for Buffer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Buffer, D::Error> {
-        if OUT_OF_BAND.with_borrow(|buffers| !matches!(buffers, Buffers::Apart(_))) {
+        if OUT_OF_BAND.with_borrow(|buffers| !matches!(buffers, BufferMode::OutOfBand(_))) {
             return deserializer.deserialize_byte_buf(BytesVisitor).map(Buffer);
         }
         let number = u32::deserialize(deserializer)?;
         OUT_OF_BAND
             .with_borrow(|buffers| match buffers {
-                Buffers::Apart(buffers) => buffers.get(number as usize).cloned(),
-                Buffers::Within | Buffers::Described => None,
+                BufferMode::OutOfBand(buffers) => buffers.get(number as usize).cloned(),
+                BufferMode::InBand | BufferMode::LengthOnly => None,
             })
             .map(Buffer)
             .ok_or_else(|| serde::de::Error::custom("a buffer is missing"))
@@ -301,7 +302,7 @@ impl<T: Data> LiveValue for T {
     }
 
     fn encode_behind(&self, head: &mut Vec<u8>, buffers: &mut Vec<Bytes>) -> Result<(), CodecError> {
-        let scope = OutOfBand::enter(Buffers::Apart(std::mem::take(buffers)));
+        let scope = BufferModeGuard::enter(BufferMode::OutOfBand(std::mem::take(buffers)));
         let encoded = deep::append(self, head);
         *buffers = scope.leave();
         encoded.map_err(|source| CodecError::Encode { type_name: std::any::type_name::<T>(), source })
@@ -310,7 +311,7 @@ impl<T: Data> LiveValue for T {
     fn nbytes(&self) -> Result<u64, CodecError> {
         let type_name = std::any::type_name::<T>();
         let measured = deep::with_retry(|| {
-            let _scope = OutOfBand::enter(Buffers::Within);
+            let _scope = BufferModeGuard::enter(BufferMode::InBand);
             size::estimate(self)
         });
         measured
@@ -362,7 +363,7 @@ impl Value {
     /// The approximate size in bytes, and how much of it is in memory: a value may have put some of its data on disk
     /// itself.
     pub(crate) fn sizes(&self) -> Result<Sizes, CodecError> {
-        let (nbytes, aside) = size::with_aside(|| self.nbytes());
+        let (nbytes, aside) = size::with_disk_bytes(|| self.nbytes());
         let nbytes = nbytes?;
         Ok(Sizes { nbytes, in_memory: nbytes.saturating_sub(aside) })
     }
@@ -377,7 +378,7 @@ impl Value {
 
     /// Drops the value on a stack that is large enough for its depth. For threads that run no tasks and have small
     /// stacks.
-    pub(crate) fn drop_elsewhere(self) {
+    pub(crate) fn drop_on_deep_stack(self) {
         if let Value::Live(live) = self
             && Arc::strong_count(&live) == 1
         {
@@ -462,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_encoded() {
+    fn streaming_and_in_memory_encodings_match() {
         let value = (vec![7_u32; 100_000], chunk());
         let mut head = Vec::new();
         let buffers = Encoded::write(&value, &mut head).unwrap();
@@ -470,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_shared_while_somebody_else_has_it() {
+    fn a_value_is_shared_while_a_clone_exists() {
         let value = Value::live(chunk());
         assert!(!value.is_shared());
         let encoded = value.encode().unwrap();
@@ -485,7 +486,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_value_in_shared_memory_is_free_to_be_spilled_unless_somebody_here_has_it() {
+    fn a_value_in_shared_memory_is_spillable_unless_referenced_locally() {
         let buffer = Buffer::written(|out| out.write_all(&vec![7; 1 << 20])).unwrap();
         let value = Value::Encoded(Encoded::of(&buffer).unwrap());
         drop(buffer);

@@ -121,7 +121,7 @@ async fn a_stranger_is_served_nothing_and_is_disconnected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_says_nothing_is_disconnected_in_time() {
+async fn a_silent_stranger_is_disconnected_after_the_timeout() {
     let limits = MeshLimits { handshake_timeout: Duration::from_millis(300), ..MeshLimits::default() };
     let node = Setup { limits, ..Setup::scheduler() }.start().await;
     let mut stranger = Stranger::connect(&node.addr(), peer_of(&node.id()).unwrap()).await;
@@ -153,7 +153,7 @@ async fn strangers_are_bounded_in_number_and_members_get_in_once_they_are_gone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_sends_much_is_disconnected_before_its_time_is_up() {
+async fn a_stranger_over_the_byte_limit_is_disconnected_early() {
     let limits = MeshLimits { handshake_timeout: Duration::from_secs(600), ..MeshLimits::default() };
     let node = Setup { limits, ..Setup::scheduler() }.start().await;
     let mut stranger = Stranger::connect(&node.addr(), peer_of(&node.id()).unwrap()).await;

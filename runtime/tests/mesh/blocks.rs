@@ -36,7 +36,7 @@ async fn many_small_blocks_come_in_order_and_absent_ones_as_absent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_of_64_mib_goes_and_comes_back_whole() {
+async fn a_block_of_64_mib_round_trips() {
     let nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
     let big = value(77, 1000, &[64 << 20, 3, 0, 100_000]);
     nodes[0].mesh.put(nodes[1].id(), task(1), big.clone()).await.unwrap();
@@ -61,7 +61,7 @@ async fn many_fetches_and_puts_at_once_do_not_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_or_too_large_put_says_so_and_the_next_one_works() {
+async fn a_rejected_or_oversized_put_fails_and_the_next_succeeds() {
     let limits = MeshLimits { block_bytes_max: 1000, ..MeshLimits::default() };
     let small = || Setup { limits: limits.clone(), ..Setup::default() };
     let nodes = cluster(vec![small(), small(), Setup::default()]).await;

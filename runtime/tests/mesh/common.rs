@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Waits until the node knows these members and no others.
-    pub(crate) async fn knows(&self, nodes: &[NodeId]) {
+    pub(crate) async fn wait_for_members(&self, nodes: &[NodeId]) {
         let mut expected = nodes.to_vec();
         expected.sort_unstable();
         until(&format!("{} members", nodes.len()), || {
@@ -179,7 +179,7 @@ pub(crate) async fn cluster(setups: Vec<Setup>) -> Vec<Node> {
     }
     let ids: Vec<_> = nodes.iter().map(Node::id).collect();
     for node in &nodes {
-        node.knows(&ids).await;
+        node.wait_for_members(&ids).await;
     }
     nodes
 }

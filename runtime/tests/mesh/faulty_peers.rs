@@ -53,7 +53,7 @@ async fn streams_that_break_or_stall_in_a_frame_lead_to_no_ban() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_is_not_read_does_not_hold_up_the_large_frames_of_others() {
+async fn an_unread_link_does_not_block_large_frames_on_others() {
     let limits = MeshLimits { frame_bytes_max: 1 << 18, ..MeshLimits::default() };
     let mut nodes = cluster(vec![Setup { limits, ..Setup::scheduler() }, Setup::default()]).await;
     let mut links = Vec::new();
@@ -73,7 +73,7 @@ async fn a_link_that_is_not_read_does_not_hold_up_the_large_frames_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_again_and_again_keeps_its_links() {
+async fn a_node_that_rejoins_repeatedly_keeps_its_links() {
     let mut nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
     let opened = nodes[1].mesh.open_link(nodes[0].id(), Bytes::new()).await.unwrap();
     let (mut accepted, _) = nodes[0].link().await;

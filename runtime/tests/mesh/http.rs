@@ -16,7 +16,7 @@ async fn request(node: &Node, method: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_http_request_is_told_where_the_dashboard_is() {
+async fn an_http_request_gets_a_pointer_to_the_dashboard() {
     let node = Setup::scheduler().start().await;
     let response = request(&node, "GET").await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();

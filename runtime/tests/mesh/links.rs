@@ -138,7 +138,7 @@ async fn many_links_opened_at_once_all_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_sent_before_a_shutdown_arrives_and_then_the_link_ends() {
+async fn shutdown_flushes_queued_frames_before_closing_the_link() {
     let mut nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
     let near = nodes[0].mesh.open_link(nodes[1].id(), Bytes::new()).await.unwrap();
     let (mut far, _) = nodes[1].link().await;

@@ -58,7 +58,7 @@ async fn a_node_that_leaves_is_seen_to_have_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_joins_a_leaving_one_is_told_so() {
+async fn joining_a_leaving_node_fails_with_that_reason() {
     let mut nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
     let late = Setup::default().start().await;
     // The leaving node has much to write to a node that does not read, and so it is still there for a moment.
@@ -89,15 +89,15 @@ async fn a_node_that_is_dropped_is_known_to_have_ended() {
 }
 
 /// A node on its own thread, which can be suspended like a process that gets no CPU time.
-struct Stoppable {
+struct SuspendableNode {
     id: NodeId,
     /// The first message stops the thread, and the second one lets it go on.
     stop: std::sync::mpsc::SyncSender<()>,
     members: Arc<Mutex<Vec<Member>>>,
 }
 
-impl Stoppable {
-    fn join(setup: Setup, at: Multiaddr) -> Stoppable {
+impl SuspendableNode {
+    fn join(setup: Setup, at: Multiaddr) -> SuspendableNode {
         let (stop, stopped) = std::sync::mpsc::sync_channel(0);
         let (started, id) = std::sync::mpsc::sync_channel(1);
         let members = Arc::new(Mutex::new(Vec::new()));
@@ -120,7 +120,7 @@ impl Stoppable {
                 }
             });
         });
-        Stoppable { id: id.recv().unwrap(), stop, members }
+        SuspendableNode { id: id.recv().unwrap(), stop, members }
     }
 }
 
@@ -129,9 +129,9 @@ async fn a_silent_node_is_down_and_comes_back() {
     for setup in [Setup::default(), Setup::dial_out_only()] {
         let mut nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
         let at = nodes[0].addr();
-        let silent = tokio::task::spawn_blocking(|| Stoppable::join(setup, at)).await.unwrap();
+        let silent = tokio::task::spawn_blocking(|| SuspendableNode::join(setup, at)).await.unwrap();
         for node in &nodes {
-            node.knows(&[nodes[0].id(), nodes[1].id(), silent.id]).await;
+            node.wait_for_members(&[nodes[0].id(), nodes[1].id(), silent.id]).await;
         }
         until("the third to know all", || silent.members.lock().unwrap().len() == 3).await;
         silent.stop.send(()).unwrap();
@@ -186,7 +186,7 @@ async fn an_address_where_nobody_listens_is_named() {
 }
 
 #[tokio::test]
-async fn other_programs_and_this_node_itself_are_told_apart_from_nodes() {
+async fn joining_another_program_or_this_node_gives_distinct_errors() {
     // One server sends another protocol, one closes the connection, and one sends nothing.
     let quick = MeshLimits { handshake_timeout: Duration::from_millis(500), ..MeshLimits::default() };
     let node = Setup { limits: quick, ..Setup::default() }.start().await;
@@ -235,7 +235,7 @@ async fn meshes_come_and_go_in_one_process_and_leave_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_introduces_itself_anew_is_known_as_that_and_keeps_its_links() {
+async fn a_node_that_updates_its_info_keeps_its_links() {
     let (mut first, second) = (Setup::scheduler().start().await, Setup::default().start().await);
     second.join(&first).await;
     let (mut near, (mut far, _)) =
@@ -255,11 +255,11 @@ async fn a_node_that_introduces_itself_anew_is_known_as_that_and_keeps_its_links
     assert_eq!(far.rx.recv().await.unwrap(), "still");
     far.tx.send(Bytes::from_static(b"here")).await.unwrap();
     assert_eq!(near.rx.recv().await.unwrap(), "here");
-    second.knows(&[first.id(), second.id()]).await;
+    second.wait_for_members(&[first.id(), second.id()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_left_and_comes_back_where_others_joined_is_found_by_them() {
+async fn a_node_that_restarts_at_a_seed_address_is_found() {
     let keypair = identity::Keypair::generate_ed25519();
     let keyed = |listen| Setup { keypair: Some(keypair.clone()), listen, ..Setup::scheduler() };
     let nodes = cluster(vec![keyed(vec![reserve_addr()]), Setup::default(), Setup::default()]).await;
@@ -268,17 +268,17 @@ async fn a_node_that_left_and_comes_back_where_others_joined_is_found_by_them() 
     within("the shutdown", first.mesh.shutdown()).await;
     drop(first);
     for node in [&second, &third] {
-        node.knows(&all[1..]).await;
+        node.wait_for_members(&all[1..]).await;
     }
     // The node joins nobody, and the others have each other as peers.
     let again = keyed(listen).start().await;
     for node in [&again, &second, &third] {
-        node.knows(&all).await;
+        node.wait_for_members(&all).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_node_where_one_was_joined_is_left_alone_by_those_who_have_each_other() {
+async fn only_isolated_nodes_join_a_different_node_at_a_seed_address() {
     let listen = vec![reserve_addr()];
     let scheduler = Setup { listen: listen.clone(), ..Setup::scheduler() };
     let nodes = cluster(vec![scheduler, Setup::default(), Setup::default()]).await;
@@ -297,11 +297,11 @@ async fn another_node_where_one_was_joined_is_left_alone_by_those_who_have_each_
     assert!(heard.await.is_err());
     // A node without any peer joins any other.
     within("the shutdown", third.mesh.shutdown()).await;
-    second.knows(&[second.id(), stranger.id()]).await;
+    second.wait_for_members(&[second.id(), stranger.id()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_to_be_dialed_for_ever_is_found_whenever_it_is_there() {
+async fn keep_dialing_finds_a_node_whenever_it_is_up() {
     let keypair = identity::Keypair::generate_ed25519();
     let keyed = |listen| Setup { keypair: Some(keypair.clone()), listen, ..Setup::default() };
     let (node, other) = (Setup::default().start().await, keyed(vec![reserve_addr()]).start().await);
@@ -312,8 +312,8 @@ async fn a_node_that_is_to_be_dialed_for_ever_is_found_whenever_it_is_there() {
     assert_eq!(member.addrs, std::slice::from_ref(&addr));
     within("the shutdown", other.mesh.shutdown()).await;
     drop(other);
-    node.knows(&[node.id()]).await;
+    node.wait_for_members(&[node.id()]).await;
     let again = keyed(vec![addr]).start().await;
-    node.knows(&both).await;
-    again.knows(&both).await;
+    node.wait_for_members(&both).await;
+    again.wait_for_members(&both).await;
 }

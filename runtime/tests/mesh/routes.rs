@@ -53,7 +53,7 @@ async fn links_reach_dial_out_only_nodes_from_everywhere_and_name_who_opened_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dial_out_only_nodes_are_not_taken_for_down_for_being_unreachable() {
+async fn dial_out_only_nodes_are_not_declared_down() {
     // These members can probe each other only through the scheduler.
     let setups = vec![Setup::scheduler(), Setup::dial_out_only(), Setup::dial_out_only(), Setup::dial_out_only()];
     let mut nodes = cluster(setups).await;

@@ -14,7 +14,7 @@ fn is_connected(node: &Node, other: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_connect_on_demand_and_part_when_idle_without_being_taken_for_down() {
+async fn nodes_connect_on_demand_and_disconnect_when_idle_without_being_declared_down() {
     let limits = MeshLimits { stall_timeout: Duration::from_secs(2), ..Setup::default().limits };
     let setups = [Setup::scheduler(), Setup::dial_out_only()].into_iter().chain((0..12).map(|_| Setup::default()));
     let mut nodes = cluster(setups.map(|setup| Setup { limits: limits.clone(), ..setup }).collect()).await;
@@ -79,5 +79,5 @@ async fn a_join_that_is_tried_again_waits_for_the_same_handshake() {
     assert!(proxy.accept().now_or_never().is_none(), "it has dialed again");
     let mut onward = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     tokio::spawn(async move { tokio::io::copy_bidirectional(&mut first, &mut onward).await });
-    worker.knows(&[worker.id(), scheduler.id()]).await;
+    worker.wait_for_members(&[worker.id(), scheduler.id()]).await;
 }

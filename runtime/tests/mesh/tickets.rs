@@ -29,7 +29,7 @@ async fn refusal(setup: Setup, at: &Node) -> Refusal {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_tell_the_access_of_their_other_end_also_through_a_relay() {
+async fn links_report_the_peers_access_also_through_a_relay() {
     let secret = ClusterSecret::generate();
     let granted = ticket(&secret, TicketRole::Worker);
     let hidden = |secret: &ClusterSecret| Setup::dial_out_only().secret(secret);
@@ -89,7 +89,7 @@ async fn a_revoked_holder_is_dismissed_and_every_node_refuses_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ticket_ends_while_its_holder_is_connected() {
+async fn a_ticket_expires_while_its_holder_is_connected() {
     let secret = ClusterSecret::generate();
     let scheduler = Setup::scheduler().secret(&secret).start().await;
     let short = Ticket::issue(&secret, TicketRole::Worker, Duration::from_secs(4), &[scheduler.addr()]).unwrap();

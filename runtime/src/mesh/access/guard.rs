@@ -21,7 +21,7 @@ use crate::secret::Authority;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The grace period in which a disconnected peer can read the reason.
-const DISMISSAL_LINGER: Duration = Duration::from_millis(250);
+const DISMISSAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs until the connection closes. It was admitted under `authority`; `sender` is set for a control connection.
 pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Authority, sender: Option<LinkSender>) {
@@ -30,26 +30,26 @@ pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Author
     // A peer that does not read delays only its own updates, not its disconnection.
     let telling = async {
         if let Some(sender) = &sender {
-            tell_changes(&shared, &conn, authority, sender).await;
+            send_keyring_updates(&shared, &conn, authority, sender).await;
         }
         std::future::pending().await
     };
     let refusal = tokio::select! {
         biased;
         () = conn.closed.cancelled() => return,
-        refusal = ticket_ended(&shared, &conn) => refusal,
+        refusal = wait_for_ticket_end(&shared, &conn) => refusal,
         () = telling => return,
     };
     tracing::warn!(addr = %conn.remote, %refusal, "a peer is dismissed");
     let dismissal = if refusal == Refusal::TicketRevoked { Dismissal::Revoked } else { Dismissal::Expired };
     if sender.is_some_and(|sender| sender.try_send(PeerMsg::Dismissed(dismissal).encode()).is_ok()) {
-        drop(timeout(DISMISSAL_LINGER, conn.closed.cancelled()).await);
+        drop(timeout(DISMISSAL_GRACE, conn.closed.cancelled()).await);
     }
     drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
 }
 
 /// Returns when the peer's ticket has expired or is revoked, and never for a peer with the secret.
-async fn ticket_ended(shared: &MeshShared, conn: &Conn) -> Refusal {
+async fn wait_for_ticket_end(shared: &MeshShared, conn: &Conn) -> Refusal {
     let Some(grant) = conn.admitted().grant else { return std::future::pending().await };
     let mut keyrings = shared.keyring.subscribe();
     loop {
@@ -67,7 +67,12 @@ async fn ticket_ended(shared: &MeshShared, conn: &Conn) -> Refusal {
 }
 
 /// Sends each keyring update until the link closes. Unlike gossip, updates are not dropped when the queue is full.
-async fn tell_changes(shared: &MeshShared, conn: &Conn, mut authority: Authority, sender: &LinkSender) -> Option<()> {
+async fn send_keyring_updates(
+    shared: &MeshShared,
+    conn: &Conn,
+    mut authority: Authority,
+    sender: &LinkSender,
+) -> Option<()> {
     let mut keyrings = shared.keyring.subscribe();
     let mut revoked = Arc::default();
     loop {

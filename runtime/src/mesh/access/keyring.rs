@@ -75,7 +75,7 @@ impl Keyring {
 
     /// This node's credentials, as its peers see them.
     pub(crate) fn own(&self) -> Admitted {
-        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_hearsay: false }
+        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_unverified: false }
     }
 
     pub(crate) fn authority(&self) -> Authority {
@@ -139,12 +139,12 @@ impl Keyring {
 
     /// The keyring that also knows the replaced secrets of an earlier run.
     pub(super) fn with_retired(&self, retired: &[Authority]) -> Keyring {
-        Keyring { retired: latest(retired.iter().chain(&self.retired)), ..self.clone() }
+        Keyring { retired: latest_distinct(retired.iter().chain(&self.retired)), ..self.clone() }
     }
 
     /// The keyring after this node has rotated the secret. `None` for a ticket, and for a secret that is not new.
     pub(super) fn with_secret(&self, secret: &ClusterSecret) -> Option<Keyring> {
-        let retired = latest(self.retired.iter().chain([&self.authority]));
+        let retired = latest_distinct(self.retired.iter().chain([&self.authority]));
         self.with_rotation(&Rotation { retired, successor: Successor::Secret(secret.to_text().to_owned()) })
     }
 
@@ -167,7 +167,7 @@ impl Keyring {
         let wins = self.retired.last() == Some(parent) && next.authority > self.authority;
         let is_new = next.authority != self.authority && !self.retired.contains(&next.authority);
         (is_new && (wins || rotation.retired.contains(&self.authority))).then(|| Keyring {
-            retired: latest(self.retired.iter().chain(earlier).chain([&self.authority, parent])),
+            retired: latest_distinct(self.retired.iter().chain(earlier).chain([&self.authority, parent])),
             rotated_at: Some(Instant::now()),
             revoked: self.revoked.clone(),
             ..next
@@ -186,7 +186,7 @@ impl Keyring {
 }
 
 /// The last [`RETIRED_MAX`] distinct authorities, ordered by last occurrence.
-fn latest<'a>(authorities: impl DoubleEndedIterator<Item = &'a Authority>) -> Vec<Authority> {
+fn latest_distinct<'a>(authorities: impl DoubleEndedIterator<Item = &'a Authority>) -> Vec<Authority> {
     let mut seen = BTreeSet::new();
     let mut latest: Vec<_> = authorities.rev().copied().filter(|it| seen.insert(*it)).take(RETIRED_MAX).collect();
     latest.reverse();

@@ -17,7 +17,7 @@ fn judge(judge: &Keyring, peer: &Keyring, now: SystemTime) -> Result<(), Refusal
 }
 
 #[test]
-fn a_ticket_counts_until_it_expires_or_is_revoked() {
+fn a_ticket_is_valid_until_it_expires_or_is_revoked() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (node, holder) = (Keyring::new(Some(secret.clone())), holder(&secret));
     assert_eq!((judge(&node, &holder, now), judge(&holder, &node, now)), (Ok(()), Ok(())));
@@ -29,7 +29,7 @@ fn a_ticket_counts_until_it_expires_or_is_revoked() {
 }
 
 #[test]
-fn a_grant_is_worth_nothing_without_its_private_key_and_a_ticket_is_not_the_secret() {
+fn a_grant_needs_its_private_key_and_a_ticket_is_not_the_secret() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (node, first, second) = (Keyring::new(Some(secret.clone())), holder(&secret), holder(&secret));
     assert_eq!(judge(&node, &Keyring { grant: second.grant, ..first.clone() }, now), Err(Refusal::Unproven));
@@ -38,7 +38,7 @@ fn a_grant_is_worth_nothing_without_its_private_key_and_a_ticket_is_not_the_secr
 }
 
 #[test]
-fn a_rotation_renews_the_tickets_that_it_reaches_and_ends_the_others() {
+fn a_rotation_renews_reached_tickets_and_invalidates_the_others() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (old, reached, absent) = (Keyring::new(Some(secret.clone())), holder(&secret), holder(&secret));
     let new = old.with_secret(&ClusterSecret::generate()).unwrap();
@@ -52,7 +52,7 @@ fn a_rotation_renews_the_tickets_that_it_reaches_and_ends_the_others() {
 }
 
 #[test]
-fn rotations_at_the_same_time_end_in_one_secret() {
+fn concurrent_rotations_converge() {
     for seed in 0..20 {
         let mut random = rand::rngs::StdRng::seed_from_u64(seed);
         let mut nodes = vec![Keyring::new(Some(ClusterSecret::generate())); 5];

@@ -6,7 +6,7 @@
 
 pub(super) mod guard;
 mod keyring;
-pub(super) mod saving;
+pub(super) mod persistence;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ pub(crate) struct Admitted {
     pub(crate) grant: Option<Grant>,
     /// True if the only evidence is the claim of a relay that itself has just a ticket.
     #[serde(skip)]
-    pub(crate) is_hearsay: bool,
+    pub(crate) is_unverified: bool,
 }
 
 impl Admitted {
@@ -92,9 +92,9 @@ impl Admitted {
     }
 
     /// The credentials of a relayed node, as claimed by the relay and capped at the relay's own access.
-    pub(crate) fn behind(self, relay: Admitted) -> Admitted {
+    pub(crate) fn via_relay(self, relay: Admitted) -> Admitted {
         let grant = if self.access() <= relay.access() { self.grant } else { relay.grant };
-        Admitted { protocol: self.protocol.min(relay.protocol), grant, is_hearsay: relay.grant.is_some() }
+        Admitted { protocol: self.protocol.min(relay.protocol), grant, is_unverified: relay.grant.is_some() }
     }
 }
 
@@ -215,7 +215,7 @@ impl Mesh {
     /// # Errors
     /// If the file cannot be read, or says that this node's secret was replaced.
     pub fn keep_access_in(&self, path: PathBuf) -> Result<(), MeshError> {
-        saving::restore(self.shared(), path)
+        persistence::restore(self.shared(), path)
     }
 
     /// The reason why the cluster has expelled this node, if a peer with the secret has reported one.

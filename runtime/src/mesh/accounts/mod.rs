@@ -21,7 +21,7 @@ use starling_core::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub use self::offences::Offence;
-use self::offences::{BAN, OffenceRecord};
+use self::offences::{BAN_DURATION, OffenceRecord};
 pub use self::rate_limit::Budget;
 pub(crate) use self::rate_limit::RateLimit;
 use super::MeshLimits;
@@ -35,7 +35,7 @@ const CONNS_MAX: usize = 8;
 const STREAMS_MAX: usize = 768;
 
 /// The number of streams at which a warning is logged. It is slightly below the limit that breaks a connection.
-const STREAMS_NOTICED: usize = 448;
+const STREAMS_WARNING: usize = 448;
 
 /// The rate at which a connection accepts streams. A node that sustains half of it is logged.
 pub(crate) const STREAMS_PER_SECOND: u32 = 500;
@@ -192,7 +192,7 @@ impl PeerAccount {
             tracing::warn!(%node, name, relay, %addr, count, detail, "a node {offence}");
         }
         if is_ban {
-            let seconds = BAN.as_secs();
+            let seconds = BAN_DURATION.as_secs();
             tracing::warn!(%node, name, %addr, "a node keeps breaking the protocol, and is banned for {seconds} s");
             account.bans.send_replace(());
         }
@@ -255,9 +255,9 @@ impl PeerAccount {
         let mut state = account.state.lock();
         let streams: usize = state.conns.iter().map(|conn| conn.usage.open_streams()).sum();
         let streams = streams.max(Arc::strong_count(&account.receivers) - 1);
-        let is_fast = !state.new_streams.try_take(Instant::now());
+        let has_hardware_aes = !state.new_streams.try_take(Instant::now());
         drop(state);
-        if is_fast || streams >= STREAMS_NOTICED {
+        if has_hardware_aes || streams >= STREAMS_WARNING {
             self.report(Offence::TooManyStreams, &format_args!("{streams} are open, and further ones may wait"));
         }
         streams < STREAMS_MAX

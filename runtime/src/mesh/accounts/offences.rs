@@ -5,13 +5,13 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 /// The duration of a ban.
-pub(super) const BAN: Duration = Duration::from_secs(60);
+pub(super) const BAN_DURATION: Duration = Duration::from_secs(60);
 
-/// The number of violations that lead to a ban, if each comes within [`MEMORY`] of the one before.
+/// The number of violations that lead to a ban, if each comes within [`OFFENCE_WINDOW`] of the one before.
 const STRIKES_MAX: u32 = 8;
 
 /// The time after which a violation is forgiven, and after which an offence of the same kind is logged again.
-const MEMORY: Duration = Duration::from_secs(60);
+const OFFENCE_WINDOW: Duration = Duration::from_secs(60);
 
 /// A kind of peer misbehaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,7 @@ impl fmt::Display for Offence {
             Offence::Refused => "was refused",
             Offence::TooManyConnections => "has too many connections",
             Offence::TooManyStreams => "opens too many streams",
-            Offence::TooManyTransfers => "has too many transfers under way",
+            Offence::TooManyTransfers => "has too many transfers in flight",
             Offence::TooMuchGossip => "sends too much gossip",
             Offence::TooManyRequests => "sends too many requests",
         })
@@ -78,7 +78,7 @@ impl OffenceRecord {
     pub(super) fn count(&mut self, now: Instant, offence: Offence, may_log: impl FnOnce() -> bool) -> Option<u64> {
         let (count, logged_at) = self.counts.entry(offence).or_default();
         *count += 1;
-        (!is_within(MEMORY, *logged_at, now) && may_log()).then(|| {
+        (!is_within(OFFENCE_WINDOW, *logged_at, now) && may_log()).then(|| {
             *logged_at = Some(now);
             *count
         })
@@ -89,7 +89,7 @@ impl OffenceRecord {
         if self.is_banned(now) {
             return false;
         }
-        self.strikes = if is_within(MEMORY, self.struck_at, now) { self.strikes + 1 } else { 1 };
+        self.strikes = if is_within(OFFENCE_WINDOW, self.struck_at, now) { self.strikes + 1 } else { 1 };
         self.struck_at = Some(now);
         if self.strikes >= STRIKES_MAX {
             (self.strikes, self.banned_at) = (0, Some(now));
@@ -98,13 +98,13 @@ impl OffenceRecord {
     }
 
     pub(super) fn is_banned(&self, now: Instant) -> bool {
-        is_within(BAN, self.banned_at, now)
+        is_within(BAN_DURATION, self.banned_at, now)
     }
 
     /// True if the record still has an effect.
     pub(super) fn is_recent(&self, now: Instant) -> bool {
         let mut times = self.counts.values().map(|(_, logged_at)| *logged_at).chain([self.struck_at]);
-        self.is_banned(now) || times.any(|at| is_within(MEMORY, at, now))
+        self.is_banned(now) || times.any(|at| is_within(OFFENCE_WINDOW, at, now))
     }
 }
 
@@ -117,15 +117,15 @@ mod tests {
         let (now, mut record) = (Instant::now(), OffenceRecord::default());
         let bans: Vec<_> = (1..=100).filter(|_| record.strike(now)).collect();
         assert_eq!(bans, [STRIKES_MAX]);
-        assert!(record.is_banned(now + BAN / 2) && record.is_recent(now + BAN / 2));
-        assert!(!record.is_banned(now + BAN) && !record.is_recent(now + BAN));
-        assert!(!record.strike(now + BAN));
+        assert!(record.is_banned(now + BAN_DURATION / 2) && record.is_recent(now + BAN_DURATION / 2));
+        assert!(!record.is_banned(now + BAN_DURATION) && !record.is_recent(now + BAN_DURATION));
+        assert!(!record.strike(now + BAN_DURATION));
     }
 
     #[test]
     fn rare_violations_are_forgiven() {
         let (now, mut record) = (Instant::now(), OffenceRecord::default());
-        assert!((0..100).all(|minute| !record.strike(now + minute * MEMORY)));
+        assert!((0..100).all(|minute| !record.strike(now + minute * OFFENCE_WINDOW)));
     }
 
     #[test]
@@ -136,6 +136,6 @@ mod tests {
         assert_eq!(count(now, Offence::Stalled, true), Some(2));
         assert_eq!(count(now, Offence::Stalled, true), None);
         assert_eq!(count(now, Offence::Malformed, true), Some(1));
-        assert_eq!(count(now + MEMORY, Offence::Stalled, true), Some(4));
+        assert_eq!(count(now + OFFENCE_WINDOW, Offence::Stalled, true), Some(4));
     }
 }

@@ -44,7 +44,7 @@ async fn read(bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// Sends bytes in writes of several sizes, and returns those that arrive in buffers of this size.
-async fn carried(sent: &[u8], buffer_nbytes: usize) -> Vec<u8> {
+async fn round_trip(sent: &[u8], buffer_nbytes: usize) -> Vec<u8> {
     let (socket, other) = sockets().await;
     let (mut near, mut far) = (near(socket), far(other));
     let writing = async {
@@ -67,17 +67,17 @@ async fn carried(sent: &[u8], buffer_nbytes: usize) -> Vec<u8> {
 async fn bytes_arrive_in_order_whatever_the_sizes_of_the_writes_and_buffers() {
     let sent: Vec<u8> = (0..3 * PLAIN_BYTES_MAX + 5).map(|at| (at / 251) as u8).collect();
     for buffer_nbytes in [10_000, PLAIN_BYTES_MAX, sent.len()] {
-        assert!(carried(&sent, buffer_nbytes).await == sent, "buffers of {buffer_nbytes} bytes");
+        assert!(round_trip(&sent, buffer_nbytes).await == sent, "buffers of {buffer_nbytes} bytes");
     }
 }
 
 #[tokio::test]
-async fn the_end_between_two_frames_is_no_error() {
+async fn eof_between_frames_is_not_an_error() {
     assert_eq!(read(&[]).await.unwrap(), 0);
 }
 
 #[tokio::test]
-async fn the_wire_does_not_show_the_bytes() {
+async fn the_wire_contains_no_plaintext() {
     let wire = frames(&[b"a secret"]).await;
     assert!(!wire.windows(6).any(|bytes| bytes == b"secret"));
 }
@@ -93,20 +93,20 @@ async fn a_changed_byte_is_an_error_wherever_it_is() {
 }
 
 #[tokio::test]
-async fn frames_in_another_order_are_an_error() {
+async fn reordered_frames_are_an_error() {
     let wire = frames(&[b"one", b"two"]).await;
     let (one, two) = wire.split_at(wire.len() / 2);
     assert!(read(&[two, one].concat()).await.is_err());
 }
 
 #[tokio::test]
-async fn a_cut_frame_is_an_error() {
+async fn a_truncated_frame_is_an_error() {
     let wire = frames(&[b"text"]).await;
     assert_eq!(read(&wire[..wire.len() - 1]).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
 }
 
 #[tokio::test]
-async fn a_frame_that_is_sent_back_is_an_error() {
+async fn a_reflected_frame_is_an_error() {
     let wire = frames(&[b"text"]).await;
     let (mut other, socket) = sockets().await;
     other.write_all(&wire).await.unwrap();

@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 
 use self::cipher::CipherKeys;
 pub(crate) use self::cipher::CipherStream;
-use super::block::within;
+use super::block::with_stall_timeout;
 use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::net::Conn;
@@ -89,7 +89,7 @@ impl AwaitedConnections {
 
     /// Intercepts an inbound dedicated connection, which libp2p's transport sees as an error. Returns any other
     /// connection unread.
-    pub(crate) async fn sort_out(
+    pub(crate) async fn intercept(
         self,
         connected: tcp::tokio::TcpStream,
         point: ConnectedPoint,
@@ -104,7 +104,11 @@ impl AwaitedConnections {
         stream.read_exact(&mut id).await?;
         let awaited = self.lock().remove(&id).filter(|_| magic == MAGIC);
         let taken = awaited.is_some_and(|awaited| awaited.send(stream).is_ok());
-        Err(io::Error::other(if taken { "the connection is for blocks" } else { "nobody waits for the connection" }))
+        Err(io::Error::other(if taken {
+            "the connection is a dedicated block connection"
+        } else {
+            "unexpected block connection"
+        }))
     }
 }
 
@@ -127,12 +131,12 @@ async fn dial(conn: &Conn, id: ConnectionId) -> io::Result<TcpStream> {
 }
 
 /// The ids and key material of both nodes, the initiator's first.
-struct Agreement {
+struct KeyAgreement {
     nodes: [NodeId; 2],
     halves: [KeyHalf; 2],
 }
 
-impl Agreement {
+impl KeyAgreement {
     /// Derives the key for one direction, which requires both halves.
     fn key(&self, sender: &[u8]) -> [u8; 32] {
         let mut mac = hmac(&self.halves.concat());
@@ -142,24 +146,26 @@ impl Agreement {
         mac.finalize().into_bytes().into()
     }
 
-    fn opener_keys(&self) -> CipherKeys {
+    fn initiator_keys(&self) -> CipherKeys {
         CipherKeys { sending: self.key(b"opener"), receiving: self.key(b"answerer") }
     }
 
-    fn answerer_keys(&self) -> CipherKeys {
+    fn responder_keys(&self) -> CipherKeys {
         CipherKeys { sending: self.key(b"answerer"), receiving: self.key(b"opener") }
     }
 }
 
 /// True if the CPU has AES instructions, without which a dedicated connection gains nothing.
-fn is_fast() -> bool {
+fn has_hardware_aes() -> bool {
     #[cfg(target_arch = "x86_64")]
-    let is_fast = std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
+    let has_hardware_aes =
+        std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
     #[cfg(target_arch = "aarch64")]
-    let is_fast = std::arch::is_aarch64_feature_detected!("aes") && std::arch::is_aarch64_feature_detected!("pmull");
+    let has_hardware_aes =
+        std::arch::is_aarch64_feature_detected!("aes") && std::arch::is_aarch64_feature_detected!("pmull");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    let is_fast = false;
-    is_fast
+    let has_hardware_aes = false;
+    has_hardware_aes
 }
 
 /// Proposes a dedicated connection to `node` on a stream of `conn`, which must not be relayed. `None` if none was
@@ -170,7 +176,7 @@ pub(crate) async fn open(
     conn: &Conn,
     mesh: &mut Blocks,
 ) -> io::Result<Option<Blocks>> {
-    if !is_fast() {
+    if !has_hardware_aes() {
         return Ok(None);
     }
     let (id, half) = (rand::random(), rand::random());
@@ -178,17 +184,17 @@ pub(crate) async fn open(
     mesh.write_header(&BlockRequest::Direct(Proposal { id, half, dials: conn.dialer })).await?;
     mesh.flush().await?;
     let Some(other_half) = mesh.read_header::<Option<KeyHalf>>().await? else { return Ok(None) };
-    let agreement = Agreement { nodes: [shared.node, node], halves: [half, other_half] };
+    let agreement = KeyAgreement { nodes: [shared.node, node], halves: [half, other_half] };
     let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.opener_keys()).await?;
+        let mut stream = connect(conn, id, awaited, &agreement.initiator_keys()).await?;
         let mut answer = [0];
         stream.read_exact(&mut answer).await?;
         if answer == [WELCOME] { Ok(stream) } else { Err(io::ErrorKind::InvalidData.into()) }
     };
-    match within(OPENING_TIMEOUT, opening).await {
+    match with_stall_timeout(OPENING_TIMEOUT, opening).await {
         Ok(stream) => Ok(Some(Blocks::on(BulkIo::Direct(Box::new(stream)), shared.limits.stall_timeout))),
         Err(error) => {
-            tracing::debug!(%node, %error, "no connection for blocks alone: they share one with other streams");
+            tracing::debug!(%node, %error, "no dedicated connection; falling back to a mesh stream");
             Ok(None)
         }
     }
@@ -204,9 +210,9 @@ pub(crate) async fn serve(
     proposal: Proposal,
 ) -> io::Result<()> {
     let Proposal { id, half, dials } = proposal;
-    let permit = shared.pool.permit_arranged();
+    let permit = shared.pool.reserve_side_channel();
     // Only the side that has dialed before knows an address that works.
-    if permit.is_none() || !is_fast() || dials == conn.dialer {
+    if permit.is_none() || !has_hardware_aes() || dials == conn.dialer {
         mesh.write_header(&None::<KeyHalf>).await?;
         return mesh.flush().await;
     }
@@ -214,14 +220,15 @@ pub(crate) async fn serve(
     let own_half: KeyHalf = rand::random();
     mesh.write_header(&Some(own_half)).await?;
     mesh.flush().await?;
-    let agreement = Agreement { nodes: [node, shared.node], halves: [half, own_half] };
+    let agreement = KeyAgreement { nodes: [node, shared.node], halves: [half, own_half] };
     let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.answerer_keys()).await?;
+        let mut stream = connect(conn, id, awaited, &agreement.responder_keys()).await?;
         stream.write_all(&[WELCOME]).await?;
         stream.flush().await?;
         Ok(BulkIo::Direct(Box::new(stream)))
     };
-    bulk::serve_beside(shared, &shared.account_on(conn, node), mesh, within(OPENING_TIMEOUT, opening)).await
+    bulk::serve_side_channel(shared, &shared.account_on(conn, node), mesh, with_stall_timeout(OPENING_TIMEOUT, opening))
+        .await
 }
 
 /// Waits for the connection, or dials it if nothing is awaited.

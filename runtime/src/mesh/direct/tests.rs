@@ -7,7 +7,7 @@ use super::*;
 use crate::mesh::{BlockStore, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Multiaddr, Role};
 use crate::value::Encoded;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Has one block for every task.
 struct OneBlock;
@@ -36,7 +36,7 @@ async fn is_fetched_directly(mesh: &Mesh, from: &Mesh) -> bool {
     let mut on_block = |_, block| found = block;
     let tasks = [TaskId::new(JobId(1), 1)];
     let fetching = mesh.fetch(from.node(), &tasks, &mut on_block);
-    tokio::time::timeout(PATIENCE, fetching).await.expect("the fetch stands still").unwrap();
+    tokio::time::timeout(DEADLINE, fetching).await.expect("the fetch stands still").unwrap();
     assert!(found == OneBlock.get(tasks[0]));
     mesh.shared().pool.is_direct(from.node())
 }
@@ -46,7 +46,7 @@ async fn blocks_have_their_own_connection_whichever_node_can_dial() {
     let ([near, far], _events) = pair().await;
     let there = is_fetched_directly(&near, &far).await;
     let back = is_fetched_directly(&far, &near).await;
-    assert_eq!((there, back), (is_fast(), is_fast()));
+    assert_eq!((there, back), (has_hardware_aes(), has_hardware_aes()));
 }
 
 /// Two nodes of which one can dial the other.
@@ -58,17 +58,17 @@ async fn pair() -> ([Mesh; 2], [tokio::sync::mpsc::Receiver<MeshEvent>; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_too_many_connections_for_blocks_takes_no_other() {
+async fn a_node_at_its_side_channel_limit_accepts_no_more() {
     let ([near, far], _events) = pair().await;
-    let _others: Vec<_> = std::iter::from_fn(|| far.shared().pool.permit_arranged()).collect();
+    let _others: Vec<_> = std::iter::from_fn(|| far.shared().pool.reserve_side_channel()).collect();
     assert!(!is_fetched_directly(&near, &far).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_have_no_connection_for_a_while_after_one_has_failed() {
+async fn a_failed_dedicated_connection_is_not_retried_for_a_while() {
     let ([near, far], _events) = pair().await;
     is_fetched_directly(&near, &far).await;
-    near.shared().pool.stop_arranging(far.node());
+    near.shared().pool.suspend_side_channels(far.node());
     assert!(!is_fetched_directly(&near, &far).await);
 }
 
@@ -76,38 +76,38 @@ async fn blocks_have_no_connection_for_a_while_after_one_has_failed() {
 async fn an_unused_connection_is_closed() {
     let ([near, far], _events) = pair().await;
     is_fetched_directly(&near, &far).await;
-    near.shared().pool.close_unused(Duration::ZERO);
+    near.shared().pool.close_idle(Duration::ZERO);
     assert!(!near.shared().pool.is_direct(far.node()));
 }
 
 /// The outcome for an inbound connection on which these bytes come.
-async fn sorted_out(bytes: &[u8]) -> io::Result<tcp::tokio::TcpStream> {
+async fn intercept_bytes(bytes: &[u8]) -> io::Result<tcp::tokio::TcpStream> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let mut near = TcpStream::connect(listener.local_addr()?).await?;
     near.write_all(bytes).await?;
     let point = ConnectedPoint::Listener { local_addr: Multiaddr::empty(), send_back_addr: Multiaddr::empty() };
-    AwaitedConnections::default().sort_out(tcp::tokio::TcpStream(listener.accept().await?.0), point).await
+    AwaitedConnections::default().intercept(tcp::tokio::TcpStream(listener.accept().await?.0), point).await
 }
 
 #[tokio::test]
-async fn a_connection_for_blocks_that_nobody_awaits_is_refused() {
-    assert!(sorted_out(&[&MAGIC[..], &[1; 16]].concat()).await.is_err());
+async fn an_unexpected_dedicated_connection_is_rejected() {
+    assert!(intercept_bytes(&[&MAGIC[..], &[1; 16]].concat()).await.is_err());
 }
 
 #[tokio::test]
-async fn another_connection_keeps_all_its_bytes() {
+async fn other_connections_are_passed_through_unread() {
     let mut bytes = Vec::new();
-    sorted_out(b"\x13/multistream").await.unwrap().0.read_to_end(&mut bytes).await.unwrap();
+    intercept_bytes(b"\x13/multistream").await.unwrap().0.read_to_end(&mut bytes).await.unwrap();
     assert_eq!(bytes, b"\x13/multistream");
 }
 
-fn agreement() -> Agreement {
-    Agreement { nodes: [NodeId([1; 32]), NodeId([2; 32])], halves: [[3; 32], [4; 32]] }
+fn agreement() -> KeyAgreement {
+    KeyAgreement { nodes: [NodeId([1; 32]), NodeId([2; 32])], halves: [[3; 32], [4; 32]] }
 }
 
 #[test]
 fn both_sides_have_the_same_keys_and_each_direction_another() {
-    let (opener, answerer) = (agreement().opener_keys(), agreement().answerer_keys());
+    let (opener, answerer) = (agreement().initiator_keys(), agreement().responder_keys());
     assert_eq!((opener.sending, opener.receiving), (answerer.receiving, answerer.sending));
     assert_ne!(opener.sending, opener.receiving);
 }
@@ -116,10 +116,10 @@ fn both_sides_have_the_same_keys_and_each_direction_another() {
 fn the_keys_depend_on_the_nodes_and_both_halves() {
     let keys = [
         agreement(),
-        Agreement { nodes: [NodeId([1; 32]), NodeId([5; 32])], ..agreement() },
-        Agreement { halves: [[3; 32], [5; 32]], ..agreement() },
-        Agreement { halves: [[5; 32], [4; 32]], ..agreement() },
+        KeyAgreement { nodes: [NodeId([1; 32]), NodeId([5; 32])], ..agreement() },
+        KeyAgreement { halves: [[3; 32], [5; 32]], ..agreement() },
+        KeyAgreement { halves: [[5; 32], [4; 32]], ..agreement() },
     ];
-    let distinct: std::collections::BTreeSet<_> = keys.iter().map(|agreed| agreed.opener_keys().sending).collect();
+    let distinct: std::collections::BTreeSet<_> = keys.iter().map(|agreed| agreed.initiator_keys().sending).collect();
     assert_eq!(distinct.len(), keys.len());
 }

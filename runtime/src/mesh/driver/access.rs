@@ -50,7 +50,7 @@ fn needed_for(ident: &Ident<MemberProfile>) -> Access {
 
 impl MeshDriver {
     /// Removes the updates that the message's sender is not authorized to make.
-    pub(super) fn credible(
+    pub(super) fn filter_authorized(
         &mut self,
         mut message: Message<MemberProfile>,
         sender: NodeId,
@@ -102,7 +102,7 @@ impl MeshDriver {
         !is_same && known.into_iter().chain([ident]).any(|it| needed_for(it) == Access::Full)
     }
 
-    pub(super) fn on_access_news(&self, conn: ConnectionId, sender: NodeId, access: Access, news: PeerMsg) {
+    pub(super) fn on_access_update(&self, conn: ConnectionId, sender: NodeId, access: Access, news: PeerMsg) {
         if access < Access::Full {
             if let Some(conn) = self.swarm.behaviour().conn(conn) {
                 let detail = format_args!("{access} does not allow news of tickets or the secret");

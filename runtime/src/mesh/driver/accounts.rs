@@ -18,9 +18,9 @@ const SYNC_UNITS: usize = 10;
 impl MeshDriver {
     /// Registers an admitted connection in its node's account, so that a ban closes it. Returns the reason if the
     /// connection is rejected.
-    pub(super) fn account_for(&mut self, conn: &Conn, node: NodeId) -> Result<(), &'static str> {
+    pub(super) fn register_connection(&mut self, conn: &Conn, node: NodeId) -> Result<(), &'static str> {
         if self.shared.accounts.is_banned(node) {
-            return Err("it has broken the protocol again and again, and is banned for a while");
+            return Err("it is banned temporarily for repeated protocol violations");
         }
         let account = self.shared.accounts.open(conn, node, false);
         match account.add_conn(conn) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use libp2p::Stream;
 use parking_lot::Mutex;
 
-use crate::mesh::admission::{AdmitError, Parties, Plane, dial, listen};
+use crate::mesh::admission::{AdmitError, HandshakePeers, Plane, dial, listen};
 use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
 use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, node_of};
@@ -29,7 +29,7 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
                 error => MeshError::Broken { node, source: std::io::Error::other(error) },
             })?
             .uncounted();
-        let parties = Parties { keyring: &keyring, me: shared.node, peer: node };
+        let parties = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
         let outcome = dial(&mut stream, &parties, plane, |peer| conn.admit(peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
             AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
@@ -63,7 +63,7 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
     };
     conn.closed.run_until_cancelled(shared.accounts.existing(node).spend(Budget::Connections, 1)).await;
     let keyring = shared.keyring();
-    let parties = Parties { keyring: &keyring, me: shared.node, peer: node };
+    let parties = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
     let error = match listen(&mut stream, &parties, |peer| conn.admit(peer)).await {
         Ok(plane) => {
             let authority = keyring.authority();

@@ -26,14 +26,14 @@ impl MeshDriver {
         self.sweep_at = now + (self.shared.limits.stall_timeout / 3).max(SWEEP_INTERVAL_MIN);
         let dialed = self.shared.table().dialed();
         for (node, id) in dialed {
-            if self.is_needless(node, id) && !self.send_on(node, id, &PeerMsg::Release) {
+            if self.is_unneeded(node, id) && !self.send_on(node, id, &PeerMsg::Release) {
                 self.release(node, id);
             }
         }
     }
 
     pub(super) fn on_release_request(&mut self, node: NodeId, id: ConnectionId) {
-        if self.is_needless(node, id) && self.send_on(node, id, &PeerMsg::Released) {
+        if self.is_unneeded(node, id) && self.send_on(node, id, &PeerMsg::Released) {
             self.release(node, id);
         }
     }
@@ -58,7 +58,7 @@ impl MeshDriver {
         });
     }
 
-    fn is_needless(&self, node: NodeId, id: ConnectionId) -> bool {
+    fn is_unneeded(&self, node: NodeId, id: ConnectionId) -> bool {
         let is_kept = self.membership.overlay().nodes().any(|kept| kept == node)
             || self.seeds.contains(node)
             || self.shared.always_dialed.borrow().iter().any(|(kept, _)| *kept == node);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use starling_core::ids::NodeId;
 use starling_membership::{Departure, Effect};
 
-use super::{FAREWELL_LINGER, MeshDriver, close_later};
+use super::{LEAVE_GRACE, MeshDriver, close_later};
 use crate::mesh::DownReason;
 use crate::mesh::profile::member_of;
 use crate::mesh::shared::{Down, MembersView};
@@ -70,7 +70,7 @@ impl MeshDriver {
         self.shared.pool.forget(node);
         self.shared.end_links(node, reason);
         if reason == DownReason::Left {
-            self.redials.postpone(node, Instant::now() + FAREWELL_LINGER);
+            self.redials.postpone(node, Instant::now() + LEAVE_GRACE);
         }
         let conns = self.shared.table().conns(node);
         for conn in conns {

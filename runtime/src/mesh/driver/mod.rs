@@ -30,22 +30,22 @@ use super::admission::Plane;
 use super::listen::EarlyEvents;
 use super::net::{self, Behaviour, BehaviourEvent, Conn};
 use super::profile::MemberProfile;
-use super::redial::Redials;
+use super::redial::DialScheduler;
 use super::seeds::{self, SeedAddresses};
 use super::shared::{Cmd, DialReply, MeshShared};
 use super::siblings::Siblings;
 use super::wire::{self, PeerMsg};
-use super::{Budget, DownReason, MeshError, Offence, bulk, dialing, link, node_of, peer_of, relay};
+use super::{Budget, DownReason, MeshError, Offence, bulk, dial_errors, link, node_of, peer_of, relay};
 use crate::secret::Authority;
 
 /// The largest number of inbound streams that are served on one connection.
 const STREAMS_SERVED: usize = 256;
 
 /// The grace period in which a leaving peer can close the connection itself.
-const FAREWELL_LINGER: Duration = Duration::from_secs(3);
+const LEAVE_GRACE: Duration = Duration::from_secs(3);
 
 /// The grace period in which an unresponsive node can recover before its connections are closed.
-const RETURN_LINGER: Duration = Duration::from_secs(1);
+const RECOVERY_GRACE: Duration = Duration::from_secs(1);
 
 /// The timeout for closing all connections gracefully at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,7 +53,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 const OWN_LIMIT: &str = "this node has reached its limit of peers: raise --peers-max";
 
 /// A dial in progress.
-struct Dialing {
+struct PendingDial {
     plane: Plane,
     /// The node to reach; `None` if the user gave only an address.
     node: Option<NodeId>,
@@ -67,7 +67,7 @@ pub(crate) struct MeshDriver {
     membership: Membership<MemberProfile>,
     /// The origin of the state machine's clock.
     started: Instant,
-    dials: HashMap<ConnectionId, Dialing>,
+    dials: HashMap<ConnectionId, PendingDial>,
     /// Inbound connections whose admission stream has not come yet.
     unadmitted: HashMap<ConnectionId, Conn>,
     /// The connections by which this node joins.
@@ -75,7 +75,7 @@ pub(crate) struct MeshDriver {
     /// Admitted dials that are waiting for the peer's hello or, for a join, its member list.
     syncing: HashMap<ConnectionId, (NodeId, DialReply)>,
     streams: HashMap<ConnectionId, Arc<Semaphore>>,
-    redials: Redials,
+    redials: DialScheduler,
     /// The time of the next search for idle connections.
     sweep_at: Instant,
     seeds: SeedAddresses,
@@ -90,7 +90,7 @@ impl MeshDriver {
         swarm: Swarm<Behaviour>,
         membership: Membership<MemberProfile>,
     ) -> MeshDriver {
-        let redials = Redials::new(shared.node, shared.dialable);
+        let redials = DialScheduler::new(shared.node, shared.dialable);
         MeshDriver {
             siblings: Siblings::join(shared.node),
             shared,
@@ -163,7 +163,7 @@ impl MeshDriver {
         match cmd {
             Cmd::Join { addr, peer, reply } => {
                 let node = peer.as_ref().and_then(node_of);
-                let dialing = Dialing { plane: Plane::Control, node, addr: addr.clone(), reply: Some(reply) };
+                let dialing = PendingDial { plane: Plane::Control, node, addr: addr.clone(), reply: Some(reply) };
                 let id = self.dial(dialing, vec![addr]);
                 self.joins.extend(id);
             }
@@ -173,7 +173,7 @@ impl MeshDriver {
             }
             Cmd::Dial { node, addrs, plane, reply } => {
                 let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
-                self.dial(Dialing { plane, node: Some(node), addr, reply: Some(reply) }, addrs);
+                self.dial(PendingDial { plane, node: Some(node), addr, reply: Some(reply) }, addrs);
             }
             Cmd::Admitted { conn, plane, authority, stream, reply } => {
                 self.on_admitted(conn, plane, authority, stream, reply)
@@ -190,7 +190,7 @@ impl MeshDriver {
             }
             Cmd::Leave { done } => {
                 self.leaving = true;
-                let farewell = self.farewell().encode();
+                let farewell = self.leave_message().encode();
                 let neighbours: Vec<_> = self.shared.table().neighbours().map(|(_, sender)| sender.clone()).collect();
                 // Unlike gossip, the leave message is never repeated, so it waits if the queue is full.
                 self.shared.spawn(async move {
@@ -208,7 +208,7 @@ impl MeshDriver {
     // ---- connections
 
     /// Begins a dial. Returns the id of its connection, unless it has failed at once.
-    fn dial(&mut self, dialing: Dialing, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
+    fn dial(&mut self, dialing: PendingDial, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
         let opts = match dialing.node {
             None => DialOpts::unknown_peer_id().address(dialing.addr.clone()).allocate_new_port().build(),
             Some(node) => {
@@ -221,7 +221,7 @@ impl MeshDriver {
         };
         let id = opts.connection_id();
         if let Err(error) = self.swarm.dial(opts) {
-            let error = dialing::error(&dialing.addr, &error);
+            let error = dial_errors::error(&dialing.addr, &error);
             self.dialed(dialing, Err(error));
             return None;
         }
@@ -230,7 +230,7 @@ impl MeshDriver {
     }
 
     /// Completes a dial that did not produce an admitted connection.
-    fn dialed(&mut self, dialing: Dialing, outcome: Result<NodeId, MeshError>) {
+    fn dialed(&mut self, dialing: PendingDial, outcome: Result<NodeId, MeshError>) {
         if let (Some(node), Plane::Control, Err(error)) = (dialing.node, dialing.plane, &outcome) {
             tracing::debug!(%node, %error, "a dial failed");
             self.redials.failed(Instant::now(), node);
@@ -243,7 +243,7 @@ impl MeshDriver {
     fn on_dial_error(&mut self, id: ConnectionId, error: &DialError) {
         self.joins.remove(&id);
         if let Some(dialing) = self.dials.remove(&id) {
-            let error = dialing::error(&dialing.addr, error);
+            let error = dial_errors::error(&dialing.addr, error);
             self.dialed(dialing, Err(error));
         }
     }
@@ -320,16 +320,16 @@ impl MeshDriver {
         let Some(node) = node_of(&conn.peer) else { return };
         if self.leaving {
             if plane == Plane::Control {
-                self.send_last(stream, node, &conn, &self.farewell());
+                self.send_last(stream, node, &conn, &self.leave_message());
             }
             self.shared.spawn(guard(self.shared.clone(), conn, authority, None));
             drop(reply.map(|reply| reply.send(Err(MeshError::Closed))));
             return;
         }
-        let full = !self.shared.table().has_room_for(node, self.shared.limits.peers_max);
+        let full = !self.shared.table().can_admit(node, self.shared.limits.peers_max);
         if full || !conn.is_open() {
             if full && plane == Plane::Control {
-                tracing::warn!(%node, "a node was turned away: {OWN_LIMIT}");
+                tracing::warn!(%node, "a node was rejected: {OWN_LIMIT}");
                 self.send_last(stream, node, &conn, &PeerMsg::Full);
                 self.shared.spawn(close_later(self.shared.clone(), conn, DownReason::Left));
             } else {
@@ -339,7 +339,7 @@ impl MeshDriver {
             drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
             return;
         }
-        if let Err(why) = self.account_for(&conn, node) {
+        if let Err(why) = self.register_connection(&conn, node) {
             self.swarm.close_connection(conn.id);
             drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
             return;
@@ -392,14 +392,14 @@ impl MeshDriver {
         }
         tracing::debug!(%node, ?cause, "disconnected");
         // Without a cause, this node has closed the connection.
-        let hung_up = cause.is_some_and(|cause| !dialing::is_network_failure(cause));
+        let hung_up = cause.is_some_and(|cause| !dial_errors::is_network_failure(cause));
         let reason = if hung_up { Disconnect::HungUp } else { Disconnect::Broken };
         self.membership.disconnected(self.started.elapsed(), node, reason);
         self.plan_dials();
         match self.membership.member(node) {
             Some(_) if hung_up => self.redials.dial_now(Instant::now(), node),
             Some(_) => {}
-            None => self.redials.postpone(node, Instant::now() + FAREWELL_LINGER),
+            None => self.redials.postpone(node, Instant::now() + LEAVE_GRACE),
         }
     }
 
@@ -413,11 +413,11 @@ impl MeshDriver {
         match msg {
             _ if self.leaving => {}
             PeerMsg::Gossip(message) => {
-                let message = self.credible(message, sender, access);
+                let message = self.filter_authorized(message, sender, access);
                 self.on_gossip(conn, sender, &message);
             }
             PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::Dismissed(_) => {
-                self.on_access_news(conn, sender, access, msg)
+                self.on_access_update(conn, sender, access, msg)
             }
             PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
             PeerMsg::DialBack { from, to, .. } if from == sender => self.send(&[to], &msg),
@@ -459,8 +459,8 @@ impl MeshDriver {
     /// Makes a connection to a member that cannot dial this node.
     fn dial_back(&mut self, node: NodeId, plane: Plane) {
         let is_known = self.membership.member(node).is_some() || self.connected(node);
-        let under_way = || self.shared.pool.gate(node, plane).try_lock().is_err();
-        if !is_known || under_way() || self.shared.table().conn(node, plane).is_some() {
+        let in_flight = || self.shared.pool.gate(node, plane).try_lock().is_err();
+        if !is_known || in_flight() || self.shared.table().conn(node, plane).is_some() {
             return;
         }
         let shared = self.shared.clone();
@@ -492,7 +492,7 @@ impl MeshDriver {
         let room = self.shared.limits.peers_max.saturating_sub(self.shared.table().peer_count());
         for (node, addrs) in self.redials.due(now, room) {
             let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
-            self.dial(Dialing { plane: Plane::Control, node: Some(node), addr, reply: None }, addrs);
+            self.dial(PendingDial { plane: Plane::Control, node: Some(node), addr, reply: None }, addrs);
         }
         for (addr, node) in self.seeds.due(now) {
             let shared = self.shared.clone();
@@ -500,13 +500,13 @@ impl MeshDriver {
             let only = node.filter(|_| shared.table().peer_count() > 0);
             self.shared.spawn(async move {
                 if let Err(error) = seeds::join(&shared, &addr, only).await {
-                    tracing::debug!(%addr, %error, "no node answers where this node once joined");
+                    tracing::debug!(%addr, %error, "no node answers at a seed address");
                 }
             });
         }
     }
 
-    fn farewell(&self) -> PeerMsg {
+    fn leave_message(&self) -> PeerMsg {
         PeerMsg::Gossip(self.membership.farewell())
     }
 
@@ -556,7 +556,7 @@ async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut
 /// Closes the connection to a node that is down, after a grace period in which a leaving node can close it itself and
 /// an unresponsive node can recover.
 async fn close_later(shared: Arc<MeshShared>, conn: Conn, reason: DownReason) {
-    let linger = if reason == DownReason::Left { FAREWELL_LINGER } else { RETURN_LINGER };
+    let linger = if reason == DownReason::Left { LEAVE_GRACE } else { RECOVERY_GRACE };
     if tokio::time::timeout(linger, conn.closed.cancelled()).await.is_ok() {
         return;
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::FileSocket;
-use crate::mesh::block::{BlockShape, Received, invalid};
+use crate::mesh::block::{BlockShape, ReceivedBlock, invalid_data};
 use crate::mesh::bulk_io::{Blocks, BulkIo};
 use crate::value::Encoded;
 use crate::value::shared::{self, SharedWriter};
@@ -59,7 +59,7 @@ impl SharedBuffers {
             // The peer keeps the entire segment mapped, so do not share one of which it needs only a small part.
             let place = place.filter(|place| used[&Arc::as_ptr(&place.file)] >= place.memory_nbytes / 2);
             let place = place.filter(|place| place.seal().is_ok());
-            let numbered = place.and_then(|place| Some((found.number_of(&place.file)?, place.offset)));
+            let numbered = place.and_then(|place| Some((found.file_index(&place.file)?, place.offset)));
             if let Some((file, offset)) = numbered {
                 found.places.push(BufferPlace { buffer: number, file, offset });
             } else if copied_nbytes + buffer.len() as u64 <= COPIED_BYTES_MAX {
@@ -70,13 +70,13 @@ impl SharedBuffers {
         if !copied.is_empty()
             && let Err(error) = found.copy(&copied)
         {
-            tracing::debug!(%error, "buffers are not shared, but sent");
+            tracing::debug!(%error, "shared memory is unavailable; sending the buffers inline");
         }
         found
     }
 
     /// The index of a file; `None` at the limit. One index is reserved for copied buffers.
-    fn number_of(&mut self, file: &Arc<File>) -> Option<u32> {
+    fn file_index(&mut self, file: &Arc<File>) -> Option<u32> {
         if let Some(number) = self.files.iter().position(|known| Arc::ptr_eq(known, file)) {
             return Some(number as u32);
         }
@@ -131,11 +131,11 @@ pub(crate) async fn write_block(blocks: &mut Blocks, value: &Encoded, bytes_min:
 }
 
 /// Reads a block with these lengths that [`write_block`] wrote.
-pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<Received> {
+pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
     shape.check(bytes_max)?;
     let (files, places): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
     if files as usize > FILES_MAX || places.is_empty() && files > 0 {
-        return Err(invalid("too many file descriptors with a block"));
+        return Err(invalid_data("too many file descriptors with a block"));
     }
     if places.is_empty() {
         return blocks.read_block(shape, bytes_max).await;
@@ -143,7 +143,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     let mut memories = Vec::with_capacity(files as usize);
     for _ in 0..files {
         blocks.read_byte().await?;
-        let file = socket(blocks)?.take_file().ok_or_else(|| invalid("a file descriptor is missing"))?;
+        let file = socket(blocks)?.take_file().ok_or_else(|| invalid_data("a file descriptor is missing"))?;
         // At least half of each segment belongs to the block.
         let opening = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
         memories.push(opening.await.map_err(io::Error::other)??);
@@ -153,11 +153,11 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     for BufferPlace { buffer, file, offset } in places {
         let buffer = buffer as usize;
         let length = rest.buffers.get_mut(buffer).map(std::mem::take);
-        let bytes = length.and_then(|length| part(memories.get(file as usize)?, offset, length));
-        buffers.push((buffer, bytes.ok_or_else(|| invalid("a buffer is not where it should be"))?));
+        let bytes = length.and_then(|length| checked_slice(memories.get(file as usize)?, offset, length));
+        buffers.push((buffer, bytes.ok_or_else(|| invalid_data("a shared buffer has an invalid location"))?));
     }
     let mut received = blocks.read_block(&rest, bytes_max).await?;
-    if let Received::Sound(value) = &mut received {
+    if let ReceivedBlock::Valid(value) = &mut received {
         for (buffer, bytes) in buffers {
             value.buffers[buffer] = bytes;
         }
@@ -166,7 +166,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
 }
 
 /// A slice of a mapping; `None` if it is out of bounds.
-fn part(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
+fn checked_slice(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
     let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
     (to <= memory.len()).then(|| memory.slice(from..to))
 }

@@ -36,7 +36,7 @@ fn value(buffers: Vec<Bytes>) -> Encoded {
 }
 
 /// The value as it arrives at the other end of a socket.
-async fn carried(value: &Encoded) -> Encoded {
+async fn round_trip(value: &Encoded) -> Encoded {
     let (mut near, mut far) = sockets();
     let writing = async {
         write_block(&mut near, value, LARGE as u64).await.unwrap();
@@ -45,8 +45,8 @@ async fn carried(value: &Encoded) -> Encoded {
     let shape = BlockShape::of(value);
     let (received, ()) = tokio::join!(read_block(&mut far, &shape, u64::MAX), writing);
     match received.unwrap() {
-        Received::Sound(value) => value,
-        Received::Damaged => panic!("the block is damaged"),
+        ReceivedBlock::Valid(value) => value,
+        ReceivedBlock::Damaged => panic!("the block is damaged"),
     }
 }
 
@@ -61,13 +61,13 @@ async fn blocks_of_every_shape_arrive_as_they_were() {
     let large = [vec![bytes(LARGE)], vec![bytes(7), bytes(LARGE + 1), bytes(0), shared_bytes(LARGE), bytes(LARGE * 2)]];
     for buffers in small.into_iter().chain(large) {
         let value = value(buffers);
-        assert!(carried(&value).await == value, "{:?}", BlockShape::of(&value));
+        assert!(round_trip(&value).await == value, "{:?}", BlockShape::of(&value));
     }
 }
 
 #[tokio::test]
 async fn only_large_buffers_arrive_in_shared_memory() {
-    let received = carried(&value(vec![bytes(LARGE - 1), bytes(LARGE)])).await;
+    let received = round_trip(&value(vec![bytes(LARGE - 1), bytes(LARGE)])).await;
     let is_shared: Vec<_> = received.buffers.iter().map(|buffer| memory(buffer).is_some()).collect();
     assert_eq!(is_shared, [false, true]);
 }
@@ -75,25 +75,25 @@ async fn only_large_buffers_arrive_in_shared_memory() {
 #[tokio::test]
 async fn a_buffer_in_shared_memory_is_passed_on_without_a_copy() {
     let buffer = shared_bytes(LARGE);
-    let received = carried(&value(vec![buffer.clone()])).await;
+    let received = round_trip(&value(vec![buffer.clone()])).await;
     assert_eq!(memory(&received.buffers[0]), memory(&buffer));
 }
 
 #[tokio::test]
-async fn a_small_part_of_a_memory_does_not_keep_all_of_it() {
+async fn a_small_slice_does_not_pin_its_region() {
     let buffer = shared_bytes(LARGE * 3);
-    let received = carried(&value(vec![buffer.slice(LARGE..2 * LARGE)])).await;
+    let received = round_trip(&value(vec![buffer.slice(LARGE..2 * LARGE)])).await;
     assert_ne!(memory(&received.buffers[0]), memory(&buffer));
 }
 
 #[tokio::test]
-async fn more_memories_than_may_come_with_a_block_are_copied_into_one() {
+async fn excess_regions_are_copied_into_one() {
     let value = value((0..FILES_MAX + 5).map(|more| shared_bytes(LARGE + more)).collect());
-    assert!(carried(&value).await == value);
+    assert!(round_trip(&value).await == value);
 }
 
 #[tokio::test]
-async fn a_place_beyond_its_memory_is_refused() {
+async fn an_out_of_bounds_location_is_rejected() {
     let (mut near, mut far) = sockets();
     let mut memory = SharedWriter::create().unwrap();
     memory.append(&bytes(100)).unwrap();

@@ -9,7 +9,7 @@ use tokio::net::UnixStream;
 
 use super::FileSocket;
 use crate::fuzzing::block_on;
-use crate::mesh::block::{BlockShape, Received};
+use crate::mesh::block::{BlockShape, ReceivedBlock};
 use crate::mesh::bulk_io::{Blocks, BulkIo};
 use crate::mesh::fuzzing::{BLOCK_BYTES_MAX, STALL};
 use crate::value::Encoded;
@@ -23,7 +23,7 @@ fn buffer_places(bytes: &[u8]) {
 }
 
 /// Reads a block with two buffers from a peer that sends this header, one file, and no other bytes of the block.
-async fn send_and_read(header: &[u8]) -> io::Result<Received> {
+async fn send_and_read(header: &[u8]) -> io::Result<ReceivedBlock> {
     let (near, far) = UnixStream::pair()?;
     let (mut peer, mut memory) = (FileSocket::new(far), SharedWriter::for_at_least(128)?);
     memory.append_buffer(&[7; 128])?;

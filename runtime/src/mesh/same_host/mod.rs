@@ -34,7 +34,7 @@ use tokio::net::{UnixListener, UnixStream};
 pub(crate) use self::blocks::{read_block, write_block};
 pub(crate) use self::socket::FileSocket;
 use super::PeerAccount;
-use super::block::within;
+use super::block::with_stall_timeout;
 use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::shared::MeshShared;
@@ -48,10 +48,10 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 const WELCOME: u8 = 1;
 
 /// A hash that is equal for processes with the same network namespace, user and memory cgroup.
-pub(crate) type HostMark = [u8; 32];
+pub(crate) type HostFingerprint = [u8; 32];
 
 /// The fingerprint of this process; `None` if `/proc` lacks the information.
-static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
+static OWN_FINGERPRINT: LazyLock<Option<HostFingerprint>> = LazyLock::new(|| {
     let boot = proc::boot_id()?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
     let network = proc::network_namespace()?;
@@ -61,7 +61,7 @@ static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
     mark.update(geteuid().as_raw().to_le_bytes());
     // The kernel charges shared memory to the cgroup of the writer, so sharing across cgroups would let one consume the
     // other's limit.
-    if let Some((device, inode)) = memory::limiting_group() {
+    if let Some((device, inode)) = memory::limiting_cgroup() {
         mark.update(device.to_le_bytes());
         mark.update(inode.to_le_bytes());
     }
@@ -71,14 +71,14 @@ static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
 /// Requests a Unix socket from the peer of a mesh stream. `None` if the peer is on another host or the socket cannot be
 /// connected, in which case the stream remains usable.
 pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Option<Blocks>> {
-    let Some(mark) = *OWN_MARK else { return Ok(None) };
+    let Some(mark) = *OWN_FINGERPRINT else { return Ok(None) };
     mesh.write_header(&BlockRequest::SameHost { mark }).await?;
     mesh.flush().await?;
     let Some(invitation) = mesh.read_header::<Option<Invitation>>().await? else { return Ok(None) };
     match accept_invitation(&invitation).await {
         Ok(socket) => Ok(Some(Blocks::on(BulkIo::Host(socket), stall))),
         Err(error) => {
-            tracing::debug!(%error, "no socket to a node on this host: its blocks come over the mesh");
+            tracing::debug!(%error, "no Unix socket to a node on this host; falling back to a mesh stream");
             Ok(None)
         }
     }
@@ -89,15 +89,15 @@ pub(crate) async fn serve(
     shared: &MeshShared,
     account: &PeerAccount,
     mesh: &mut Blocks,
-    mark: HostMark,
+    mark: HostFingerprint,
 ) -> io::Result<()> {
     let is_wanted = shared.limits.shared_bytes_min < u64::MAX;
-    let permit = shared.pool.permit_arranged();
+    let permit = shared.pool.reserve_side_channel();
     let (invitation, listener) = (is_wanted && permit.is_some()).then(|| invite(mark)).flatten().unzip();
     mesh.write_header(&invitation).await?;
     mesh.flush().await?;
     let Some(listener) = listener else { return Ok(()) };
-    bulk::serve_beside(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
+    bulk::serve_side_channel(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
 }
 
 /// The address and token of a single-use socket. Both are secret.
@@ -114,8 +114,8 @@ struct InvitedListener {
 }
 
 /// Listens for one process with this fingerprint; `None` if it is on another host, or if binding fails.
-fn invite(mark: HostMark) -> Option<(Invitation, InvitedListener)> {
-    if *OWN_MARK != Some(mark) {
+fn invite(mark: HostFingerprint) -> Option<(Invitation, InvitedListener)> {
+    if *OWN_FINGERPRINT != Some(mark) {
         return None;
     }
     let (name, token) = (rand::random(), rand::random());
@@ -132,7 +132,7 @@ fn listen(name: &[u8; 16]) -> io::Result<UnixListener> {
 impl InvitedListener {
     /// Accepts one connection and checks its token. There is no second attempt, so tokens cannot be brute-forced.
     async fn accept(self) -> io::Result<FileSocket> {
-        within(OPENING_TIMEOUT, async {
+        with_stall_timeout(OPENING_TIMEOUT, async {
             let (stream, _) = self.listener.accept().await?;
             check_user(&stream)?;
             let mut socket = FileSocket::new(stream);
@@ -150,7 +150,7 @@ impl InvitedListener {
 
 /// Connects with the process that sent the invitation.
 async fn accept_invitation(invitation: &Invitation) -> io::Result<FileSocket> {
-    within(OPENING_TIMEOUT, async {
+    with_stall_timeout(OPENING_TIMEOUT, async {
         // Connecting to a Unix socket does not wait, since its queue is empty.
         let stream = StdUnixStream::connect_addr(&SocketAddr::from_abstract_name(invitation.name)?)?;
         stream.set_nonblocking(true)?;
@@ -181,7 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_invited_process_gets_a_socket() {
-        let (invitation, listener) = invite(OWN_MARK.unwrap()).unwrap();
+        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
         let (far, near) = tokio::join!(listener.accept(), accept_invitation(&invitation));
         let (mut far, mut near) = (far.unwrap(), near.unwrap());
         near.write_all(b"hello").await.unwrap();
@@ -192,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_without_the_token_is_refused() {
-        let (invitation, listener) = invite(OWN_MARK.unwrap()).unwrap();
+        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
         let guess = Invitation { token: [0; 32], ..invitation };
         let (far, near) = tokio::join!(listener.accept(), accept_invitation(&guess));
         assert!(far.is_err() && near.is_err());

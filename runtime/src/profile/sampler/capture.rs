@@ -27,12 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// The number of states that a request may have.
 const STATES: u64 = 4;
 /// A copy is requested. 0 means idle.
-const WANTED: u64 = 1;
-const BEING_MADE: u64 = 2;
-const MADE: u64 = 3;
+const REQUESTED: u64 = 1;
+const COPYING: u64 = 2;
+const COPIED: u64 = 3;
 
 /// The request for a copy, and the copy.
-struct Request {
+struct CaptureRequest {
     /// The request's number times [`STATES`], plus its state.
     state: AtomicU64,
     thread: AtomicI64,
@@ -46,7 +46,7 @@ struct Request {
 }
 
 /// The only request. It takes no memory before the first sample.
-static REQUEST: Request = Request {
+static REQUEST: CaptureRequest = CaptureRequest {
     state: AtomicU64::new(0),
     thread: AtomicI64::new(0),
     start: AtomicUsize::new(0),
@@ -66,7 +66,7 @@ pub(super) struct StackCopy {
     pub(super) base: u64,
     pub(super) words: Vec<u64>,
     /// True if the copy covers the task's entire part of the stack.
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
 }
 
 /// Installs the handler, which stays for the life of the process.
@@ -76,7 +76,7 @@ pub(super) fn install() -> Result<(), String> {
 }
 
 fn try_install() -> Result<(), String> {
-    let failed = || Err(format!("the signal for samples cannot be handled: {}", io::Error::last_os_error()));
+    let failed = || Err(format!("the profiler's signal handler cannot be installed: {}", io::Error::last_os_error()));
     // SAFETY: `sigaction` consists of numbers, for all of which 0 is valid.
     let (mut before, mut ours): (libc::sigaction, libc::sigaction) = unsafe { (mem::zeroed(), mem::zeroed()) };
     // SAFETY: without a new action, the call only writes the present one to `before`.
@@ -104,13 +104,13 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     REQUEST.thread.store(thread.into(), Ordering::Relaxed);
     REQUEST.start.store(stack.start, Ordering::Relaxed);
     REQUEST.end.store(stack.end, Ordering::Relaxed);
-    REQUEST.state.store(number + WANTED, Ordering::Release);
+    REQUEST.state.store(number + REQUESTED, Ordering::Release);
     // SAFETY: the call has no conditions. It fails if there is no such thread.
     let is_sent = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, SIGNAL) } == 0;
     let deadline = Instant::now() + ANSWER_TIMEOUT;
-    while REQUEST.state.load(Ordering::Acquire) != number + MADE {
+    while REQUEST.state.load(Ordering::Acquire) != number + COPIED {
         let withdraw =
-            || REQUEST.state.compare_exchange(number + WANTED, number, Ordering::AcqRel, Ordering::Acquire).is_ok();
+            || REQUEST.state.compare_exchange(number + REQUESTED, number, Ordering::AcqRel, Ordering::Acquire).is_ok();
         // A copy in progress finishes soon.
         if (!is_sent || Instant::now() >= deadline) && withdraw() {
             return None;
@@ -120,8 +120,8 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     let [instruction, stack_pointer, base] = REQUEST.registers.each_ref().map(|value| value.load(Ordering::Relaxed));
     let len = REQUEST.len.load(Ordering::Relaxed);
     let words = REQUEST.words.iter().take(len).map(|word| word.load(Ordering::Relaxed)).collect();
-    let is_whole = len > 0 && stack_pointer as usize + (len + 1) * WORD > stack.end;
-    Some(StackCopy { instruction, stack: stack_pointer, base, words, is_whole })
+    let is_complete = len > 0 && stack_pointer as usize + (len + 1) * WORD > stack.end;
+    Some(StackCopy { instruction, stack: stack_pointer, base, words, is_complete })
 }
 
 /// The signal's handler.
@@ -129,8 +129,8 @@ extern "C" fn copy_stack(_signal: libc::c_int, _info: *mut libc::siginfo_t, cont
     let state = REQUEST.state.load(Ordering::Acquire);
     // SAFETY: the call has no conditions, and changes no `errno`, since it never fails.
     let own = unsafe { libc::syscall(libc::SYS_gettid) };
-    let is_wanted = state % STATES == WANTED && REQUEST.thread.load(Ordering::Relaxed) == own;
-    let being_made = state - state % STATES + BEING_MADE;
+    let is_wanted = state % STATES == REQUESTED && REQUEST.thread.load(Ordering::Relaxed) == own;
+    let being_made = state - state % STATES + COPYING;
     if !is_wanted || REQUEST.state.compare_exchange(state, being_made, Ordering::AcqRel, Ordering::Relaxed).is_err() {
         return;
     }
@@ -153,5 +153,5 @@ extern "C" fn copy_stack(_signal: libc::c_int, _info: *mut libc::siginfo_t, cont
         place.store(word, Ordering::Relaxed);
     }
     REQUEST.len.store(len, Ordering::Relaxed);
-    REQUEST.state.store(being_made - BEING_MADE + MADE, Ordering::Release);
+    REQUEST.state.store(being_made - COPYING + COPIED, Ordering::Release);
 }

@@ -41,7 +41,7 @@ impl StackWalker {
         let mut read = |address: u64| {
             let offset = address.checked_sub(copy.stack).filter(|offset| offset.is_multiple_of(8)).ok_or(())?;
             let word = copy.words.get((offset / 8) as usize).copied();
-            is_at_end = word.is_none() && copy.is_whole;
+            is_at_end = word.is_none() && copy.is_complete;
             word.ok_or(())
         };
         let registers = UnwindRegsX86_64::new(copy.instruction, copy.stack, copy.base);

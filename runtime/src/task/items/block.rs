@@ -10,7 +10,7 @@ use starling_core::failure::FailureCause;
 
 use crate::deep;
 use crate::executor::Cancellation;
-use crate::task::NOT_READ_BACK;
+use crate::task::SERDE_ATTRIBUTE_HINT;
 use crate::value::Buffer;
 
 /// A sequence of encoded items.
@@ -74,7 +74,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, FailureCa
                 "{name} cannot travel between tasks (self-describing types such as serde_json::Value cannot): map it to a \
                  struct in the same stage"
             ),
-            error => format!("{} bytes are not a valid {name}: {error}; {NOT_READ_BACK}", bytes.len()),
+            error => format!("{} bytes are not a valid {name}: {error}; {SERDE_ATTRIBUTE_HINT}", bytes.len()),
         };
         FailureCause::Codec { message }
     })

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_becomes_a_struct_and_what_does_not_fit_is_named() {
+    fn a_record_deserializes_into_a_struct_and_mismatches_name_the_field() {
         let expected = |at| Outer {
             inner: Inner { at },
             kind: Kind::Good,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn loose_text_becomes_what_is_wanted() {
+    fn untyped_strings_parse_as_the_requested_type() {
         assert_eq!(taken(&loose("-1.5")), Ok(-1.5));
         assert_eq!(taken(&loose("True")), Ok(true));
         assert_eq!(taken(&loose("12")), Ok("12".to_owned()));

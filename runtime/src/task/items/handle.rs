@@ -203,7 +203,7 @@ call!(P1 a, P2 b, P3 c, P4 d, P5 e);
 
 /// A placeholder for type inference. The code that calls it never runs.
 pub fn never<T>() -> T {
-    unreachable!("a closure was run that only has a type to show")
+    unreachable!("a placeholder closure for type inference was called")
 }
 
 /// A closure's return value, to be converted into a task output. As with `Extract`, autoref specialization tries the

@@ -2,8 +2,8 @@
 
 use starling_core::failure::FailureCause;
 
-use super::elements::FlattenSink;
-use super::sink::{AnySink, Decode, Encode, RawSink, Sink, Stop};
+use super::flatten::FlattenSink;
+use super::sink::{AnySink, DecodeSink, EncodeSink, RawSink, Sink, Stop};
 use super::{Buckets, Makes};
 use crate::value::Data;
 
@@ -23,8 +23,8 @@ impl ItemType {
     /// The item type `A`.
     pub const fn of<A: Data>() -> ItemType {
         ItemType {
-            decode: |next| Ok(Box::new(Decode::<A> { next: next.typed()? })),
-            encode: Encode::<A>::erased,
+            decode: |next| Ok(Box::new(DecodeSink::<A> { next: next.typed()? })),
+            encode: EncodeSink::<A>::erased,
             elements: |next| AnySink::new::<A>(FlattenSink::new(next)),
             gate: |next, gate| Ok(AnySink::new::<A>(GatedSink::<A> { gate, next: next.typed()? })),
         }

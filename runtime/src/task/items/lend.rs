@@ -21,25 +21,25 @@ use crate::executor::Cancellation;
 use crate::value::{Data, Encoded};
 
 /// A string as a `&U`, if `U` is `str`.
-pub(super) fn text_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
+pub(super) fn str_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&str) -> &U>().map(|same| same(text))
 }
 
 /// A `&U` as a string, if `U` is `str`.
-fn as_text<U: ?Sized + 'static>(item: &U) -> Option<&str> {
+fn downcast_str<U: ?Sized + 'static>(item: &U) -> Option<&str> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&U) -> &str>().map(|same| same(item))
 }
 
 /// A string as a `&U`, or an error that names the expected type.
-pub(super) fn text_for<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
-    text_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
+pub(super) fn try_str_as<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
+    str_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
 }
 
 /// Gives a borrowed item to a sink of its type.
-fn push_lent<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item: &V) -> Result<(), Stop> {
-    match as_text(item) {
+fn push_borrowed<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item: &V) -> Result<(), Stop> {
+    match downcast_str(item) {
         Some(text) => next.push_str(text),
         None => next.push(item.to_owned()),
     }
@@ -107,7 +107,7 @@ where
     }
 }
 
-struct LentFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
+struct BorrowedFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
     f: F,
     captures: C,
     next: Box<dyn Sink<V::Owned>>,
@@ -115,7 +115,7 @@ struct LentFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
     cancellation: Cancellation,
 }
 
-impl<C, U, V, F> LentFlatMapSink<C, U, V, F>
+impl<C, U, V, F> BorrowedFlatMapSink<C, U, V, F>
 where
     U: ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized + 'static,
@@ -125,12 +125,12 @@ where
         let (next, cancellation) = (&mut *self.next, &self.cancellation);
         self.f.give(&self.captures, item).into_iter().try_for_each(|item| {
             cancellation.stop_if_cancelled();
-            push_lent(next, item)
+            push_borrowed(next, item)
         })
     }
 }
 
-impl<C, U, V, F> Sink<U::Owned> for LentFlatMapSink<C, U, V, F>
+impl<C, U, V, F> Sink<U::Owned> for BorrowedFlatMapSink<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -142,7 +142,7 @@ where
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        self.look(text_for(text)?)
+        self.look(try_str_as(text)?)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -163,7 +163,7 @@ where
             open: Box::new(move |encoded, next| {
                 let (captures, next) = (captures(encoded)?, next.typed()?);
                 let cancellation = Cancellation::current();
-                let sink = LentFlatMapSink::<C, U, V, F> { f, captures, next, item: PhantomData, cancellation };
+                let sink = BorrowedFlatMapSink::<C, U, V, F> { f, captures, next, item: PhantomData, cancellation };
                 Ok(AnySink::new::<U::Owned>(sink))
             }),
             takes: ItemType::of::<U::Owned>(),
@@ -201,14 +201,14 @@ where
 }
 
 /// A function with its captures.
-struct LentClosure<C, U: ?Sized, V: ?Sized, F> {
+struct BorrowingClosure<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     captures: C,
     #[allow(clippy::type_complexity)] // The item and its part.
     types: PhantomData<fn(&U) -> V>,
 }
 
-impl<C, U, V, F> Look<U::Owned, V::Owned> for LentClosure<C, U, V, F>
+impl<C, U, V, F> Look<U::Owned, V::Owned> for BorrowingClosure<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -220,16 +220,16 @@ where
     }
 
     fn look_str(&self, text: &str) -> Result<V::Owned, Stop> {
-        Ok((self.f)(&self.captures, text_for(text)?).to_owned())
+        Ok((self.f)(&self.captures, try_str_as(text)?).to_owned())
     }
 }
 
-struct LentMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
-    lent: LentClosure<C, U, V, F>,
+struct BorrowedMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
+    lent: BorrowingClosure<C, U, V, F>,
     next: Box<dyn Sink<V::Owned>>,
 }
 
-impl<C, U, V, F> Sink<U::Owned> for LentMapSink<C, U, V, F>
+impl<C, U, V, F> Sink<U::Owned> for BorrowedMapSink<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -237,11 +237,11 @@ where
     F: for<'a> Fn(&'a C, &'a U) -> &'a V + 'static,
 {
     fn push(&mut self, item: U::Owned) -> Result<(), Stop> {
-        push_lent(&mut *self.next, (self.lent.f)(&self.lent.captures, item.borrow()))
+        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, item.borrow()))
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        push_lent(&mut *self.next, (self.lent.f)(&self.lent.captures, text_for(text)?))
+        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, try_str_as(text)?))
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -256,8 +256,8 @@ where
     V: ?Sized,
     F: Copy,
 {
-    fn open(f: F, encoded: &Encoded) -> Result<LentClosure<C, U, V, F>, FailureCause> {
-        Ok(LentClosure { f, captures: captures(encoded)?, types: PhantomData })
+    fn open(f: F, encoded: &Encoded) -> Result<BorrowingClosure<C, U, V, F>, FailureCause> {
+        Ok(BorrowingClosure { f, captures: captures(encoded)?, types: PhantomData })
     }
 }
 
@@ -272,7 +272,7 @@ where
         let f = self.f;
         Some(Through {
             open: Box::new(move |encoded, next| {
-                Ok(AnySink::new::<U::Owned>(LentMapSink { lent: Self::open(f, encoded)?, next: next.typed()? }))
+                Ok(AnySink::new::<U::Owned>(BorrowedMapSink { lent: Self::open(f, encoded)?, next: next.typed()? }))
             }),
             takes: ItemType::of::<U::Owned>(),
             gives: ItemType::of::<V::Owned>(),

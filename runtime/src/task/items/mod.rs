@@ -6,10 +6,11 @@
 
 mod block;
 mod cell;
-mod elements;
+mod flatten;
 mod handle;
 mod item_type;
 mod lend;
+mod per_partition;
 mod record;
 mod scan;
 mod shape;
@@ -19,7 +20,6 @@ mod step_tests;
 mod table;
 #[cfg(test)]
 mod tests;
-mod whole;
 
 pub use block::{BlockBuilder, Bucket, Buckets, ItemBlock, Items, decode, encode_to};
 pub use cell::{Cell, Misfit};
@@ -28,6 +28,7 @@ pub use handle::{
 };
 pub use item_type::{Gate, ItemType};
 pub use lend::{GivesMany, Lends, Many, NoOutput, One, lends_many, lends_one};
+pub use per_partition::{HasPartitions, HasReduce, HasRemove, LacksPartitions, LacksReduce, LacksRemove};
 pub use record::{Content, Record, RecordPlace, StoredRecord};
 pub use shape::{
     Apply, ByRef, ByValue, FoldShape, HasFilter, HasFlatMap, HasFold, HasKey, HasMap, HasOrder, HasTryMap, LacksFilter,
@@ -36,7 +37,6 @@ pub use shape::{
 };
 pub use sink::{AnySink, Collect, Count, Frequencies, PairSink, RawSink, Row, Sink, Stop, misfit, row_fields};
 pub use table::{Counts, KeyTable, bucket_of, key_hash};
-pub use whole::{HasPartitions, HasReduce, HasRemove, LacksPartitions, LacksReduce, LacksRemove};
 
 use std::any::{Any, TypeId, type_name};
 
@@ -94,19 +94,19 @@ pub struct KeyFns {
     pub partition: Partition,
 }
 
-/// Builds a top-k sink from a closure's captures and k. The output is in descending key order, and ties keep their input
-/// order.
+/// Builds a top-k sink from a closure's captures and k. The output is in descending key order, and ties keep their
+/// input order.
 pub type TopK = Box<dyn Fn(&Encoded, u64) -> Makes<AnySink> + Send + Sync>;
 
-/// Builds a sink that folds by key, from captures, the key function, an encoded initial value and the number of buckets.
-/// Without an initial value, each key's first item is used.
+/// Builds a sink that folds by key, from captures, the key function, an encoded initial value and the number of
+/// buckets. Without an initial value, each key's first item is used.
 pub type FoldBy = Box<dyn Fn(&Encoded, AnyKey, Option<&[u8]>, u32) -> Makes<AnySink> + Send + Sync>;
 
 /// Builds a sink that folds all items, from captures and an encoded initial value, which defaults to the first item.
 pub type Fold = Box<dyn Fn(&Encoded, Option<&[u8]>) -> Makes<AnySink> + Send + Sync>;
 
-/// Builds a sink that emits the state after each item, from captures, an encoded initial value, and whether to emit that
-/// value too. It defaults to the first item. The output has two buckets: all states, and the last one, if any.
+/// Builds a sink that emits the state after each item, from captures, an encoded initial value, and whether to emit
+/// that value too. It defaults to the first item. The output has two buckets: all states, and the last one, if any.
 pub type Scan = Box<dyn Fn(&Encoded, Option<&[u8]>, bool) -> Makes<AnySink> + Send + Sync>;
 
 /// Makes a sink that combines states of the same key, from captures and the number of buckets.

@@ -79,12 +79,12 @@ impl Record<'_> {
     pub fn take<A: DeserializeOwned>(&self) -> Result<A, String> {
         if !self.is_kept {
             return match self.content {
-                Content::Json(text) => serde_json::from_slice(text).map_err(|error| json_misfit(&error)),
+                Content::Json(text) => serde_json::from_slice(text).map_err(|error| format_json_error(&error)),
                 Content::Cell(cell) => A::deserialize(cell).map_err(|error| error.to_string()),
             };
         }
         let taken = match self.content {
-            Content::Json(text) => json_result(text).map_err(|error| json_misfit(&error)),
+            Content::Json(text) => json_result(text).map_err(|error| format_json_error(&error)),
             Content::Cell(cell) => A::deserialize(ResultDeserializer(Ok(cell))).map_err(|error| error.to_string()),
         };
         taken.or_else(|message| {
@@ -98,7 +98,7 @@ impl Record<'_> {
     pub fn check(&self) -> Result<(), String> {
         match self.content {
             Content::Json(text) if !self.is_kept => {
-                serde_json::from_slice::<IgnoredAny>(text).map(drop).map_err(|error| json_misfit(&error))
+                serde_json::from_slice::<IgnoredAny>(text).map(drop).map_err(|error| format_json_error(&error))
             }
             _ => Ok(()),
         }
@@ -122,7 +122,7 @@ fn json_result<A: DeserializeOwned>(text: &[u8]) -> serde_json::Result<A> {
 }
 
 /// The error's column and message, without its line: a record that is a line is always line 1.
-fn json_misfit(error: &serde_json::Error) -> String {
+fn format_json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let message = text.rsplit_once(" at line ").map_or(&*text, |(message, _)| message);
     format!("column {}: {message}", error.column())
@@ -135,7 +135,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ResultDeserializer<D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
-        Err(D::Error::custom("records that are kept even if they do not fit need a Result as their type"))
+        Err(D::Error::custom("keeping invalid records requires a Result as the item type"))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

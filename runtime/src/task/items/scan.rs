@@ -3,7 +3,7 @@
 use starling_core::failure::FailureCause;
 
 use super::block::{BlockBuilder, Bucket, Buckets, ItemBlock};
-use super::shape::{Step, stepped};
+use super::shape::{Step, fold_item};
 use super::sink::{Sink, Stop};
 use crate::value::Data;
 
@@ -27,7 +27,7 @@ impl<W, S: Data> ScanSink<W, S> {
 
 impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for ScanSink<W, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        let state = stepped(&self.f, self.state.take(), item)?;
+        let state = fold_item(&self.f, self.state.take(), item)?;
         self.states.push_value(&state)?;
         self.state = Some(state);
         Ok(())

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use starling_core::failure::FailureCause;
 
 use super::block::{BlockBuilder, Bucket, Buckets, decode, encode_to};
-use super::lend::text_for;
+use super::lend::try_str_as;
 use super::scan::ScanSink;
-use super::sink::{AnySink, PairSink, Sink, Stop, mismatch, owned_text, same_type};
+use super::sink::{AnySink, PairSink, Sink, Stop, mismatch, owned_string, same_type};
 use super::table::{KeyTable, bucket_of};
 use super::{AnyKey, FoldFns, ItemFns, ItemType, Key, KeyFns, Through, TopK};
 use crate::executor::Cancellation;
@@ -44,7 +44,7 @@ impl<A: 'static, R, F: Fn(A) -> R + 'static> Apply<A, R> for ByValue<F> {
     }
 
     fn apply_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(owned_text(text)?))
+        Ok((self.0)(owned_string(text)?))
     }
 }
 
@@ -54,7 +54,7 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Apply<U::Owned,
     }
 
     fn apply_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(text_for(text)?))
+        Ok((self.0)(try_str_as(text)?))
     }
 }
 
@@ -73,7 +73,7 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Look<U::Owned, 
     }
 
     fn look_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(text_for(text)?))
+        Ok((self.0)(try_str_as(text)?))
     }
 }
 
@@ -92,7 +92,7 @@ impl<S, A: 'static, F: Fn(S, A) -> S + 'static> Step<S, A> for ByValue<F> {
     }
 
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop> {
-        Ok((self.0)(state, owned_text(text)?))
+        Ok((self.0)(state, owned_string(text)?))
     }
 }
 
@@ -102,7 +102,7 @@ impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> Step<S, U::O
     }
 
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop> {
-        Ok((self.0)(state, text_for(text)?))
+        Ok((self.0)(state, try_str_as(text)?))
     }
 }
 
@@ -528,7 +528,7 @@ struct FoldSink<W, S> {
 }
 
 /// The state after one more item.
-pub(super) fn stepped<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, item: A) -> Result<S, FailureCause> {
+pub(super) fn fold_item<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, item: A) -> Result<S, FailureCause> {
     match state {
         Some(state) => Ok(f.step(state, item)),
         None => same_type(item).ok_or_else(|| mismatch::<A>(std::any::type_name::<S>())),
@@ -537,14 +537,14 @@ pub(super) fn stepped<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, i
 
 impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldSink<W, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        self.state = Some(stepped(&self.f, self.state.take(), item)?);
+        self.state = Some(fold_item(&self.f, self.state.take(), item)?);
         Ok(())
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
         match self.state.take() {
             Some(state) => self.state = Some(self.f.step_str(state, text)?),
-            None => return self.push(owned_text(text)?),
+            None => return self.push(owned_string(text)?),
         }
         Ok(())
     }
@@ -565,7 +565,7 @@ struct FoldBySink<W, S, A> {
     scratch: Vec<u8>,
 }
 
-fn states_out<S: Data>(states: KeyTable<Option<S>>, buckets: u32) -> Result<Buckets, FailureCause> {
+fn encode_states<S: Data>(states: KeyTable<Option<S>>, buckets: u32) -> Result<Buckets, FailureCause> {
     states.into_buckets(buckets, |state, items| match state {
         Some(state) => items.push_value(state),
         None => Err(FailureCause::Codec { message: "a key was left without a state".into() }),
@@ -577,12 +577,12 @@ impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldBySink<W, S, A> {
         self.scratch.clear();
         (self.key)(&item, &mut self.scratch)?;
         let state = self.states.get_or_insert_with(&self.scratch, || self.zero.clone())?;
-        *state = Some(stepped(&self.f, state.take(), item)?);
+        *state = Some(fold_item(&self.f, state.take(), item)?);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
-        states_out(self.states, self.buckets)
+        encode_states(self.states, self.buckets)
     }
 }
 
@@ -597,12 +597,12 @@ struct MergeSink<W, S, A> {
 impl<S: Data, A: Data, W: Step<S, A>> PairSink for MergeSink<W, S, A> {
     fn push_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Stop> {
         let state = self.states.get_or_insert_with(key, || None)?;
-        *state = Some(stepped(&self.f, state.take(), decode::<A>(value)?)?);
+        *state = Some(fold_item(&self.f, state.take(), decode::<A>(value)?)?);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
-        states_out(self.states, self.buckets)
+        encode_states(self.states, self.buckets)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Sinks: the stages of a push-based item pipeline, which is built from the last stage to the first.
 //!
-//! Within a task, each item is passed to the next stage as a typed value, with one virtual call. Stages that do not know
-//! the type (counting, collecting) or that read external input use encoded items and implement [`RawSink`]. [`AnySink`]
-//! is a type-erased [`Sink`].
+//! Within a task, each item is passed to the next stage as a typed value, with one virtual call. Stages that do not
+//! know the type (counting, collecting) or that read external input use encoded items and implement [`RawSink`].
+//! [`AnySink`] is a type-erased [`Sink`].
 
 use std::any::{Any, TypeId, type_name};
 use std::marker::PhantomData;
@@ -44,7 +44,7 @@ pub trait Sink<A>: 'static {
     where
         A: 'static,
     {
-        self.push(owned_text(text)?)
+        self.push(owned_string(text)?)
     }
 
     /// Ends the input, and returns the task's output.
@@ -140,16 +140,16 @@ pub(super) fn same_type<A: 'static, B: 'static>(value: A) -> Option<B> {
 }
 
 /// A string as an item, if `A` is `String`.
-pub(super) fn owned_text<A: 'static>(text: &str) -> Result<A, Stop> {
+pub(super) fn owned_string<A: 'static>(text: &str) -> Result<A, Stop> {
     same_type(text.to_owned()).ok_or_else(|| mismatch::<String>(type_name::<A>()).into())
 }
 
 /// Decodes items for a typed sink.
-pub(super) struct Decode<A> {
+pub(super) struct DecodeSink<A> {
     pub(super) next: Box<dyn Sink<A>>,
 }
 
-impl<A: Data> RawSink for Decode<A> {
+impl<A: Data> RawSink for DecodeSink<A> {
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop> {
         self.next.push(decode(item)?)
     }
@@ -193,7 +193,7 @@ pub fn misfit(header: &ByteRecord, error: &csv::Error) -> String {
 }
 
 /// Encodes items for a sink that does not know their type.
-pub(super) struct Encode<R> {
+pub(super) struct EncodeSink<R> {
     next: Box<dyn RawSink>,
     wants_bytes: bool,
     wants_values: bool,
@@ -201,14 +201,14 @@ pub(super) struct Encode<R> {
     item: PhantomData<fn(R)>,
 }
 
-impl<R: Data> Encode<R> {
+impl<R: Data> EncodeSink<R> {
     pub(super) fn erased(next: Box<dyn RawSink>) -> AnySink {
         let (wants_bytes, wants_values) = (next.wants_bytes(), next.wants_values());
-        AnySink::new(Encode::<R> { next, wants_bytes, wants_values, scratch: Vec::new(), item: PhantomData })
+        AnySink::new(EncodeSink::<R> { next, wants_bytes, wants_values, scratch: Vec::new(), item: PhantomData })
     }
 }
 
-impl<R: Data> Sink<R> for Encode<R> {
+impl<R: Data> Sink<R> for EncodeSink<R> {
     fn push(&mut self, item: R) -> Result<(), Stop> {
         if self.wants_values {
             return self.next.push_serialize(&item);

@@ -19,7 +19,7 @@ fn items_of<T: Data>(buckets: &Buckets) -> Vec<T> {
 }
 
 #[test]
-fn a_closure_of_several_parameters_takes_them_from_a_tuple() {
+fn starmap_unpacks_tuples() {
     let scale =
         task!([by: i64 = 10] |n: i64, name: &str| -> String { format!("{name}{}", n * by) }).reference().unwrap();
     let pairs = ItemBlock::of([(1_i64, "a"), (2, "b")]).unwrap();
@@ -42,7 +42,7 @@ fn a_closure_of_several_parameters_takes_them_from_a_tuple() {
 }
 
 #[test]
-fn a_filter_and_its_negation_part_the_items() {
+fn filter_and_remove_partition_the_items() {
     let long = task!(|word: &str| word.len() > 1).reference().unwrap();
     let items = strings(&["a", "bb", "c"]);
     assert_eq!(items_of::<String>(&run(&[(&long, |fns| fns.filter.as_ref())], collect(), &items)), ["bb"]);
@@ -50,7 +50,7 @@ fn a_filter_and_its_negation_part_the_items() {
 }
 
 #[test]
-fn a_whole_partition_is_one_list_and_an_empty_one_too() {
+fn a_partition_is_passed_as_one_list_even_if_empty() {
     let reversed = task!(|words: Vec<String>| words.into_iter().rev().collect::<Vec<_>>()).reference().unwrap();
     let count = task!(|words: &[String]| -> u64 { words.len() as u64 }).reference().unwrap();
     for (items, expected) in [(strings(&["a", "b"]), vec!["b", "a"]), (strings(&[]), vec![])] {
@@ -76,7 +76,7 @@ fn elements_of<T: Data>(value: T) -> Result<Buckets, String> {
 }
 
 #[test]
-fn lists_of_all_kinds_are_taken_apart_without_the_type_of_their_elements() {
+fn flatten_handles_all_list_types() {
     assert_eq!(items_of::<String>(&elements_of(vec!["a".to_owned(), String::new()]).unwrap()), ["a", ""]);
     assert_eq!(items_of::<u64>(&elements_of(Vec::<u64>::new()).unwrap()), [0_u64; 0]);
     assert_eq!(items_of::<u32>(&elements_of([7_u32, 8]).unwrap()), [7, 8]);
@@ -88,7 +88,7 @@ fn lists_of_all_kinds_are_taken_apart_without_the_type_of_their_elements() {
 }
 
 #[test]
-fn what_is_no_list_says_so() {
+fn flattening_a_non_list_is_an_error() {
     let error = elements_of(0_u64..3).unwrap_err();
     assert!(error.contains("Range<u64> cannot be flattened"), "{error}");
     assert!(error.ends_with("use flat_map with a closure that takes it apart"), "{error}");
@@ -96,7 +96,7 @@ fn what_is_no_list_says_so() {
 }
 
 #[test]
-fn a_scan_keeps_each_state_and_tells_the_last() {
+fn a_scan_emits_each_state_and_the_last() {
     let add = task!(|sum: u64, n: u64| sum + n).reference().unwrap();
     let fns = add.resolve().unwrap();
     let scan = |zero: Option<u64>, keeps_zero, items: &[u64]| {
@@ -113,7 +113,7 @@ fn a_scan_keeps_each_state_and_tells_the_last() {
 }
 
 #[test]
-fn a_gate_is_asked_for_each_item_in_order() {
+fn a_gate_is_called_for_each_item_in_order() {
     let even = || {
         let mut number = 0;
         Box::new(move || {

@@ -1,8 +1,8 @@
 //! An insertion-ordered hash table of encoded keys, for grouping and counting.
 //!
-//! Most keys are short strings or numbers, and lookups dominate the cost of grouping. So a short key is stored inline in
-//! its entry, as one `u128` to hash and compare, and the index stores 32 bits of each hash to reject mismatches without
-//! loading the entry.
+//! Most keys are short strings or numbers, and lookups dominate the cost of grouping. So a short key is stored inline
+//! in its entry, as one `u128` to hash and compare, and the index stores 32 bits of each hash to reject mismatches
+//! without loading the entry.
 
 use super::block::{BlockBuilder, ItemBlock, encode_to};
 use starling_core::failure::FailureCause;
@@ -77,8 +77,8 @@ fn short_word(key: &[u8]) -> Option<u128> {
     })
 }
 
-/// The bucket of a key, out of `count`. It uses the middle bits of the hash, because tables index by the low half, which
-/// must still vary within one bucket.
+/// The bucket of a key, out of `count`. It uses the middle bits of the hash, because tables index by the low half,
+/// which must still vary within one bucket.
 pub fn bucket_of(key: &[u8], count: u32) -> usize {
     let middle = (key_hash(key) >> 16) as u32;
     ((u64::from(middle) * u64::from(count.max(1))) >> 32) as usize
@@ -160,11 +160,11 @@ impl<V> Default for KeyTable<V> {
 }
 
 /// The result of looking a key up.
-enum IndexPlace {
+enum ProbeResult {
     /// The key has the entry with this number.
-    Taken(usize),
+    Occupied(usize),
     /// The key is absent, and belongs in this slot of the index.
-    Free(usize),
+    Vacant(usize),
 }
 
 impl<V> KeyTable<V> {
@@ -174,8 +174,8 @@ impl<V> KeyTable<V> {
             return None;
         }
         match self.find(&KeyProbe::of(key).ok()?) {
-            IndexPlace::Taken(at) => Some(&self.entries[at].value),
-            IndexPlace::Free(_) => None,
+            ProbeResult::Occupied(at) => Some(&self.entries[at].value),
+            ProbeResult::Vacant(_) => None,
         }
     }
 
@@ -185,10 +185,10 @@ impl<V> KeyTable<V> {
     }
 
     fn entry(&mut self, probe: &KeyProbe<'_>, make: impl FnOnce() -> V) -> Result<&mut V, FailureCause> {
-        self.make_room(1)?;
+        self.reserve(1)?;
         let at = match self.find(probe) {
-            IndexPlace::Taken(at) => at,
-            IndexPlace::Free(place) => {
+            ProbeResult::Occupied(at) => at,
+            ProbeResult::Vacant(place) => {
                 let at = self.entries.len();
                 let key = if probe.is_short() { probe.word } else { self.long.len() as u128 };
                 self.long.extend_from_slice(probe.long);
@@ -200,24 +200,24 @@ impl<V> KeyTable<V> {
         Ok(&mut self.entries[at].value)
     }
 
-    fn find(&self, probe: &KeyProbe<'_>) -> IndexPlace {
+    fn find(&self, probe: &KeyProbe<'_>) -> ProbeResult {
         let mask = self.index.len() - 1;
         let mut place = probe.hash as usize & mask;
         loop {
             let slot = self.index[place];
             if slot == 0 {
-                return IndexPlace::Free(place);
+                return ProbeResult::Vacant(place);
             }
             let at = (slot as u32 - 1) as usize;
             if (slot >> 32) as u32 == probe.hash && self.entries[at].is(probe, &self.long) {
-                return IndexPlace::Taken(at);
+                return ProbeResult::Occupied(at);
             }
             place = (place + 1) & mask;
         }
     }
 
     /// Reserves capacity for `more` keys. The load factor stays at most 3/4, to keep probe sequences short.
-    fn make_room(&mut self, more: usize) -> Result<(), FailureCause> {
+    fn reserve(&mut self, more: usize) -> Result<(), FailureCause> {
         while self.entries.len() + more > self.index.len() / 4 * 3 {
             self.grow()?;
         }
@@ -273,12 +273,14 @@ impl<V> KeyTable<V> {
             keys.push(key)?;
             encode(value, items)?;
         }
-        Ok(super::Buckets(buckets.into_iter().map(|(keys, items)| keyed(keys.finish(), items.finish())).collect()))
+        Ok(super::Buckets(
+            buckets.into_iter().map(|(keys, items)| keyed_bucket(keys.finish(), items.finish())).collect(),
+        ))
     }
 }
 
 /// The number of short keys that are looked up together.
-const WAITING: usize = 32;
+const LOOKUP_BATCH: usize = 32;
 
 /// Adds up counts for each key.
 ///
@@ -287,17 +289,17 @@ const WAITING: usize = 32;
 #[derive(Default)]
 pub struct Counts {
     table: KeyTable<u64>,
-    waiting: Vec<(u64, KeyProbe<'static>)>,
+    pending: Vec<(u64, KeyProbe<'static>)>,
 }
 
 impl Counts {
     /// Adds to a key's count.
     pub fn add(&mut self, key: &[u8], count: u64) -> Result<(), FailureCause> {
         match short_word(key) {
-            Some(word) => self.wait(KeyProbe::short(word, key.len()), count),
+            Some(word) => self.defer(KeyProbe::short(word, key.len()), count),
             None => {
                 // Flush the pending keys first, to preserve insertion order.
-                self.look_up()?;
+                self.flush_pending()?;
                 *self.table.get_or_insert_with(key, || 0)? += count;
                 Ok(())
             }
@@ -310,50 +312,50 @@ impl Counts {
         if text.len() < SHORT_MAX
             && let Some(word) = short_word(text.as_bytes())
         {
-            return self.wait(KeyProbe::short(word << 8 | text.len() as u128, text.len() + 1), count);
+            return self.defer(KeyProbe::short(word << 8 | text.len() as u128, text.len() + 1), count);
         }
         let mut encoded = Vec::with_capacity(text.len() + 5);
         encode_to(text, &mut encoded)?;
         self.add(&encoded, count)
     }
 
-    fn wait(&mut self, probe: KeyProbe<'static>, count: u64) -> Result<(), FailureCause> {
-        self.waiting.push((count, probe));
-        if self.waiting.len() == WAITING { self.look_up() } else { Ok(()) }
+    fn defer(&mut self, probe: KeyProbe<'static>, count: u64) -> Result<(), FailureCause> {
+        self.pending.push((count, probe));
+        if self.pending.len() == LOOKUP_BATCH { self.flush_pending() } else { Ok(()) }
     }
 
     /// Applies the pending counts.
-    fn look_up(&mut self) -> Result<(), FailureCause> {
-        if self.waiting.is_empty() {
+    fn flush_pending(&mut self) -> Result<(), FailureCause> {
+        if self.pending.is_empty() {
             return Ok(());
         }
-        self.table.make_room(self.waiting.len())?;
+        self.table.reserve(self.pending.len())?;
         let KeyTable { index, entries, .. } = &mut self.table;
         let mask = index.len() - 1;
-        let mut slots = [0; WAITING];
-        for (slot, (_, probe)) in slots.iter_mut().zip(&self.waiting) {
+        let mut slots = [0; LOOKUP_BATCH];
+        for (slot, (_, probe)) in slots.iter_mut().zip(&self.pending) {
             *slot = index[probe.hash as usize & mask];
         }
         // Most keys already exist, and are found by the first probe.
-        let mut known = [false; WAITING];
-        for ((known, slot), (_, probe)) in known.iter_mut().zip(slots).zip(&self.waiting) {
+        let mut known = [false; LOOKUP_BATCH];
+        for ((known, slot), (_, probe)) in known.iter_mut().zip(slots).zip(&self.pending) {
             let entry = entries.get((slot as u32).wrapping_sub(1) as usize);
             *known = entry.is_some_and(|entry| entry.is(probe, &[]));
         }
-        for ((known, slot), (count, probe)) in known.into_iter().zip(slots).zip(&self.waiting) {
+        for ((known, slot), (count, probe)) in known.into_iter().zip(slots).zip(&self.pending) {
             if known {
                 self.table.entries[(slot as u32 - 1) as usize].value += count;
             } else {
                 *self.table.entry(probe, || 0)? += count;
             }
         }
-        self.waiting.clear();
+        self.pending.clear();
         Ok(())
     }
 
     /// Applies the pending counts, and returns the table.
     pub fn finish(mut self) -> Result<KeyTable<u64>, FailureCause> {
-        self.look_up()?;
+        self.flush_pending()?;
         Ok(self.table)
     }
 }
@@ -362,6 +364,6 @@ fn slot(hash: u32, at: usize) -> u64 {
     u64::from(hash) << 32 | (at as u64 + 1)
 }
 
-fn keyed(keys: ItemBlock, items: ItemBlock) -> super::Bucket {
+fn keyed_bucket(keys: ItemBlock, items: ItemBlock) -> super::Bucket {
     super::Bucket { keys: Some(keys), items }
 }

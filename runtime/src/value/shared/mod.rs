@@ -33,16 +33,16 @@ static MAPPED_MAX: LazyLock<usize> = LazyLock::new(|| {
 const MAPPED_LIMIT: usize = 16 * 1024;
 
 /// All and only the regions mapped in this process, by start address.
-static MAPPED: Mutex<BTreeMap<usize, MappedMemory>> = Mutex::new(BTreeMap::new());
+static MAPPED: Mutex<BTreeMap<usize, MappedRegion>> = Mutex::new(BTreeMap::new());
 
-struct MappedMemory {
+struct MappedRegion {
     file: Arc<File>,
     nbytes: usize,
     /// The mapping, with a strong reference for each of its users.
     mapping: Weak<Mapping>,
 }
 
-fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedMemory>> {
+fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedRegion>> {
     MAPPED.lock()
 }
 
@@ -87,7 +87,7 @@ impl SharedPlace {
 }
 
 /// The shared memory in which `bytes` lie, and their offset there.
-fn memory_of<'a>(mapped: &'a BTreeMap<usize, MappedMemory>, bytes: &Bytes) -> Option<(&'a MappedMemory, usize)> {
+fn find_region<'a>(mapped: &'a BTreeMap<usize, MappedRegion>, bytes: &Bytes) -> Option<(&'a MappedRegion, usize)> {
     // Non-empty `Bytes` keep their memory alive, so an address within a mapping belongs to that mapping.
     let at = Some(bytes.as_ptr() as usize).filter(|_| !bytes.is_empty())?;
     let (start, memory) = mapped.range(..=at).next_back()?;
@@ -98,7 +98,7 @@ fn memory_of<'a>(mapped: &'a BTreeMap<usize, MappedMemory>, bytes: &Bytes) -> Op
 /// The location of `bytes`, if they are in shared memory.
 pub fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
     let mapped = mapped();
-    let (memory, offset) = memory_of(&mapped, bytes)?;
+    let (memory, offset) = find_region(&mapped, bytes)?;
     Some(SharedPlace { file: Arc::clone(&memory.file), offset: offset as u64, memory_nbytes: memory.nbytes as u64 })
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn lend(bytes: &Bytes) -> Bytes {
         return bytes.clone();
     }
     let mapped = mapped();
-    let lent = memory_of(&mapped, bytes).and_then(|(memory, offset)| {
+    let lent = find_region(&mapped, bytes).and_then(|(memory, offset)| {
         // `bytes` keeps the mapping, too, so it is never unmapped here, where its entry is locked.
         let user = MappingUser(memory.mapping.upgrade()?);
         Some(Bytes::from_owner(user).slice(offset..offset + bytes.len()))
@@ -120,7 +120,7 @@ pub(crate) fn lend(bytes: &Bytes) -> Bytes {
 /// True if the shared memory in which `bytes` lie has several users. `None` for bytes elsewhere.
 pub(crate) fn is_lent(bytes: &Bytes) -> Option<bool> {
     let mapped = mapped();
-    memory_of(&mapped, bytes).map(|(memory, _)| memory.mapping.strong_count() > 1)
+    find_region(&mapped, bytes).map(|(memory, _)| memory.mapping.strong_count() > 1)
 }
 
 /// Maps a sealed region of at most `nbytes_max` bytes. Copies it instead if too many are mapped or `mmap` fails.
@@ -144,7 +144,7 @@ fn read_in_place(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::
     };
     let mapping = Arc::new(Mapping { memory, _segment: segment });
     let (nbytes, weak) = (mapping.memory.len(), Arc::downgrade(&mapping));
-    mapped().insert(mapping.start(), MappedMemory { file, nbytes, mapping: weak });
+    mapped().insert(mapping.start(), MappedRegion { file, nbytes, mapping: weak });
     Ok(Bytes::from_owner(MappingUser(mapping)))
 }
 
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn two_readers_of_one_memory_see_the_same_bytes_in_place() {
+    fn two_readers_map_the_same_region() {
         let (file, offsets) = sealed(&[b"first", &[7; 100_000]]);
         assert_eq!(offsets, [0, 64]);
         let near = open(file.try_clone().unwrap(), 1 << 20).unwrap();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_somebody_could_change_is_not_mapped() {
+    fn an_unsealed_region_is_not_mapped() {
         let mut writer = SharedWriter::create().unwrap();
         writer.append(b"text").unwrap();
         assert_eq!(open(writer.file, 100).unwrap_err().kind(), io::ErrorKind::InvalidData);

@@ -28,9 +28,9 @@ const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The largest number of spare segments. Each is an open file.
 const SPARES_MAX: usize = 64;
 /// A segment may exceed the requested size by that size divided by this.
-const SLACK_PART: u64 = 32;
+const SLACK_DIVISOR: u64 = 32;
 /// A spare segment grows by at most the requested size divided by this. The growth uses small pages.
-const GROWTH_PART: u64 = 4;
+const GROWTH_DIVISOR: u64 = 4;
 /// The maximum wait for a segment to be returned, and the bytes that justify each microsecond of waiting. Allocating
 /// fresh pages takes several times as long.
 const WAIT_MAX: Duration = Duration::from_millis(2);
@@ -61,19 +61,19 @@ pub struct SegmentPool {
 #[derive(Debug, Default)]
 struct PoolState {
     /// The oldest comes first.
-    spares: VecDeque<Spare>,
+    spares: VecDeque<SpareSegment>,
     /// The bytes of the segments that are not spare.
     used_bytes: u64,
     /// The largest `used_bytes` since a spare segment last expired.
     peak_bytes: u64,
     /// The current budget for spare segments, in bytes.
-    room: u64,
+    spare_limit: u64,
     /// True if the last request got a spare segment.
     has_reused: bool,
 }
 
 #[derive(Debug)]
-struct Spare {
+struct SpareSegment {
     file: Arc<File>,
     nbytes: u64,
     since: Instant,
@@ -90,7 +90,7 @@ pub struct Segment {
 impl SegmentPool {
     /// A pool that keeps spare segments of up to so many bytes together.
     pub fn new(spare_bytes_max: u64) -> Arc<SegmentPool> {
-        let state = Mutex::new(PoolState { room: spare_bytes_max, ..PoolState::default() });
+        let state = Mutex::new(PoolState { spare_limit: spare_bytes_max, ..PoolState::default() });
         Arc::new(SegmentPool { state, returned: Condvar::new(), spare_bytes_max })
     }
 
@@ -122,11 +122,11 @@ impl SegmentPool {
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
     }
 
-    /// A task starts just before the previous task's inputs are released, so while segments are being reused, this waits
-    /// briefly for one instead of growing the pool.
-    fn take_spare(&self, nbytes: u64) -> Option<Spare> {
+    /// A task starts just before the previous task's inputs are released, so while segments are being reused, this
+    /// waits briefly for one instead of growing the pool.
+    fn take_spare(&self, nbytes: u64) -> Option<SpareSegment> {
         let mut state = self.state();
-        if state.has_reused && state.room >= nbytes {
+        if state.has_reused && state.spare_limit >= nbytes {
             let timeout = Duration::from_micros(nbytes / WAIT_BYTES_PER_US).min(WAIT_MAX);
             self.returned.wait_while_for(&mut state, |state| state.nearest(nbytes).is_none(), timeout);
         }
@@ -136,8 +136,8 @@ impl SegmentPool {
     }
 
     /// Keeps at most so many spare bytes from now on.
-    pub(crate) fn set_room(&self, nbytes: u64) {
-        self.evict_after(|state| state.room = nbytes.min(self.spare_bytes_max));
+    pub(crate) fn set_spare_limit(&self, nbytes: u64) {
+        self.evict_after(|state| state.spare_limit = nbytes.min(self.spare_bytes_max));
     }
 
     /// Frees the segments that have been spare for too long.
@@ -155,9 +155,9 @@ impl SegmentPool {
     fn evict_after(&self, change: impl FnOnce(&mut PoolState)) {
         let mut state = self.state();
         change(&mut state);
-        let room = state.room.min(state.peak_bytes - state.used_bytes);
+        let spare_limit = state.spare_limit.min(state.peak_bytes - state.used_bytes);
         let mut evicted = Vec::new();
-        while state.spares.len() > SPARES_MAX || state.spare_bytes() > room {
+        while state.spares.len() > SPARES_MAX || state.spare_bytes() > spare_limit {
             evicted.extend(state.spares.pop_front());
         }
         // Freeing takes time.
@@ -172,7 +172,7 @@ impl PoolState {
 
     /// The index of the spare segment that fits best. Of equal ones it is the latest, which may still be in the cache.
     fn nearest(&self, nbytes: u64) -> Option<usize> {
-        let sizes = nbytes - nbytes / GROWTH_PART..=nbytes.saturating_add(nbytes / SLACK_PART);
+        let sizes = nbytes - nbytes / GROWTH_DIVISOR..=nbytes.saturating_add(nbytes / SLACK_DIVISOR);
         let fitting = self.spares.iter().enumerate().rev().filter(|(_, spare)| sizes.contains(&spare.nbytes));
         fitting.min_by_key(|(_, spare)| spare.nbytes.abs_diff(nbytes)).map(|(index, _)| index)
     }
@@ -213,9 +213,9 @@ impl Drop for Segment {
         let is_free = Arc::strong_count(&self.file) == 1 && !shared_file::is_sealed(&self.file) && !self.is_lent();
         pool.evict_after(|state| {
             state.used_bytes -= self.nbytes;
-            if is_free && self.nbytes <= state.room {
+            if is_free && self.nbytes <= state.spare_limit {
                 let file = Arc::clone(&self.file);
-                state.spares.push_back(Spare { file, nbytes: self.nbytes, since: Instant::now() });
+                state.spares.push_back(SpareSegment { file, nbytes: self.nbytes, since: Instant::now() });
             }
         });
         pool.returned.notify_all();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_used_again_for_about_its_size() {
+    fn a_segment_is_reused_for_a_similar_size() {
         for (nbytes, first) in [(SIZE, 7), (SIZE - 100, 7), (SIZE + 9_000, 7), (SIZE / 2, 0), (SIZE * 2, 0)] {
             let pool = SegmentPool::new(u64::MAX);
             drop(marked(&pool, 7));
@@ -278,14 +278,14 @@ mod tests {
     }
 
     #[test]
-    fn spare_segments_give_way_to_new_ones_and_to_the_limit_and_expire() {
+    fn spare_segments_are_evicted_by_new_ones_the_limit_and_expiry() {
         let pool = SegmentPool::new(5 * SIZE);
         let spares = || pool.state().spares.len();
         drop([1; 6].map(|mark| marked(&pool, mark)));
         assert_eq!(spares(), 5);
         let _large = pool.take(3 * SIZE).unwrap();
         assert_eq!(spares(), 3);
-        pool.set_room(2 * SIZE);
+        pool.set_spare_limit(2 * SIZE);
         assert_eq!(spares(), 2);
         pool.expire(Instant::now() + SPARE_TIMEOUT);
         assert_eq!(spares(), 0);

@@ -6,7 +6,7 @@ use super::Buffer;
 use super::shared::SharedWriter;
 
 /// The number of bytes that are buffered before moving to shared memory. A smaller result stays on the heap.
-const GATHERED_MAX: usize = 256 * 1024;
+const BUFFERED_BYTES_MAX: usize = 256 * 1024;
 
 impl Buffer {
     /// A buffer of the bytes that `write` writes. Workers on the same host read a large one in place, while the buffer
@@ -33,20 +33,20 @@ struct BufferWriter {
     /// Set once the buffer is large, if shared memory is available.
     memory: Option<SharedWriter>,
     /// The bytes that follow those in `memory`.
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     /// True if shared memory is unavailable or exhausted.
     is_private: bool,
 }
 
 impl BufferWriter {
     /// Writes the gathered bytes and `bytes` to shared memory. After an error, `bytes` are not written.
-    fn pass_on(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_shared(&mut self, bytes: &[u8]) -> io::Result<()> {
         let memory = match &mut self.memory {
             Some(memory) => memory,
             none => none.insert(SharedWriter::create()?),
         };
-        memory.append(&self.gathered)?;
-        self.gathered.clear();
+        memory.append(&self.buffered)?;
+        self.buffered.clear();
         memory.append(bytes)
     }
 
@@ -54,34 +54,34 @@ impl BufferWriter {
         tracing::debug!(%error, "a buffer is not shared with other processes");
         self.is_private = true;
         if let Some(memory) = self.memory.take() {
-            let behind = std::mem::replace(&mut self.gathered, memory.take_back()?);
-            self.gathered.extend_from_slice(&behind);
+            let behind = std::mem::replace(&mut self.buffered, memory.take_back()?);
+            self.buffered.extend_from_slice(&behind);
         }
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<Buffer> {
         if self.memory.is_some()
-            && let Err(error) = self.pass_on(&[])
+            && let Err(error) = self.write_shared(&[])
         {
             self.make_private(&error)?;
         }
         match self.memory {
             Some(memory) => Ok(Buffer(memory.finish()?)),
-            None => Ok(self.gathered.into()),
+            None => Ok(self.buffered.into()),
         }
     }
 }
 
 impl Write for BufferWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.is_private && self.gathered.len() + bytes.len() > GATHERED_MAX {
-            match self.pass_on(bytes) {
+        if !self.is_private && self.buffered.len() + bytes.len() > BUFFERED_BYTES_MAX {
+            match self.write_shared(bytes) {
                 Ok(()) => return Ok(bytes.len()),
                 Err(error) => self.make_private(&error)?,
             }
         }
-        self.gathered.extend_from_slice(bytes);
+        self.buffered.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_large_buffer_has_all_bytes_in_order_whatever_the_sizes_of_the_writes() {
         let all = numbers(2_000_000);
-        for size in [1000, GATHERED_MAX - 1, GATHERED_MAX + 1] {
+        for size in [1000, BUFFERED_BYTES_MAX - 1, BUFFERED_BYTES_MAX + 1] {
             let buffer = Buffer::written(|out| all.chunks(size).try_for_each(|chunk| out.write_all(chunk))).unwrap();
             assert!(*buffer == *all, "in writes of {size}");
         }
@@ -114,14 +114,14 @@ mod tests {
             let buffer = Buffer::written(|out| out.write_all(&numbers(nbytes))).unwrap();
             crate::value::shared::place_of(&buffer.0).is_some()
         };
-        assert_eq!((is_shared(GATHERED_MAX), is_shared(GATHERED_MAX + 1)), (false, true));
+        assert_eq!((is_shared(BUFFERED_BYTES_MAX), is_shared(BUFFERED_BYTES_MAX + 1)), (false, true));
     }
 
     #[test]
-    fn a_buffer_for_which_shared_memory_runs_out_is_whole() {
-        let all = numbers(GATHERED_MAX * 3);
+    fn a_buffer_is_complete_after_shared_memory_runs_out() {
+        let all = numbers(BUFFERED_BYTES_MAX * 3);
         let mut writer = BufferWriter::default();
-        let (shared, private) = all.split_at(GATHERED_MAX * 2);
+        let (shared, private) = all.split_at(BUFFERED_BYTES_MAX * 2);
         writer.write_all(shared).unwrap();
         writer.make_private(&io::ErrorKind::StorageFull.into()).unwrap();
         writer.write_all(private).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_of_the_one_who_writes_is_given_back() {
+    fn the_callback_error_is_returned() {
         let failed = Buffer::written(|_| Err(io::Error::other("no bytes")));
         assert_eq!(failed.unwrap_err().to_string(), "no bytes");
     }

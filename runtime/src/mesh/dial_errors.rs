@@ -35,7 +35,7 @@ fn transport_error(addr: Multiaddr, error: &TransportError<io::Error>) -> MeshEr
         Some((io::ErrorKind::ConnectionRefused, _)) => MeshError::NobodyListens { addr },
         Some((kind, why)) if is_network_kind(kind) => MeshError::Unreachable { addr, why },
         // The connection was made, and then the handshake of the transport failed.
-        _ => MeshError::NotStarling { addr, why: innermost(error) },
+        _ => MeshError::NotStarling { addr, why: root_cause(error) },
     }
 }
 
@@ -44,7 +44,7 @@ fn transport_error(addr: Multiaddr, error: &TransportError<io::Error>) -> MeshEr
 /// The transport's layers forward its message but hide it from `source()`, so the message is parsed: the standard
 /// library ends an OS error with its errno, and libp2p uses a fixed phrase for a timeout.
 fn system_error(error: &(dyn Error + 'static)) -> Option<(io::ErrorKind, String)> {
-    let text = innermost(error);
+    let text = root_cause(error);
     if let Some((_, number)) = text.rsplit_once("(os error ")
         && let Ok(number) = number.trim_end_matches(')').parse()
     {
@@ -57,7 +57,7 @@ fn system_error(error: &(dyn Error + 'static)) -> Option<(io::ErrorKind, String)
 }
 
 /// The text of the innermost error.
-fn innermost(error: &(dyn Error + 'static)) -> String {
+fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut inner = error;
     loop {
         let custom = inner.downcast_ref::<io::Error>().and_then(|io| io.get_ref());
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_word_is_found_inside_the_transports() {
+    fn the_os_error_is_extracted_from_a_transport_error() {
         let addr: Multiaddr = "/ip4/127.0.0.1/tcp/1".parse().unwrap();
         let meaning = |number| {
             let errors = vec![(addr.clone(), TransportError::Other(wrapped(number)))];
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_network_is_told_from_a_process_that_is_gone() {
+    fn a_network_failure_is_distinguished_from_a_dead_process() {
         assert!(is_network_failure(&ConnectionError::IO(wrapped(110))));
         assert!(!is_network_failure(&ConnectionError::IO(wrapped(104))));
         assert!(!is_network_failure(&ConnectionError::IO(io::ErrorKind::UnexpectedEof.into())));

@@ -57,7 +57,7 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)
 }
 
 /// Saves each keyring before publishing its report, so that a report implies that the files are up to date.
-pub(crate) async fn keep_saving(shared: Arc<MeshShared>, mut keyrings: watch::Receiver<Arc<Keyring>>) {
+pub(crate) async fn persist_keyrings(shared: Arc<MeshShared>, mut keyrings: watch::Receiver<Arc<Keyring>>) {
     let mut has_failed = false;
     loop {
         tokio::select! {
@@ -66,8 +66,9 @@ pub(crate) async fn keep_saving(shared: Arc<MeshShared>, mut keyrings: watch::Re
             () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
         }
         let (keyring, file) = (keyrings.borrow_and_update().clone(), shared.access_file.get().cloned());
-        let saving = tokio::task::spawn_blocking(move || AccessReport::of(&keyring, save(&keyring, file.as_deref())));
-        let Ok(report) = saving.await else { return };
+        let persistence =
+            tokio::task::spawn_blocking(move || AccessReport::of(&keyring, save(&keyring, file.as_deref())));
+        let Ok(report) = persistence.await else { return };
         has_failed = report.not_saved.is_some();
         let before = shared.access_report.send_replace(report.clone());
         if let Some(why) = report.not_saved.as_ref().filter(|_| report != before) {

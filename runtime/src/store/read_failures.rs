@@ -4,29 +4,29 @@ use starling_core::fixed::FixedMap;
 use starling_core::ids::TaskId;
 
 /// The maximum number of consecutive recomputations of an output.
-const LOSSES_MAX: u8 = 3;
+const RECOMPUTATIONS_MAX: u8 = 3;
 /// The number of outputs at which all counts are forgotten.
 const OUTPUTS_MAX: usize = 1 << 20;
 
 /// The outputs whose last read from disk has failed.
 #[derive(Default)]
-pub(super) struct Losses(FixedMap<TaskId, Loss>);
+pub(super) struct ReadFailures(FixedMap<TaskId, ReadFailure>);
 
-struct Loss {
+struct ReadFailure {
     /// The number of the insertion that was lost last.
     serial: u64,
     count: u8,
 }
 
-impl Losses {
+impl ReadFailures {
     /// Counts a failed read. Each insertion counts once.
     pub(super) fn add(&mut self, task: TaskId, serial: u64) {
         if self.0.len() >= OUTPUTS_MAX {
             self.0.clear();
         }
-        let loss = self.0.entry(task).or_insert(Loss { serial, count: 1 });
+        let loss = self.0.entry(task).or_insert(ReadFailure { serial, count: 1 });
         if loss.serial != serial {
-            *loss = Loss { serial, count: loss.count.saturating_add(1) };
+            *loss = ReadFailure { serial, count: loss.count.saturating_add(1) };
         }
     }
 
@@ -37,7 +37,7 @@ impl Losses {
 
     /// True if this insertion was lost, and the output is worth another try.
     pub(super) fn should_recompute(&self, task: TaskId, serial: u64) -> bool {
-        self.0.get(&task).is_some_and(|loss| loss.serial == serial && loss.count <= LOSSES_MAX)
+        self.0.get(&task).is_some_and(|loss| loss.serial == serial && loss.count <= RECOMPUTATIONS_MAX)
     }
 }
 
@@ -48,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_output_that_is_lost_each_time_is_given_up() {
-        let (mut losses, task) = (Losses::default(), TaskId::new(JobId(0), 0));
+    fn recomputation_stops_after_repeated_read_failures() {
+        let (mut losses, task) = (ReadFailures::default(), TaskId::new(JobId(0), 0));
         let tries = [1, 1, 2, 3, 4].map(|serial| {
             losses.add(task, serial);
             losses.should_recompute(task, serial)
