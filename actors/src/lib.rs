@@ -1,7 +1,7 @@
-//! The actix actors around the pure machines, and the node that hosts them.
+//! The actix actors that drive the sans-I/O state machines of `starling-core`, and the node that hosts them.
 //!
-//! An actor turns the messages of a link into events, gives them to its machine, and performs the effects. It decides
-//! nothing. [`Node`] is one node of a cluster. The client, [`Cluster`], is re-exported from `starling-client`.
+//! An actor turns a link's messages into events, feeds them to its state machine, and performs the effects. It makes no
+//! decisions. [`Node`] is one node of a cluster. The client, [`Cluster`], is re-exported from `starling-client`.
 //!
 //! The modules build on each other in this order: `data_dir`, `node_config`, `node`, `embedded`. Each imports only
 //! modules that are named before it.

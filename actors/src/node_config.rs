@@ -18,7 +18,7 @@ pub(crate) const NTHREADS_MAX: u32 = 4096;
 /// The role of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
-    /// The node holds the scheduler, and goes before other nodes that could.
+    /// The node runs the scheduler, and has priority in elections.
     Scheduler,
     /// The node runs tasks, and holds the scheduler if it is elected.
     Auto,
@@ -47,7 +47,7 @@ impl NodeRole {
 /// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
     /// The node's role in the cluster.
     pub role: NodeRole,
@@ -56,7 +56,8 @@ pub struct NodeConfig {
     /// Addresses of nodes in the mesh to join. The first that answers is joined. Empty only for the first node of a
     /// mesh.
     pub join: Vec<Multiaddr>,
-    /// The cluster's secret, or a [ticket](NodeConfig::with_ticket). With `None`, everybody who can reach the port is admitted.
+    /// The cluster's secret, or a [ticket](NodeConfig::with_ticket). With `None`, everybody who can reach the port is
+    /// admitted.
     pub secret: Option<ClusterSecret>,
     /// The number of tasks that a worker runs at the same time, at least 1.
     pub nthreads: u32,
@@ -64,10 +65,10 @@ pub struct NodeConfig {
     pub memory: MemoryConfig,
     /// The abstract resources that a worker offers to tasks.
     pub resources: Resources,
-    /// The number of workers that a task may lose while they run it. After one more the scheduler gives the task up.
+    /// The number of workers that may die while running a task. After one more, the scheduler fails the task.
     pub allowed_failures: u32,
-    /// The amount of work that a scheduler gives to each of a worker's threads in advance. More hides longer round
-    /// trips, and less leaves more decisions for later.
+    /// The amount of work that a scheduler queues on each worker thread. More hides longer round trips; less defers
+    /// more placement decisions.
     pub saturation: Duration,
     /// The number of known tasks at which a scheduler lets further submissions wait; 0 for no limit. Each task takes
     /// about 300 bytes.
@@ -81,7 +82,7 @@ pub struct NodeConfig {
     pub voters: usize,
 }
 
-/// The way in which a node joins its mesh, for [`Node::start_with`](crate::Node::start_with).
+/// Options for joining the mesh, for [`Node::start_with`](crate::Node::start_with).
 #[derive(Clone, Debug, Default)]
 pub struct MeshOptions {
     pub(crate) death_timeout: Option<Duration>,
@@ -98,16 +99,16 @@ pub(crate) struct JoinedByFile {
 }
 
 impl MeshOptions {
-    /// Keeps trying to join, and a worker to register, for this time. By default the start fails at once if no node
-    /// answers. A refusal, as for a wrong secret, is never retried.
+    /// Retries joining, and a worker's registration, for this long. By default, startup fails immediately if no node
+    /// responds. A refusal, for example of a wrong secret, is never retried.
     #[must_use]
     pub fn death_timeout(mut self, timeout: Duration) -> MeshOptions {
         self.death_timeout = Some(timeout);
         self
     }
 
-    /// Treats the data directory as a default, beside which each cluster has its own. `label` stands for the cluster's
-    /// scheduler file, and becomes a part of a file name.
+    /// Treats the data directory as a default, from which each cluster derives its own. `label` identifies the
+    /// cluster's scheduler file, and becomes part of a file name.
     #[doc(hidden)]
     #[must_use]
     pub fn default_data_dir_of(mut self, label: Option<String>) -> MeshOptions {
@@ -115,7 +116,7 @@ impl MeshOptions {
         self
     }
 
-    /// Has a worker stop instead of working for a new cluster that has not written this scheduler file.
+    /// Makes a worker stop instead of joining a new cluster that did not write this scheduler file.
     #[doc(hidden)]
     #[must_use]
     pub fn joined_by_file(mut self, path: PathBuf, is_written_by_member: fn(&Path, &Mesh) -> bool) -> MeshOptions {
@@ -148,7 +149,7 @@ impl RecordConfig {
 }
 
 impl NodeConfig {
-    /// The configuration of a node with this role. It listens nowhere, joins nobody, and has a thread for each core.
+    /// The defaults for this role: no listen address, no join address, and one thread per core.
     pub fn new(role: NodeRole) -> NodeConfig {
         let nthreads = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let name = format!("{role:?}-{}", std::process::id()).to_lowercase();
@@ -184,13 +185,14 @@ pub enum Stopped {
     /// The program has shut the node down.
     #[error("the node was shut down")]
     Shutdown,
-    /// The scheduler has let this worker go. Outputs that only it held are on other workers.
+    /// The scheduler has retired this worker. Outputs that only it held have moved to other workers.
     #[error("the scheduler retired this worker")]
     Retired,
-    /// The scheduler has refused the worker, because it came back with other tasks or its ticket has ended.
+    /// The scheduler refused the worker: it reconnected with different task functions, or its ticket is no longer
+    /// valid.
     #[error("the scheduler refused this node: {0}")]
     Refused(LinkRefusal),
-    /// An actor of the node has panicked by a fault of Starling's.
+    /// An internal actor panicked. This is a bug in Starling.
     #[error("the {0} actor crashed with an internal error; please report it with the node's log")]
     Fault(&'static str),
 }

@@ -1,5 +1,5 @@
-//! Tests of work that finds more work: tasks that submit tasks without keeping their futures, a set of found values,
-//! and a client that waits for all of it.
+//! Tests of a crawler: tasks that submit fire-and-forget tasks, a shared set of visited pages, and a client that waits
+//! for all the tasks.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -12,7 +12,7 @@ use starling_actors::coordination::{CoordinationError, Refused};
 use starling_runtime::executor::block_on;
 
 /// The time after which a test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of pages. Each links to others.
 const PAGES: u64 = 60;
@@ -37,34 +37,34 @@ fn waits_for_itself() -> Result<(), Failed> {
     Ok(block_on(Cluster::current()?.wait_for_nested())?)
 }
 
-async fn in_time<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("it ended in time")
+async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, what).await.expect("it ended in time")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_tasks_have_submitted_is_waited_for_to_its_end_and_each_page_is_visited_once() {
+async fn the_client_waits_for_all_subtasks_and_each_page_is_visited_once() {
     let cluster = Cluster::local(2).await.unwrap();
     let found = cluster.shared_set::<u64>("found");
-    assert!(in_time(found.insert(&1)).await.unwrap());
-    in_time(cluster.submit(visit::task(1)).wait()).await.unwrap();
-    in_time(cluster.wait_for_nested()).await.unwrap();
+    assert!(with_timeout(found.insert(&1)).await.unwrap());
+    with_timeout(cluster.submit(visit::task(1)).wait()).await.unwrap();
+    with_timeout(cluster.wait_for_nested()).await.unwrap();
     let all: BTreeSet<u64> = (1..=PAGES).collect();
-    assert_eq!(in_time(found.values()).await.unwrap().into_iter().collect::<BTreeSet<_>>(), all);
+    assert_eq!(with_timeout(found.values()).await.unwrap().into_iter().collect::<BTreeSet<_>>(), all);
     let visited = cluster.queue::<u64>("visited", 0);
-    assert_eq!(in_time(visited.len()).await.unwrap(), PAGES);
+    assert_eq!(with_timeout(visited.len()).await.unwrap(), PAGES);
 
-    let error = in_time(cluster.submit(waits_for_itself::task()).result()).await.unwrap_err();
+    let error = with_timeout(cluster.submit(waits_for_itself::task()).result()).await.unwrap_err();
     assert!(error.to_string().contains("it would wait for itself"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_all_who_add_a_value_to_a_set_one_is_told_that_it_is_new() {
+async fn exactly_one_concurrent_insert_reports_a_new_value() {
     let cluster = Cluster::local(1).await.unwrap();
     let set = cluster.shared_set::<String>("names.of \"all\"");
     let [short, long] = ["a.b".to_owned(), "ü€".repeat(1_000)];
     for value in [&short, &long] {
-        let told = in_time(join_all((0..10).map(|_| set.insert(value)))).await;
-        assert_eq!(told.into_iter().filter(|told| *told.as_ref().unwrap()).count(), 1);
+        let results = with_timeout(join_all((0..10).map(|_| set.insert(value)))).await;
+        assert_eq!(results.into_iter().filter(|results| *results.as_ref().unwrap()).count(), 1);
         assert!(set.contains(value).await.unwrap());
     }
     assert_eq!(set.values().await.unwrap(), [short.clone(), long.clone()]);

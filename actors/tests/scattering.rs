@@ -8,7 +8,7 @@ use starling_actors::Cluster;
 async fn no_value_is_lost_with_a_worker_that_retires() {
     let cluster = Cluster::local(6).await.unwrap();
     for worker in cluster.settled_workers().await.unwrap().into_iter().skip(1) {
-        // The worker has nothing, so it is let go while the first values are on their way.
+        // The worker holds no data, so it is retired while the first values are in flight.
         let (retired, scattered) = tokio::join!(cluster.retire_workers([worker.name]), cluster.scatter_many(0..32_u32));
         retired.unwrap();
         let futures = scattered.unwrap();

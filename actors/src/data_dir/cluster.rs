@@ -1,8 +1,8 @@
-//! Keeps the default data directories of different clusters apart, so that a new job inherits nothing of the last one.
+//! Cluster labels, which separate the default data directories of clusters so that a new job inherits no old state.
 //!
-//! A cluster with a scheduler file has directories with its label at the end of their names. The directories without
-//! one are for the cluster that has no scheduler file. An earlier release used these for all clusters, so the first node
-//! that resumes one writes its label into it.
+//! A cluster with a scheduler file appends its label to its directory names. Unlabelled directories belong to the
+//! cluster without a scheduler file. An earlier release shared them among all clusters, so the first node that resumes
+//! one writes its label into it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ impl ClusterLabel {
         self.0.as_deref().unwrap_or(UNLABELLED)
     }
 
-    /// The directories that this cluster may use in the place of the `usual` ones, the preferred one first.
+    /// The directories that this cluster may use instead of the `usual` ones, in order of preference.
     pub(super) fn candidates(&self, usual: Vec<PathBuf>) -> Box<dyn Iterator<Item = PathBuf> + '_> {
         if self.0.is_none() {
             let is_free = |path: &Path| owner(path).is_none_or(|owner| owner == UNLABELLED);

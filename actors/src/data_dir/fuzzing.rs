@@ -1,4 +1,4 @@
-//! The file of peers, with any content.
+//! Fuzz target for the peers file.
 
 use starling_fuzzing::decoder;
 use starling_runtime::mesh::identity::Keypair;

@@ -1,7 +1,7 @@
-//! Chooses among the default data directories of a node that has joined several clusters, one after the other.
+//! Selection of the default data directory for a node that has belonged to several clusters.
 //!
-//! A node that joins by an address has no scheduler file that would name its cluster. It recognizes the cluster by its
-//! voters instead. If the usual directory has the state of another cluster, it takes one with `+` and a tag at the end.
+//! A node that joins by address has no scheduler file to identify its cluster, so it compares voters instead. If the
+//! usual directory holds another cluster's state, the node uses a directory with the suffix `+TAG`.
 
 use std::cmp::Reverse;
 use std::io;
@@ -15,12 +15,12 @@ use starling_runtime::whole_file;
 use super::cluster::{ClusterLabel, has_state};
 use super::{IDENTITY_FILE, LOCK_FILE, peers};
 
-/// The name of the file with the time of the cluster's founding.
-const FOUNDING_FILE: &str = "founded";
+/// The name of the file that stores when the cluster was bootstrapped.
+const BOOTSTRAP_TIME_FILE: &str = "founded";
 /// The number of hexadecimal digits in a tag.
 const TAG_LEN: usize = 12;
 
-/// The cluster that answers at the addresses to join.
+/// The cluster that responds at the join addresses.
 pub(crate) struct RunningCluster {
     /// There is at least one.
     pub(crate) voters: Vec<NodeId>,
@@ -30,10 +30,11 @@ pub(crate) struct RunningCluster {
 }
 
 impl RunningCluster {
-    /// True if the state in the directory is of this cluster.
+    /// True if the directory holds this cluster's state.
     fn owns(&self, directory: &Path) -> bool {
         // Nodes of two clusters that have met remember each other as peers.
-        if stored_founding(directory).zip(self.term).is_some_and(|(stored, term)| stored != founding(term)) {
+        if stored_bootstrap_time(directory).zip(self.term).is_some_and(|(stored, term)| stored != bootstrap_time(term))
+        {
             return false;
         }
         stored_node(directory).is_some_and(|node| self.voters.contains(&node) || self.learners.contains(&node))
@@ -41,10 +42,10 @@ impl RunningCluster {
     }
 }
 
-/// The directories that a node may use in the place of the `usual` ones, the preferred one first. Without a `running`
-/// cluster, that is the one used last.
+/// The directories that a node may use instead of the `usual` ones, in order of preference. Without a `running`
+/// cluster, the most recently used comes first.
 pub(super) fn candidates(label: &ClusterLabel, usual: &[PathBuf], running: Option<&RunningCluster>) -> Vec<PathBuf> {
-    let (plain, tagged): (Vec<_>, _) = (label.candidates(usual.to_vec()).collect(), tagged(label, usual));
+    let (plain, tagged): (Vec<_>, _) = (label.candidates(usual.to_vec()).collect(), tagged_directories(label, usual));
     if running.is_none() && tagged.is_empty() {
         return plain;
     }
@@ -69,7 +70,7 @@ pub(super) fn candidates(label: &ClusterLabel, usual: &[PathBuf], running: Optio
 }
 
 /// The existing directories with a tag.
-fn tagged(label: &ClusterLabel, usual: &[PathBuf]) -> Vec<PathBuf> {
+fn tagged_directories(label: &ClusterLabel, usual: &[PathBuf]) -> Vec<PathBuf> {
     let own: Vec<PathBuf> = usual.iter().map(|path| label.own(path)).collect();
     let entries = usual.first().and_then(|path| path.parent()?.read_dir().ok()).into_iter().flatten().flatten();
     let is_tagged = |path: &PathBuf| {
@@ -79,21 +80,21 @@ fn tagged(label: &ClusterLabel, usual: &[PathBuf]) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(is_tagged).collect()
 }
 
-/// Writes the time of the cluster's founding into a locked directory. `term` is any of the cluster's terms.
-pub(crate) fn record_founding(directory: &Path, term: Term) -> io::Result<()> {
-    if stored_founding(directory) == Some(founding(term)) {
+/// Writes the cluster's bootstrap time into a locked directory. `term` is any of the cluster's terms.
+pub(crate) fn record_bootstrap_time(directory: &Path, term: Term) -> io::Result<()> {
+    if stored_bootstrap_time(directory) == Some(bootstrap_time(term)) {
         return Ok(());
     }
-    whole_file::write_private(&directory.join(FOUNDING_FILE), format!("{}\n", founding(term)).as_bytes())
+    whole_file::write_private(&directory.join(BOOTSTRAP_TIME_FILE), format!("{}\n", bootstrap_time(term)).as_bytes())
 }
 
-/// The part that all terms of a cluster have in common.
-pub(crate) fn founding(term: Term) -> u64 {
+/// The bootstrap time, which is encoded in every term of a cluster.
+pub(crate) fn bootstrap_time(term: Term) -> u64 {
     term.0 - term.number()
 }
 
-fn stored_founding(directory: &Path) -> Option<u64> {
-    std::fs::read_to_string(directory.join(FOUNDING_FILE)).ok()?.trim().parse().ok()
+fn stored_bootstrap_time(directory: &Path) -> Option<u64> {
+    std::fs::read_to_string(directory.join(BOOTSTRAP_TIME_FILE)).ok()?.trim().parse().ok()
 }
 
 fn stored_node(directory: &Path) -> Option<NodeId> {

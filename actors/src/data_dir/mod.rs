@@ -1,5 +1,5 @@
-//! The directory in which a node keeps its identity from one start to the next. The quorum's log and the list of
-//! `peers` are there, too. This folder imports nothing else of the crate.
+//! The data directory, which persists a node's identity, its Raft log and its `peers` across restarts. This module
+//! imports nothing else from the crate.
 
 mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::cluster::ClusterLabel;
 use self::joining::RunningCluster;
 
-/// The place of a node's data directory.
+/// The location of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDir {
     /// This directory, which no other node may use at the same time.
@@ -32,9 +32,8 @@ pub enum DataDir {
 }
 
 impl DataDir {
-    /// The same place for this machine alone, where several machines see the same folders, as in home directories on a
-    /// file server. It is the directory itself, or, if that belongs to another machine, one beside it with this
-    /// machine's name at its end.
+    /// Makes the location specific to this machine, for shared file systems such as NFS home directories. Returns the
+    /// directory itself or, if another machine owns it, a sibling with this machine's hostname as a suffix.
     ///
     /// The directory belongs to the first machine that uses it, unless another one is using it at that moment. That
     /// also holds for a directory of an earlier release, which does not name its machine. It is created if it does not
@@ -42,7 +41,7 @@ impl DataDir {
     #[must_use]
     pub fn of_machine(self) -> DataDir {
         match self {
-            DataDir::At(path) => DataDir::At(machine::place(&path, machine::name().as_deref())),
+            DataDir::At(path) => DataDir::At(machine::choose_directory(&path, machine::name().as_deref())),
             DataDir::FirstFree(base) => DataDir::FirstFree(base),
         }
     }
@@ -67,7 +66,7 @@ impl DataDir {
 
 /// The longest wait for a directory that is in use.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two tries to lock a directory.
+/// The interval between attempts to lock a directory.
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest number of folders that are tried.
 const FOLDERS_MAX: u32 = 256;
@@ -80,7 +79,7 @@ const IDENTITY_FILE: &str = "identity";
 #[derive(Debug)]
 pub(crate) struct ClaimedDirectory {
     pub(crate) path: PathBuf,
-    /// The node's identity, made at the first use of the directory.
+    /// The node's identity, generated when the directory is first used.
     pub(crate) keypair: Keypair,
     /// The locked file.
     lock: File,
@@ -96,9 +95,9 @@ impl ClaimedDirectory {
     }
 }
 
-/// Claims a directory. If it is in use, this waits a moment, because a killed process may not have ended yet. With a
-/// `cluster`, the directories of other clusters are avoided.
-pub(crate) async fn claim_soon(
+/// Claims a directory. Retries briefly if it is in use, because a killed process may not have exited yet. With a
+/// `cluster`, skips the directories of other clusters.
+pub(crate) async fn claim_with_retry(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
@@ -122,7 +121,7 @@ fn claim(
     match directory {
         DataDir::At(path) => {
             let path = folders.first().unwrap_or(path);
-            claimed(path, lock(path)?)
+            open_claimed(path, lock(path)?)
         }
         DataDir::FirstFree(base) => {
             let mut last = DataError::InUse(base.clone());
@@ -130,7 +129,7 @@ fn claim(
             for folder in folders {
                 match lock(&folder) {
                     Err(error @ DataError::InUse(_)) => last = error,
-                    Ok(lock) if machine::takes(&folder, machine.as_deref()) => return claimed(&folder, lock),
+                    Ok(lock) if machine::try_own(&folder, machine.as_deref()) => return open_claimed(&folder, lock),
                     Ok(_) => {}
                     Err(error) => return Err(error),
                 }
@@ -140,7 +139,7 @@ fn claim(
     }
 }
 
-fn claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataError> {
+fn open_claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataError> {
     Ok(ClaimedDirectory { keypair: identity(directory)?, path: directory.to_owned(), lock })
 }
 
@@ -161,7 +160,7 @@ pub(crate) fn lock(directory: &Path) -> Result<File, DataError> {
     }
 }
 
-/// Reads the identity from a directory, and makes one if there is none.
+/// Reads the key pair from a directory, or generates one if there is none.
 fn identity(directory: &Path) -> Result<Keypair, DataError> {
     let path = directory.join(IDENTITY_FILE);
     let failed = |source| DataError::Io { path: path.clone(), source };
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_stays_and_is_its_owners_alone() {
+    fn the_identity_is_persistent_and_private() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("a/b");
         let first = claim(&DataDir::At(directory.clone())).unwrap().keypair;
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_identity_is_told_with_its_path_and_left_alone() {
+    fn an_invalid_identity_file_is_reported_and_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("identity");
         for damaged in [&b""[..], b"something else"] {

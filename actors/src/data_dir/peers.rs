@@ -1,8 +1,6 @@
-//! Keeps a node's peers in a file of its data directory, so that the node finds its cluster again at the next start.
-//! That also helps the first node of a cluster, which has no address to join.
+//! The peers file, which lets a restarted node find its cluster even if it has no join address.
 //!
-//! Peers stay in the file after they have gone, because they are the ones to look for after a stop of the whole
-//! cluster.
+//! Peers stay in the file after they go down, because they are needed after a restart of the whole cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +19,7 @@ const FORMAT: u32 = 1;
 /// The largest number of peers in the file.
 pub(crate) const PEERS_MAX: usize = 32;
 /// The time until a failed write is tried again.
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 struct PeersFile {
@@ -60,12 +58,12 @@ pub(crate) fn read(directory: &Path) -> Vec<Member> {
         Ok(content) => content,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the file of former peers cannot be read");
+            tracing::warn!(path = %path.display(), %error, "could not read the peers file");
             return Vec::new();
         }
     };
     decode(&content).unwrap_or_else(|| {
-        tracing::warn!(path = %path.display(), "the file of former peers is damaged or of another version");
+        tracing::warn!(path = %path.display(), "the peers file is corrupt or has an unsupported version");
         Vec::new()
     })
 }
@@ -76,15 +74,15 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Member>> {
 }
 
 /// Writes the file whenever the peers change, until the sender is dropped.
-pub(crate) async fn keep(directory: PathBuf, mut peers: watch::Receiver<Vec<Member>>) {
+pub(crate) async fn persist_changes(directory: PathBuf, mut peers: watch::Receiver<Vec<Member>>) {
     while peers.changed().await.is_ok() {
         loop {
             let known = peers.borrow_and_update().clone();
             let (directory, path) = (directory.clone(), directory.join(FILE));
             let written = tokio::task::spawn_blocking(move || write(&directory, &known)).await;
             let Ok(Err(error)) = written else { break };
-            tracing::warn!(path = %path.display(), %error, "the file of peers could not be written; trying again");
-            sleep(LOCK_RETRY_INTERVAL).await;
+            tracing::warn!(path = %path.display(), %error, "could not write the peers file; retrying");
+            sleep(WRITE_RETRY_INTERVAL).await;
         }
     }
 }
@@ -113,23 +111,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_told_is_read_back_and_the_last_of_it_counts() {
+    async fn the_latest_peers_are_written_and_read_back() {
         let folder = tempfile::tempdir().unwrap();
         assert!(read(folder.path()).is_empty());
-        let (tell, told) = watch::channel(Vec::new());
-        let keeping = tokio::spawn(keep(folder.path().to_owned(), told));
+        let (sender, receiver) = watch::channel(Vec::new());
+        let writer = tokio::spawn(persist_changes(folder.path().to_owned(), receiver));
         let peers = vec![member("one"), member("\"two\"\n")];
-        tell.send_replace(vec![member("other")]);
-        tell.send_replace(peers.clone());
-        drop(tell);
-        keeping.await.unwrap();
+        sender.send_replace(vec![member("other")]);
+        sender.send_replace(peers.clone());
+        drop(sender);
+        writer.await.unwrap();
         assert_eq!(read(folder.path()), peers);
         let names: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
         assert_eq!(names, [FILE], "something is left over");
     }
 
     #[test]
-    fn a_file_that_is_damaged_or_of_a_later_version_is_no_peer_and_no_error() {
+    fn a_corrupt_or_newer_file_yields_no_peers() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), &[member("one")]).unwrap();
         let path = folder.path().join(FILE);

@@ -1,4 +1,4 @@
-//! Clusters inside of this process. The nodes end with the client.
+//! In-process clusters, like Dask's `LocalCluster`. The nodes shut down with the client.
 
 mod processes;
 

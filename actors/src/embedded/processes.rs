@@ -1,8 +1,7 @@
-//! Starts workers in processes of their own. Each runs this program again, and becomes a worker when it reaches the
+//! Worker subprocesses of a local cluster. Each re-executes this program, and becomes a worker when it reaches the
 //! same call.
 //!
-//! A worker reads from its standard input which cluster to join. The input is closed when the cluster or its process
-//! ends, and then the worker ends, too.
+//! A worker reads its settings from stdin, and exits when stdin closes: when the cluster shuts down or the parent dies.
 
 use std::io::{BufRead, Write};
 use std::process::{Child, Command, Stdio};
@@ -26,10 +25,10 @@ use starling_client::ClusterError;
 
 /// The environment variable that tells a process to become a worker.
 const WORKER_ENV: &str = "STARLING_LOCAL_WORKER";
-/// The longest time in which the processes have to reach the call and join.
+/// The time limit for the processes to reach the call and join.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest time in which the processes have to end by themselves.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for the processes to exit before they are killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between polls of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,16 +37,16 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
         if current_task().is_some() {
             return Err(ProcessesError::InWorker);
         }
-        let ended = work().await;
+        let ended = run_worker().await;
         if let Err(problem) = &ended {
-            // An error means that nobody could read the message.
+            // Ignore a closed stderr.
             let _ = writeln!(std::io::stderr(), "error: this process could not become a worker: {problem}");
         }
         std::process::exit(i32::from(ended.is_err()));
     }
     let secret = ClusterSecret::generate();
     let options = LocalOptions { workers: 0, ..LocalOptions::new(workers) };
-    // The client keeps the processes, so that they end with it in any case.
+    // The client owns the processes, so they always exit with it.
     let processes: Arc<WorkerProcesses> = Arc::default();
     let cluster = super::start(options, secret.clone(), Arc::clone(&processes)).await?;
     let join = cluster.nodes().iter().flat_map(Node::listen_addrs).next().ok_or(ClusterError::NoAddress)?;
@@ -57,9 +56,9 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     }
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let there = timeout(POLL_INTERVAL, cluster.wait_for_workers(workers)).await;
-        if let Ok(there) = there {
-            there.map_err(ClusterError::from)?;
+        let joined = timeout(POLL_INTERVAL, cluster.wait_for_workers(workers)).await;
+        if let Ok(joined) = joined {
+            joined.map_err(ClusterError::from)?;
             return Ok(cluster);
         }
         let ended = processes.lock().iter_mut().find_map(|child| child.try_wait().ok().flatten());
@@ -87,8 +86,8 @@ fn start_process(
     Ok(child)
 }
 
-/// The order that a worker's process reads from its standard input.
-struct WorkerOrder {
+/// The settings that a worker process reads from stdin.
+struct WorkerSettings {
     secret: ClusterSecret,
     join: Multiaddr,
     /// The number of workers that share the machine.
@@ -97,23 +96,23 @@ struct WorkerOrder {
     number: usize,
 }
 
-impl WorkerOrder {
-    fn read(input: &mut impl BufRead) -> Option<WorkerOrder> {
+impl WorkerSettings {
+    fn read(input: &mut impl BufRead) -> Option<WorkerSettings> {
         let mut lines = input.lines().map_while(Result::ok);
         let secret = ClusterSecret::from_text(&lines.next()?, SecretSource::Configuration).ok()?;
         let join = parse_addr(&lines.next()?).ok()?;
         let (workers, number) = (lines.next()?.parse().ok()?, lines.next()?.parse().ok()?);
-        Some(WorkerOrder { secret, join, workers, number })
+        Some(WorkerSettings { secret, join, workers, number })
     }
 }
 
 /// Runs a worker until the standard input is closed.
-async fn work() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+async fn run_worker() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let (sender, order) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
     let listening = std::thread::Builder::new().name("starling-order".to_owned()).spawn(move || {
         let mut input = std::io::stdin().lock();
-        let _ = sender.send(WorkerOrder::read(&mut input));
+        let _ = sender.send(WorkerSettings::read(&mut input));
         // This returns when the input is closed, or with an error, which means the same.
         let _ = std::io::copy(&mut input, &mut std::io::sink());
         drop(here);
@@ -144,12 +143,12 @@ async fn work() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
 pub(super) struct WorkerProcesses(Mutex<Vec<Child>>);
 
 impl WorkerProcesses {
-    /// Ends the processes, and waits until they have ended.
+    /// Terminates the processes, and waits for them to exit.
     pub(super) async fn leave(&self) {
         let children = std::mem::take(&mut *self.lock());
         if !children.is_empty() {
-            // This fails only if the runtime ends first. The processes end nevertheless.
-            let _ = tokio::task::spawn_blocking(move || end(children)).await;
+            // This fails only if the runtime shuts down first. The processes still exit.
+            let _ = tokio::task::spawn_blocking(move || terminate_all(children)).await;
         }
     }
 
@@ -162,24 +161,26 @@ impl Drop for WorkerProcesses {
     fn drop(&mut self) {
         let children = std::mem::take(&mut *self.lock());
         if !children.is_empty() {
-            // Dropping a cluster must not wait. If there is no thread, the processes end as well, but stay in the
-            // system's process table.
-            let _ = std::thread::Builder::new().name("starling-processes".to_owned()).spawn(move || end(children));
+            // Dropping a cluster must not block. If no thread can be spawned, the processes still exit, but become
+            // zombies.
+            let _ = std::thread::Builder::new()
+                .name("starling-processes".to_owned())
+                .spawn(move || terminate_all(children));
         }
     }
 }
 
-/// Ends these processes, and waits until they have ended.
-fn end(mut children: Vec<Child>) {
+/// Terminates the processes, and waits for them to exit.
+fn terminate_all(mut children: Vec<Child>) {
     for child in &mut children {
         drop(child.stdin.take());
     }
-    let deadline = Instant::now() + END_TIMEOUT;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     for mut child in children {
         while Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        // An error means that the process has ended already.
+        // An error means that the process has already exited.
         let _ = child.kill();
         let _ = child.wait();
     }

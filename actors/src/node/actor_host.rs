@@ -1,12 +1,11 @@
 //! Hosts a node's actors: an actix system for the node, and an arbiter for each actor.
 //!
 //! The node brings its own `System` thread, so that it can be embedded in any tokio service. Each [`NodeActor`] has an
-//! arbiter to itself, so that no actor waits for another. If an actor panics, the node ends.
+//! arbiter to itself, so that no actor waits for another. If an actor panics, the node stops.
 //!
-//! **In place.** A wake-up across threads costs more than most inputs do. So the thread that adds to the inbox of an
-//! idle actor runs the actor at once, and the arbiter is not woken. Inputs that are added while a thread runs the actor
-//! are taken by that thread. After [`ROUNDS_IN_PLACE`] rounds it hands the actor over to the arbiter, and returns to
-//! its own work. Two threads never run one actor at the same time.
+//! **Inline execution.** A cross-thread wake-up costs more than handling most inputs. So a thread that pushes to an
+//! idle actor's inbox runs the actor itself, without waking the arbiter, and also handles inputs that arrive meanwhile.
+//! After [`INLINE_ROUNDS_MAX`] rounds it hands the actor over to the arbiter. Only one thread runs an actor at a time.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -23,27 +22,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::limits;
 
-/// The largest number of rounds in which a thread runs an actor in place.
-const ROUNDS_IN_PLACE: u32 = 16;
+/// The maximum number of rounds for which a thread runs an actor inline.
+const INLINE_ROUNDS_MAX: u32 = 16;
 
-/// The time between two ticks of an actor that has not [needed](NodeActor::needs_ticks) any for as long.
+/// The tick interval of an actor that has not [needed ticks](NodeActor::needs_ticks) for this long.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// An actor of a node, without its actix side, which this module hides. The actor takes its inputs one after the other,
-/// and then performs the effects of all of them together. It must not block, and must not depend on the thread that
-/// runs it.
+/// An internal actor, independent of actix. It handles a batch of inputs in order, and then performs the effects of the
+/// whole batch. It must not block, and must not depend on which thread runs it.
 pub(crate) trait NodeActor: Send + 'static {
     /// The type of the actor's inputs.
     type Input: Send + 'static;
     /// The time between two ticks; `None` for an actor without ticks.
     const TICK: Option<Duration> = None;
     /// True if the actor may run on the threads that add to its inbox.
-    const IN_PLACE: bool = true;
+    const RUNS_INLINE: bool = true;
 
-    /// Takes one input.
+    /// Handles one input.
     fn input(&mut self, input: Self::Input);
 
-    /// Performs the effects. Called after the last of the gathered inputs, and after a tick.
+    /// Performs the effects. Called after each batch of inputs, and after a tick.
     fn perform(&mut self) {}
 
     fn tick(&mut self) {}
@@ -74,7 +72,7 @@ impl ActorHost {
         let thread = std::thread::Builder::new().name("actix-system".into()).spawn(move || {
             let runner = System::new();
             if ready.send(System::current()).is_ok() {
-                // The system ends when the node stops it, and then its exit code is 0.
+                // The system runs until the node stops it, with exit code 0.
                 let _ = runner.run();
             }
         })?;
@@ -114,24 +112,24 @@ impl ActorHost {
                 fault,
             }
         });
-        let address = OnArbiter::begin(runner.clone(), &arbiter);
+        let address = ArbiterActor::begin(runner.clone(), &arbiter);
         // This is the only place that sets it.
         let _ = runner.arbiter.set(address);
-        runner.run(ROUNDS_IN_PLACE);
+        runner.run(INLINE_ROUNDS_MAX);
         Ok(runner.inbox.clone())
     }
 
-    /// Creates an arbiter. An arbiter belongs to the system of the thread that makes it, so the system's own thread
-    /// does.
+    /// Creates an arbiter. This runs on the system's thread, because an arbiter joins the system of its creating
+    /// thread.
     pub(crate) fn new_arbiter(&self) -> std::io::Result<ArbiterHandle> {
-        let (ready, made) = std::sync::mpsc::sync_channel(1);
+        let (ready, created) = std::sync::mpsc::sync_channel(1);
         self.system.arbiter().spawn_fn(move || {
             let _ = ready.send(Arbiter::try_new().map(|arbiter| arbiter.handle()));
         });
-        made.recv().unwrap_or_else(|_| Err(std::io::Error::other("the actix system has ended")))
+        created.recv().unwrap_or_else(|_| Err(std::io::Error::other("the actix system has ended")))
     }
 
-    /// A handle that makes arbiters for as long as the system runs.
+    /// A handle that creates arbiters while the system runs.
     pub(crate) fn arbiters(&self) -> Arbiters {
         Arbiters(self.system.clone())
     }
@@ -142,19 +140,19 @@ impl ActorHost {
     }
 }
 
-/// Makes arbiters, without keeping the system alive.
+/// Creates arbiters, without keeping the system alive.
 pub(crate) struct Arbiters(System);
 
 impl Arbiters {
     /// Creates an arbiter. The error names the system's limit that was reached, if one was.
     pub(crate) async fn make(&self) -> Result<ArbiterHandle, String> {
-        let (ready, made) = tokio::sync::oneshot::channel();
+        let (ready, created) = tokio::sync::oneshot::channel();
         self.0.arbiter().spawn_fn(move || {
-            let arbiter =
-                limits::has_files_left().and_then(|()| Arbiter::try_new().map_err(|error| limits::explain(&error)));
+            let arbiter = limits::check_spare_descriptors()
+                .and_then(|()| Arbiter::try_new().map_err(|error| limits::explain(&error)));
             let _ = ready.send(arbiter.map(|arbiter| arbiter.handle()));
         });
-        made.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
+        created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
     }
 }
 
@@ -174,7 +172,7 @@ const RUNNING: u8 = 1;
 /// A thread runs the actor, and more inputs have come.
 const PENDING: u8 = 2;
 
-/// An actor with the state that says which thread may run it.
+/// An actor, and the atomic state that ensures that only one thread runs it.
 struct ActorRunner<A: NodeActor> {
     state: AtomicU8,
     is_tick_due: AtomicBool,
@@ -184,7 +182,7 @@ struct ActorRunner<A: NodeActor> {
     running: Mutex<ActorRun<A>>,
     inbox: Inbox<A::Input>,
     /// Set before the actor runs for the first time.
-    arbiter: OnceLock<Addr<OnArbiter>>,
+    arbiter: OnceLock<Addr<ArbiterActor>>,
     name: &'static str,
     fault: watch::Sender<Option<&'static str>>,
 }
@@ -203,11 +201,11 @@ impl<A: NodeActor> ActorRunner<A> {
             Some(if state == IDLE { RUNNING } else { PENDING })
         });
         if took == Ok(IDLE) {
-            if A::IN_PLACE { self.run(ROUNDS_IN_PLACE) } else { self.hand_over() }
+            if A::RUNS_INLINE { self.run(INLINE_ROUNDS_MAX) } else { self.hand_over() }
         }
     }
 
-    /// Has the arbiter run the actor. Only for the thread that would otherwise have to.
+    /// Hands the actor over to its arbiter. Only the thread that has set the state to running may call this.
     fn hand_over(&self) {
         if let Some(arbiter) = self.arbiter.get() {
             arbiter.do_send(RunActor);
@@ -217,7 +215,7 @@ impl<A: NodeActor> ActorRunner<A> {
     /// Runs the actor until it has nothing to do, for at most `rounds` rounds. The caller has set the state to running.
     fn run(&self, rounds: u32) {
         for _ in 0..rounds {
-            // A panic is a fault of Starling's: the actor ends, and the node is told.
+            // A panic is an internal error: drop the actor and notify the node.
             if catch_unwind(AssertUnwindSafe(|| self.round())).is_err() {
                 self.end();
                 self.fault.send_replace(Some(self.name));
@@ -258,23 +256,23 @@ impl<A: NodeActor> ActorRunner<A> {
     }
 }
 
-/// An [`ActorRunner`] of any actor, so that actix's code is compiled for one type only.
+/// A type-erased [`ActorRunner`], so that actix's generics are instantiated only once.
 trait AnyRunner: Send + Sync {
     /// The time between two ticks.
-    fn pause(&self) -> Option<Duration>;
+    fn tick_interval(&self) -> Option<Duration>;
 
     fn ticks_needed(&self) -> &Notify;
 
     fn tick(&self);
 
     /// Runs the actor until it has nothing to do.
-    fn run_on(&self);
+    fn run_until_idle(&self);
 
     fn close(&self);
 }
 
 impl<A: NodeActor> AnyRunner for ActorRunner<A> {
-    fn pause(&self) -> Option<Duration> {
+    fn tick_interval(&self) -> Option<Duration> {
         A::TICK
     }
 
@@ -287,7 +285,7 @@ impl<A: NodeActor> AnyRunner for ActorRunner<A> {
         self.wake();
     }
 
-    fn run_on(&self) {
+    fn run_until_idle(&self) {
         self.run(u32::MAX);
     }
 
@@ -297,27 +295,27 @@ impl<A: NodeActor> AnyRunner for ActorRunner<A> {
 }
 
 /// The actix actor that runs a [`NodeActor`] on its arbiter.
-struct OnArbiter {
+struct ArbiterActor {
     runner: Arc<dyn AnyRunner>,
 }
 
-impl OnArbiter {
-    fn begin(runner: Arc<dyn AnyRunner>, arbiter: &ArbiterHandle) -> Addr<OnArbiter> {
-        OnArbiter::start_in_arbiter(arbiter, move |_| OnArbiter { runner })
+impl ArbiterActor {
+    fn begin(runner: Arc<dyn AnyRunner>, arbiter: &ArbiterHandle) -> Addr<ArbiterActor> {
+        ArbiterActor::start_in_arbiter(arbiter, move |_| ArbiterActor { runner })
     }
 }
 
-impl Actor for OnArbiter {
+impl Actor for ArbiterActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        if let Some(pause) = self.runner.pause() {
-            context.spawn(actix::fut::wrap_future(keep_ticking(self.runner.clone(), pause)));
+        if let Some(tick_interval) = self.runner.tick_interval() {
+            context.spawn(actix::fut::wrap_future(keep_ticking(self.runner.clone(), tick_interval)));
         }
     }
 }
 
-async fn keep_ticking(runner: Arc<dyn AnyRunner>, pause: Duration) {
+async fn keep_ticking(runner: Arc<dyn AnyRunner>, tick_interval: Duration) {
     let mut needed_at = Instant::now();
     loop {
         // Nothing waits for the notification until the actor is idle, so that a task's round trip wakes no thread.
@@ -328,22 +326,22 @@ async fn keep_ticking(runner: Arc<dyn AnyRunner>, pause: Duration) {
             needed_at = Instant::now();
         }
         if is_needed || !is_idle {
-            sleep(pause).await;
+            sleep(tick_interval).await;
         }
         runner.tick();
     }
 }
 
-impl Handler<RunActor> for OnArbiter {
+impl Handler<RunActor> for ArbiterActor {
     type Result = ();
 
     fn handle(&mut self, _: RunActor, _: &mut Context<Self>) {
-        self.runner.run_on();
+        self.runner.run_until_idle();
     }
 }
 
-impl Drop for OnArbiter {
-    /// Runs when the actix system ends.
+impl Drop for ArbiterActor {
+    /// Runs when the actix system stops.
     fn drop(&mut self) {
         self.runner.close();
     }
@@ -360,7 +358,7 @@ mod tests {
     }
 
     impl AnyRunner for CountsTicks {
-        fn pause(&self) -> Option<Duration> {
+        fn tick_interval(&self) -> Option<Duration> {
             None
         }
 
@@ -372,13 +370,13 @@ mod tests {
             self.ticks.fetch_add(1, Ordering::Relaxed);
         }
 
-        fn run_on(&self) {}
+        fn run_until_idle(&self) {}
 
         fn close(&self) {}
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_idle_actor_gets_few_ticks_and_all_as_soon_as_it_needs_them() {
+    async fn an_idle_actor_ticks_slowly_until_it_needs_ticks() {
         let runner = Arc::<CountsTicks>::default();
         tokio::spawn(keep_ticking(runner.clone(), Duration::from_millis(20)));
         let ticks_in = async |ms| {
@@ -402,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_actor_that_panics_is_noticed_and_nobody_waits_for_its_inbox() {
+    async fn a_panic_is_reported_and_closes_the_inbox() {
         let host = ActorHost::start().unwrap();
         let mut fault = host.fault();
         let inbox = host.spawn("panicking", 1, |_| Panics).unwrap();
@@ -412,19 +410,19 @@ mod tests {
             .expect("the fault is told")
             .unwrap();
         assert_eq!(name, Some("panicking"));
-        // The inbox is full, and yet these calls end.
+        // These calls return although the inbox is full.
         inbox.extend_when_free([(), ()]).await;
         inbox.extend_when_free([()]).await;
     }
 
     /// Adds up its inputs, and fails if two threads run it at the same time.
-    struct Adds {
+    struct Summer {
         is_running: Arc<AtomicBool>,
         sum: u64,
         total: watch::Sender<u64>,
     }
 
-    impl NodeActor for Adds {
+    impl NodeActor for Summer {
         type Input = u64;
 
         fn input(&mut self, input: u64) {
@@ -439,10 +437,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_many_threads_add_is_taken_once_each_and_by_one_thread_at_a_time() {
+    async fn concurrent_inputs_are_handled_once_and_by_one_thread_at_a_time() {
         let host = ActorHost::start().unwrap();
-        let (total, mut told) = watch::channel(0);
-        let inbox = host.spawn("adding", 1, |_| Adds { is_running: Arc::default(), sum: 0, total }).unwrap();
+        let (total, mut receiver) = watch::channel(0);
+        let inbox = host.spawn("adding", 1, |_| Summer { is_running: Arc::default(), sum: 0, total }).unwrap();
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 let inbox = inbox.clone();
@@ -450,15 +448,15 @@ mod tests {
             })
             .collect();
         threads.into_iter().for_each(|thread| thread.join().unwrap());
-        let all = tokio::time::timeout(Duration::from_secs(20), told.wait_for(|total| *total == 40_000)).await;
+        let all = tokio::time::timeout(Duration::from_secs(20), receiver.wait_for(|total| *total == 40_000)).await;
         assert!(all.is_ok_and(|all| all.is_ok()), "something was lost");
         assert_eq!(*host.fault().borrow(), None);
     }
 
     /// Reports the thread on which it runs.
-    struct Where(watch::Sender<Option<std::thread::ThreadId>>);
+    struct ThreadReporter(watch::Sender<Option<std::thread::ThreadId>>);
 
-    impl NodeActor for Where {
+    impl NodeActor for ThreadReporter {
         type Input = ();
 
         fn input(&mut self, (): ()) {
@@ -467,11 +465,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_idle_actor_runs_on_the_thread_of_the_one_who_has_something_for_it() {
+    async fn an_idle_actor_runs_inline_on_the_sending_thread() {
         let host = ActorHost::start().unwrap();
-        let (place, told) = watch::channel(None);
-        let inbox = host.spawn("placed", 1, |_| Where(place)).unwrap();
+        let (sender, receiver) = watch::channel(None);
+        let inbox = host.spawn("placed", 1, |_| ThreadReporter(sender)).unwrap();
         inbox.push(());
-        assert_eq!(*told.borrow(), Some(std::thread::current().id()));
+        assert_eq!(*receiver.borrow(), Some(std::thread::current().id()));
     }
 }

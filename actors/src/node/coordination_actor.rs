@@ -1,7 +1,8 @@
-//! The actor of the coordinator, on each node that may hold the scheduler. It works while its node leads.
+//! The actor that drives the coordinator (locks, queues, events). It runs on each node that can lead, and is active
+//! only on the leader.
 //!
-//! If the quorum does not accept steps, it stays unknown whether they will be agreed on. Then the actor closes the
-//! links of all sessions. They come back once the agreed state is known.
+//! If a proposal fails, its steps may or may not be committed later. The actor then disconnects all sessions, which
+//! reconnect once the committed state is known.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,20 +27,20 @@ use super::serving;
 use starling_link::background::spawn_on;
 use starling_link::{LinkRefusal, Outbox, Welcome, encode_one};
 
-/// The time between two requests for the agreed state.
+/// The interval between attempts to read the committed state.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The inputs of [`CoordinationActor`].
 pub(crate) enum CoordinationInput {
-    /// This node leads in this term. The ledger has the whole agreed state.
+    /// This node became the leader for this term. The ledger has the complete committed state.
     BeginTerm(LeaderTerm),
     EndTerm,
-    /// The agreed state, after it was unknown.
-    Agreed {
+    /// The committed state, recovered after a failed proposal.
+    Committed {
         term: Term,
         state: Arc<Coordination>,
     },
-    /// The quorum has accepted the proposed steps or not.
+    /// The outcome of a proposal.
     Logged {
         term: Term,
         outcome: Result<(), ProposeError>,
@@ -52,7 +53,7 @@ pub(crate) enum CoordinationInput {
         outbox: Outbox<ToSession>,
         welcome: oneshot::Sender<Result<(LinkId, Term), LinkRefusal>>,
     },
-    Said {
+    FromSession {
         link: LinkId,
         messages: Vec<FromSession>,
     },
@@ -60,7 +61,7 @@ pub(crate) enum CoordinationInput {
     NodeLeft(NodeId),
 }
 
-/// Runs the coordinator while the node leads: see the module.
+/// Drives the coordinator while this node is the leader.
 pub(crate) struct CoordinationActor {
     leading: Option<LeadingCoordinator>,
     /// Receives the outcomes of proposed steps.
@@ -74,7 +75,7 @@ pub(crate) struct CoordinationActor {
 }
 
 struct LeadingCoordinator {
-    /// `None` while the agreed state is unknown.
+    /// `None` while the committed state is unknown.
     machine: Option<Coordinator>,
     term: LeaderTerm,
     since: Instant,
@@ -109,13 +110,13 @@ impl CoordinationActor {
                 machine.handle(now, event, &mut self.effects);
                 // The next event may produce other steps.
                 if let Some(steps) = self.effects.to_log.take() {
-                    self.log(steps);
+                    self.propose(steps);
                 }
             }
         }
     }
 
-    fn log(&self, steps: Vec<Step>) {
+    fn propose(&self, steps: Vec<Step>) {
         let Some(LeadingCoordinator { term, .. }) = &self.leading else { return };
         let (term, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
@@ -124,8 +125,8 @@ impl CoordinationActor {
         });
     }
 
-    /// Closes the links of all sessions. They come back when they can.
-    fn send_away(&mut self) {
+    /// Disconnects all sessions, which then try to reconnect.
+    fn disconnect_sessions(&mut self) {
         self.effects.to_sessions.clear();
         self.effects.close.clear();
         let links: Vec<LinkId> = self
@@ -141,25 +142,25 @@ impl CoordinationActor {
         }
     }
 
-    /// Closes all links after steps were not accepted, and finds out the agreed state.
-    fn start_again(&mut self) {
+    /// Disconnects all sessions after a failed proposal, and recovers the committed state.
+    fn recover_committed_state(&mut self) {
         if let Some(leading) = &mut self.leading {
             leading.machine = None;
         }
-        self.send_away();
+        self.disconnect_sessions();
         let Some(LeadingCoordinator { term, .. }) = &self.leading else { return };
-        let (LeaderTerm { id: term, of_quorum, quorum }, inbox) = (term.clone(), self.inbox.clone());
+        let (LeaderTerm { id: term, raft_term, quorum }, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
-            // Everything that was proposed before this entry is agreed on before it, or never.
+            // This entry is a barrier: earlier proposals are committed before it, or never.
             let nothing = Entry::Coordinate(Arc::default());
-            while quorum.view().borrow().term == of_quorum {
+            while quorum.view().borrow().term == raft_term {
                 match quorum.propose(nothing.clone()).await {
                     Ok(()) => {
                         let state = Arc::clone(&quorum.ledger().coordination);
-                        return inbox.push(CoordinationInput::Agreed { term, state });
+                        return inbox.push(CoordinationInput::Committed { term, state });
                     }
                     Err(ProposeError::Closed) => return,
-                    Err(error) => tracing::debug!(%error, "the agreed state is not known yet"),
+                    Err(error) => tracing::debug!(%error, "the committed state is not known yet"),
                 }
                 sleep(RETRY_INTERVAL).await;
             }
@@ -189,7 +190,7 @@ impl NodeActor for CoordinationActor {
         match input {
             CoordinationInput::BeginTerm(term) => {
                 self.leading = None;
-                self.send_away();
+                self.disconnect_sessions();
                 let state = Arc::clone(&term.quorum.ledger().coordination);
                 let mut leading = LeadingCoordinator { machine: None, term, since: Instant::now() };
                 leading.begin(&state);
@@ -197,9 +198,9 @@ impl NodeActor for CoordinationActor {
             }
             CoordinationInput::EndTerm => {
                 self.leading = None;
-                self.send_away();
+                self.disconnect_sessions();
             }
-            CoordinationInput::Agreed { term, state } => {
+            CoordinationInput::Committed { term, state } => {
                 if self.is_in_term(term)
                     && let Some(leading) = &mut self.leading
                 {
@@ -209,15 +210,15 @@ impl NodeActor for CoordinationActor {
             CoordinationInput::Logged { term, outcome } if self.is_in_term(term) => match outcome {
                 Ok(()) => self.event(Event::Logged),
                 Err(error) => {
-                    tracing::warn!(%error, "the quorum did not accept coordination updates: all sessions wait");
-                    self.start_again();
+                    tracing::warn!(%error, "could not commit coordination updates: all sessions are paused");
+                    self.recover_committed_state();
                 }
             },
             CoordinationInput::Logged { .. } => {}
             CoordinationInput::Joined { node, session, is_new, outbox, welcome } => {
                 let Some(LeadingCoordinator { machine, term, .. }) = &self.leading else { return };
                 if machine.is_none() {
-                    // If an operator can do something about the delay, the session hears the reason.
+                    // If an operator can fix the delay, report the reason to the session.
                     let problem = term.quorum.view().borrow().problem.clone();
                     return drop(problem.map(|problem| welcome.send(Err(LinkRefusal::KeepsNothing(problem)))));
                 }
@@ -229,7 +230,7 @@ impl NodeActor for CoordinationActor {
                     self.event(Event::Joined { link, node, session, is_new });
                 }
             }
-            CoordinationInput::Said { link, messages } => {
+            CoordinationInput::FromSession { link, messages } => {
                 for message in messages {
                     self.event(Event::Said { link, message });
                 }
@@ -245,22 +246,22 @@ impl NodeActor for CoordinationActor {
     fn perform(&mut self) {
         while !self.effects.to_sessions.is_empty() || !self.effects.close.is_empty() {
             if !self.still_leads() {
-                // If this node goes on leading, the sessions come back.
-                return self.send_away();
+                // If this node remains the leader, the sessions reconnect.
+                return self.disconnect_sessions();
             }
-            self.say();
+            self.send_messages();
         }
     }
 }
 
 impl CoordinationActor {
-    /// True if this node may speak as the leader at this moment.
+    /// True if this node's leader lease is still valid.
     fn still_leads(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.term.still_leads())
     }
 
-    /// Sends the machine's messages, and then closes the links that it wants closed.
-    fn say(&mut self) {
+    /// Sends the state machine's messages, and then closes the links that it asked to close.
+    fn send_messages(&mut self) {
         for (link, message) in std::mem::take(&mut self.effects.to_sessions) {
             let is_last = matches!(message, ToSession::NotOpened(_));
             let Some(outbox) = self.links.get(&link) else { continue };
@@ -297,7 +298,7 @@ pub(crate) async fn serve(link: Link, session: SessionId, is_new: bool, inbox: I
             return;
         }
     };
-    let input = |messages| CoordinationInput::Said { link: id, messages };
+    let input = |messages| CoordinationInput::FromSession { link: id, messages };
     serving::serve(link, term, Welcome::Session { term }, &outbox, &inbox, |_| false, input).await;
     outbox.close();
     inbox.push(CoordinationInput::LinkClosed(id));

@@ -1,5 +1,5 @@
-//! Claims the data directory. A node with a default one first asks which cluster it is about to join, because the
-//! directory decides its identity.
+//! Claims the data directory. A node that uses the default directory first discovers which cluster it is joining,
+//! because the directory determines its identity.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::node_config::{MeshOptions, NodeConfig};
 
 /// The longest wait for a cluster whose first node starts at the same time as this one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two rounds of questions.
+/// The interval between discovery attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest number of addresses that are tried after a node without a quorum has answered.
 const REFERRALS_MAX: usize = 4;
@@ -33,10 +33,10 @@ pub(super) async fn claim(
         let time_limit = options.death_timeout.map_or(ANSWER_TIMEOUT, |timeout| ANSWER_TIMEOUT.min(timeout / 2));
         running = find_cluster(config, Instant::now() + time_limit).await;
     }
-    data_dir::claim_soon(directory, label, running.as_ref()).await
+    data_dir::claim_with_retry(directory, label, running.as_ref()).await
 }
 
-/// Asks the addresses to join, until one of them leads to a cluster or the deadline has passed.
+/// Queries the join addresses until one leads to a cluster or the deadline passes.
 async fn find_cluster(config: &NodeConfig, deadline: Instant) -> Option<RunningCluster> {
     let ask = |addr: String| async move {
         let secret = config.secret.clone();
@@ -71,13 +71,13 @@ async fn find_cluster(config: &NodeConfig, deadline: Instant) -> Option<RunningC
 
 fn cluster_of(status: &NodeStatus) -> Option<RunningCluster> {
     let quorum = status.quorum.as_ref().filter(|quorum| !quorum.voters.is_empty())?;
-    // Without a leader, the term is hearsay and may be of another cluster.
+    // Without a leader, the term is second-hand and may belong to another cluster.
     let term = status.leader.and(status.term);
     Some(RunningCluster { voters: quorum.voters.clone(), learners: quorum.learners.clone(), term })
 }
 
-/// Writes the time of the cluster's founding into the directory, as soon as the node's ledger has it.
-pub(super) async fn record_founding(directory: PathBuf, quorum: Quorum) {
+/// Writes the cluster's bootstrap time into the directory, as soon as the node's ledger has it.
+pub(super) async fn record_bootstrap_time(directory: PathBuf, quorum: Quorum) {
     let mut applied = quorum.applied();
     while quorum.ledger().terms_after == Term::default() {
         if applied.changed().await.is_err() {
@@ -85,7 +85,8 @@ pub(super) async fn record_founding(directory: PathBuf, quorum: Quorum) {
         }
     }
     let term = quorum.ledger().terms_after;
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || joining::record_founding(&directory, term)).await {
-        tracing::warn!(%error, "the time of the cluster's founding could not be written to the data directory");
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || joining::record_bootstrap_time(&directory, term)).await
+    {
+        tracing::warn!(%error, "the cluster's bootstrap time could not be written to the data directory");
     }
 }

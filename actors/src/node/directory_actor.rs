@@ -1,4 +1,4 @@
-//! The actor of the directory. While its node leads, it passes messages between the links of nodes and the machine.
+//! The actor that drives the directory of named actors. On the leader, it connects the nodes to the state machine.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,17 +18,16 @@ use super::serving;
 use starling_link::background::spawn_on;
 use starling_link::{Outbox, Welcome};
 
-/// The largest number of lists of entries that wait for the quorum. Each of the node's actors limits its own requests
-/// further.
-const UNLOGGED_MAX: usize = 65_536;
+/// The maximum number of entry batches waiting to be proposed. Each of the node's actors also limits its own requests.
+const PENDING_PROPOSALS_MAX: usize = 65_536;
 
 /// The inputs of [`DirectoryActor`].
 pub(crate) enum DirectoryInput {
-    /// This node has begun to lead.
+    /// This node became the leader.
     BeginTerm(Box<DirectoryTerm>),
-    /// This node has ceased to lead.
+    /// This node is no longer the leader.
     EndTerm,
-    /// The quorum has taken an entry into the ledger in this term, or has not, for this reason.
+    /// The outcome of proposing a ledger entry in this term.
     Logged { term: Term, entry: Entry, outcome: Result<(), String> },
     /// A node or client has opened a link.
     Link { node: NodeId, outbox: Outbox<ToNode>, welcome: oneshot::Sender<(LinkId, Term)> },
@@ -40,7 +39,7 @@ pub(crate) enum DirectoryInput {
     NodeDown { node: NodeId },
 }
 
-/// The data with which a directory begins.
+/// The initial state of the directory in a new term.
 pub(crate) struct DirectoryTerm {
     pub(crate) term: LeaderTerm,
     /// The spawned actors of the ledger.
@@ -65,12 +64,12 @@ pub(crate) struct DirectoryActor {
 struct LeadingDirectory {
     machine: Directory,
     term: LeaderTerm,
-    /// Entries for the quorum, which takes them one after the other.
+    /// Entries to propose, in order.
     to_log: mpsc::Sender<Vec<Entry>>,
 }
 
 impl DirectoryActor {
-    /// Creates the actor, which has its requests run on `runtime`.
+    /// Creates the actor. Its proposals run on `runtime`.
     pub(crate) fn new(inbox: Inbox<DirectoryInput>, runtime: Handle) -> DirectoryActor {
         DirectoryActor {
             leading: None,
@@ -86,7 +85,7 @@ impl DirectoryActor {
     fn begin_term(&mut self, begin: DirectoryTerm) {
         self.end_term();
         let DirectoryTerm { term, spawned, expected } = begin;
-        let (to_log, logging) = mpsc::channel(UNLOGGED_MAX);
+        let (to_log, logging) = mpsc::channel(PENDING_PROPOSALS_MAX);
         spawn_on(&self.runtime, log(term.clone(), logging, self.inbox.clone()));
         let machine = Directory::new(term.id, self.now(), expected);
         self.leading = Some(LeadingDirectory { machine, term, to_log });
@@ -119,15 +118,15 @@ impl DirectoryActor {
         }
     }
 
-    fn lose(&mut self, link: LinkId) {
+    fn drop_link(&mut self, link: LinkId) {
         if let Some(outbox) = self.links.remove(&link) {
             outbox.close();
             self.event(Event::Unlinked { link });
         }
     }
 
-    /// True if this node may speak as the leader at this moment. If not, all links are closed, and the nodes look for
-    /// the leader, which may be this node again.
+    /// True if this node's leader lease is still valid. If not, closes all links, so that the nodes rediscover the
+    /// leader, which may be this node again.
     fn still_leads(&mut self) -> bool {
         let Some(leading) = &self.leading else { return false };
         if leading.term.still_leads() {
@@ -187,7 +186,7 @@ impl NodeActor for DirectoryActor {
                     self.event(Event::FromNode { link, message });
                 }
             }
-            DirectoryInput::LinkClosed { link } => self.lose(link),
+            DirectoryInput::LinkClosed { link } => self.drop_link(link),
             DirectoryInput::NodeDown { node } => self.event(Event::NodeDown { node }),
         }
     }
@@ -205,7 +204,7 @@ impl NodeActor for DirectoryActor {
                     lost.push(link);
                 }
             }
-            to_close.into_iter().chain(lost).for_each(|link| self.lose(link));
+            to_close.into_iter().chain(lost).for_each(|link| self.drop_link(link));
             let Some(leading) = self.leading.as_ref().filter(|_| !to_log.is_empty()) else { continue };
             if let Err(error) = leading.to_log.try_send(to_log) {
                 for entry in error.into_inner() {

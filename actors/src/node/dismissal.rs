@@ -1,4 +1,4 @@
-//! Stops a node whose ticket has ended.
+//! Stops a node whose ticket has expired or was revoked.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time between two joins of a node that is cut off.
 const JOIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Stops the node when a peer says that its ticket has ended. A node that is cut off then hears nothing, so it also
-/// stops when it is refused at one of the addresses in `join`.
+/// Stops the node when a peer reports that its ticket is no longer valid. A disconnected node gets no such report, so
+/// it also stops when an address in `join` refuses it.
 pub(super) async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: Mesh, join: Vec<Multiaddr>) {
     let refusal = tokio::select! {
         refusal = mesh.dismissed() => refusal,
@@ -26,7 +26,7 @@ pub(super) async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: 
     stop.send_replace(Some(Stopped::Refused(LinkRefusal::NotAllowed(refusal.to_string()))));
 }
 
-/// Joins again while no member may lead, and returns the first refusal that is final.
+/// Keeps rejoining while no member can lead, and returns the first permanent refusal.
 async fn join_until_refused(mesh: &Mesh, join: &[Multiaddr]) -> Refusal {
     let mut since = Instant::now();
     loop {
@@ -45,7 +45,7 @@ async fn join_until_refused(mesh: &Mesh, join: &[Multiaddr]) -> Refusal {
     }
 }
 
-/// True if this refusal is final for a node with a ticket that has been without a scheduler `since` then.
+/// True if this refusal is permanent for a node with a ticket that lost its scheduler at `since`.
 pub(super) fn has_ticket_ended(mesh: &Mesh, refusal: Refusal, since: Instant) -> bool {
     mesh.access() < Access::Full
         && match refusal {

@@ -1,10 +1,10 @@
-//! Retires a worker after its running tasks, however long they take.
+//! Draining: retires a worker after its running tasks finish, however long they take.
 //!
-//! The scheduler lets its last worker go at once. A draining worker ignores that while it is busy, and asks again at
-//! intervals. So it also hands its outputs to a successor that has joined meanwhile.
+//! The scheduler retires its last worker immediately. A draining worker ignores that while it is busy, and repeats its
+//! request periodically. So it also transfers its outputs to a replacement worker that has joined meanwhile.
 //!
-//! A suspended task on the last worker may wait for a task that nobody will start. It gets only the time limit, which
-//! begins when no other worker runs a task.
+//! A suspended task on the last worker may wait for a task that will never start. It gets only the time limit, which
+//! starts when no other worker runs a task.
 
 use std::time::Duration;
 
@@ -18,19 +18,19 @@ use super::worker_actor::WorkerInput;
 use super::{LeaveHandle, Node};
 
 /// The time between two requests to leave.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which the last worker keeps its outputs after its last task or transfer, so that clients get them.
 const LINGER: Duration = Duration::from_secs(2);
-/// The time for which a worker counts as the last one after it was let go. The answers to its requests may be late.
-const LAST_WORKER_FOR: Duration = Duration::from_secs(10);
-/// The time between two checks for running tasks on other workers, and the longest time of one.
+/// How long a worker counts as the last one after the scheduler retired it. Replies to its requests may be late.
+const LAST_WORKER_PERIOD: Duration = Duration::from_secs(10);
+/// The interval and the timeout of checks for running tasks on other workers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The largest number of tasks in one such check.
 const CHECKED_TASKS_MAX: usize = 1_024;
 
-/// An order for the worker's actor.
-pub(crate) enum DrainStep {
-    /// Begins no further task, and asks to leave.
+/// A command for the worker actor.
+pub(crate) enum DrainCommand {
+    /// Starts no further task, and requests retirement.
     Ask { hold: Hold, activity: oneshot::Sender<Activity> },
     /// Leaves as soon as the scheduler allows it.
     End,
@@ -47,32 +47,32 @@ pub(crate) enum Activity {
     Running,
 }
 
-/// The reasons for which a worker stays although the scheduler lets it go.
+/// What keeps a worker running although the scheduler has retired it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
     Tasks,
     TasksAndOutputs,
 }
 
-/// The part of a drain that the worker's actor keeps.
+/// The worker actor's drain state.
 #[derive(Default)]
 pub(super) struct DrainState {
     /// `None` if the worker leaves as soon as the scheduler allows it.
     pub(super) hold: Option<Hold>,
-    /// The last time at which the scheduler let the worker go.
-    let_go_at: Option<Instant>,
+    /// When the scheduler last retired the worker.
+    retired_at: Option<Instant>,
 }
 
 impl DrainState {
-    /// Records that the scheduler lets the worker go. Returns true if the worker stays.
+    /// Records that the scheduler retired the worker. Returns true if the worker keeps running.
     pub(super) fn declines_leave(&mut self, worker: &Worker) -> bool {
-        self.let_go_at = Some(Instant::now());
+        self.retired_at = Some(Instant::now());
         let has_outputs = || !worker.has_what().is_empty();
         self.hold.is_some_and(|hold| worker.executing_len() > 0 || hold == Hold::TasksAndOutputs && has_outputs())
     }
 
     pub(super) fn activity(&self, worker: &Worker) -> Activity {
-        let is_last = self.let_go_at.is_some_and(|at| at.elapsed() < LAST_WORKER_FOR);
+        let is_last = self.retired_at.is_some_and(|at| at.elapsed() < LAST_WORKER_PERIOD);
         match worker.executing_len() {
             0 => Activity::Idle,
             _ if is_last && !worker.is_busy() => Activity::Stalled,
@@ -83,17 +83,17 @@ impl DrainState {
 
 impl Node {
     /// As [`retire`](Node::retire), but running tasks are finished even if this is the last worker, and `time_limit`
-    /// counts from their end. On the last worker, tasks that have given up their slots count as running only while
+    /// starts when they finish. On the last worker, seceded tasks count as running only while
     /// `has_seceded_work` returns true.
     pub async fn retire_after_tasks(&self, time_limit: Duration, has_seceded_work: fn() -> bool) -> bool {
         let Some(leaving) = &self.parts().leaving else { return false };
         tokio::select! {
-            is_let_go = self.let_go(leaving) => is_let_go,
+            is_let_go = self.wait_until_retired(leaving) => is_let_go,
             () = self.drain(leaving, time_limit, has_seceded_work) => false,
         }
     }
 
-    /// Asks to leave, until no task has run for `time_limit`.
+    /// Repeats the retirement request until no task has run for `time_limit`.
     async fn drain(&self, leaving: &LeaveHandle, time_limit: Duration, has_seceded_work: fn() -> bool) {
         let (mut ran_at, mut sent_at, mut sent_bytes) = (Instant::now(), Instant::now(), self.mesh().sent_bytes());
         let (mut before, mut checked_at) = (Activity::Running, Instant::now());
@@ -104,9 +104,9 @@ impl Node {
             let lingers = before != Activity::Idle || ran_at.max(sent_at).elapsed() < LINGER;
             let hold = if lingers { Hold::TasksAndOutputs } else { Hold::Tasks };
             let (activity, answer) = oneshot::channel();
-            leaving.inbox.push(WorkerInput::Drain(DrainStep::Ask { hold, activity }));
+            leaving.inbox.push(WorkerInput::Drain(DrainCommand::Ask { hold, activity }));
             let activity = answer.await.unwrap_or(Activity::Idle);
-            sleep(ASK_INTERVAL).await;
+            sleep(REQUEST_INTERVAL).await;
             let has_run = match activity {
                 Activity::Running => true,
                 Activity::Idle => before != Activity::Idle,
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// Whether another worker, which may be draining too, has a task that is not suspended. `None` if the scheduler
-    /// does not tell.
+    /// does not respond.
     async fn others_run_tasks(&self) -> Option<bool> {
         let cluster = self.cluster().await.ok()?;
         let mut processing = cluster.processing(Scope::All).await.ok()?;

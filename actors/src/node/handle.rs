@@ -1,4 +1,4 @@
-//! A handle on a running node, for tasks that run beside it.
+//! A handle to a running node, for background tasks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use starling_client::ClusterError;
 use starling_client::NodeClient;
 use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 
-/// A handle on a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: once that has
-/// stopped, its questions fail.
+/// A handle to a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: its requests fail
+/// once the node has stopped.
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) mesh: Mesh,
@@ -46,7 +46,7 @@ impl NodeHandle {
         NodeLog::ask_all(&self.mesh, nodes, lines_max).await
     }
 
-    /// Lets the node tell clients of its dashboard. The first one counts.
+    /// Advertises the node's dashboard to clients. Only the first call has an effect.
     #[doc(hidden)]
     pub fn announce_dashboard(&self, dashboard: ServedDashboard) {
         self.mesh.announce_dashboard(dashboard.addr.port());

@@ -1,4 +1,4 @@
-//! Decides whether a starting node tries again to join or to register, and when.
+//! Retries with exponential backoff, for joining the cluster and registering at startup.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use starling_client::NodeError;
 use starling_runtime::mesh::MeshError;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time for which a node without a death timeout keeps trying at a cluster that is there, but overloaded.
+/// How long a node without a death timeout retries against a reachable but overloaded cluster.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after the first failure. It doubles with each further one.
+/// The backoff after the first failure. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// The longest pause.
+/// The maximum backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The retries of one start. Joining and registering share its time.
+/// The retry policy of one startup. Joining and registering share its time budget.
 #[derive(Clone, Copy)]
 pub(super) struct JoinRetries {
     started: Instant,
@@ -30,7 +30,7 @@ impl JoinRetries {
         self.death_timeout.unwrap_or_default().saturating_sub(self.started.elapsed())
     }
 
-    /// Repeats an attempt until it succeeds, fails for good, or the time is over. The first is never cut short.
+    /// Retries until success, a permanent error or the timeout. The first attempt is never interrupted.
     pub(super) async fn run<T, F>(self, attempt: impl Fn() -> F) -> Result<T, NodeError>
     where
         F: Future<Output = Result<T, NodeError>>,
@@ -41,14 +41,14 @@ impl JoinRetries {
             && let Some(left) = self.timeout_after(error).checked_sub(self.started.elapsed())
         {
             tracing::info!(%error, "the node has not joined yet; trying again");
-            // Nodes that have failed together must not come back together.
+            // Jitter keeps nodes that failed together from retrying together.
             let pause = backoff.mul_f64(rand::random_range(0.5..1.5));
             backoff = (2 * backoff).min(BACKOFF_MAX);
-            let again = async {
+            let retry = async {
                 sleep(pause).await;
                 attempt().await
             };
-            match timeout(left, again).await {
+            match timeout(left, retry).await {
                 Ok(next) => outcome = next,
                 Err(_) => break,
             }
@@ -56,7 +56,7 @@ impl JoinRetries {
         outcome
     }
 
-    /// The time from the start in which an attempt with this error is repeated.
+    /// How long after startup this error is still retried.
     fn timeout_after(self, error: &NodeError) -> Duration {
         use MeshError::{Broken, NoRoute, NobodyListens, NotStarling, Timeout, UnknownHost, Unreachable};
         match error {

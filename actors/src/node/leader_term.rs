@@ -1,9 +1,8 @@
-//! A term in which this node leads. The actors of the scheduler, the directory and the coordinator work in it.
+//! A term in which this node is the leader, shared by the scheduler, directory and coordination actors.
 //!
-//! The three actors share this type and the way in which they serve links (`serving`). They differ in their reaction
-//! when the node cannot be sure to lead, or when the quorum does not take an entry. The directory reports it to its
-//! machine. The scheduler also lets its clients come back for a while. The coordinator closes all links until the
-//! agreed state is known.
+//! The three actors also serve links in the same way (`serving`). They differ in how they handle an expired lease or a
+//! failed proposal. The directory reports it to its state machine. The scheduler also gives its clients a grace period
+//! to reconnect. The coordinator closes all links until the committed state is known.
 
 use starling_core::ids::Term;
 use starling_core::protocol::LedgerEntry;
@@ -15,34 +14,34 @@ use starling_runtime::mesh::Mesh;
 #[derive(Clone)]
 pub(crate) struct LeaderTerm {
     pub(crate) id: Term,
-    /// The number that the quorum gives to the same term.
-    pub(crate) of_quorum: Term,
+    /// The Raft term that corresponds to `id`.
+    pub(crate) raft_term: Term,
     pub(crate) quorum: Quorum,
 }
 
-/// The reason why the ledger has not taken an entry.
-pub(crate) struct NotLogged {
+/// The reason why a ledger entry was not committed.
+pub(crate) struct CommitError {
     pub(crate) problem: String,
-    /// True if the quorum may still agree on the entry.
+    /// True if the entry may still be committed.
     pub(crate) was_proposed: bool,
 }
 
 impl LeaderTerm {
-    /// Proposes an entry in a form that all voters can read. The first entry that only a later protocol can express is
-    /// proposed only if every node speaks that.
-    pub(crate) async fn log(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), NotLogged> {
+    /// Proposes an entry in an encoding that all voters can read. The first entry that needs a newer protocol is
+    /// proposed only if every node supports that protocol.
+    pub(crate) async fn log(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), CommitError> {
         let readable = entry.readable_in(&self.quorum.ledger());
         if readable.is_none() {
             let voters = self.quorum.view().borrow().voters.to_vec();
             let checked = check_every_node_speaks(mesh, voters, entry.protocol()).await;
-            checked.map_err(|error| NotLogged { problem: error.to_string(), was_proposed: false })?;
+            checked.map_err(|error| CommitError { problem: error.to_string(), was_proposed: false })?;
         }
         let proposed = self.quorum.propose(readable.unwrap_or_else(|| entry.clone())).await;
-        proposed.map_err(|error| NotLogged { problem: error.to_string(), was_proposed: true })
+        proposed.map_err(|error| CommitError { problem: error.to_string(), was_proposed: true })
     }
 
-    /// True if this node may speak as the leader at this moment.
+    /// True if this node's leader lease is still valid.
     pub(crate) fn still_leads(&self) -> bool {
-        self.quorum.still_leads() == Some(self.of_quorum)
+        self.quorum.still_leads() == Some(self.raft_term)
     }
 }

@@ -1,7 +1,7 @@
-//! Begins and ends the terms in which this node leads and holds the scheduler.
+//! Leadership changes: activates and deactivates the scheduler on this node.
 //!
-//! The quorum elects the leader ([`starling_quorum`]). A node that is elected has its actors begin the term with the
-//! contents of the ledger, and tells the mesh. A node that ceases to lead, or cannot be sure to, has them end it.
+//! [`starling_quorum`] elects the leader. An elected node restores its actors from the ledger and announces itself to
+//! the mesh. A node that loses its leadership or its lease deactivates the actors.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,17 +25,17 @@ use crate::node_config::RecordConfig;
 use starling_link::background::spawn;
 use starling_link::{Hello, Leaders};
 
-/// The longest time for telling one node that this node leads.
-const TELL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for announcing the new leader to one node.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that a new scheduler waits for the workers that the mesh knows.
 const RECOVERY: Duration = Duration::from_secs(2);
-/// The same for a lone scheduler that was started again. Its workers pause for up to 2 s between two dials, and again
-/// between two tries to register.
+/// The recovery timeout of a single scheduler after a restart. Its workers back off for up to 2 s between dials, and
+/// again between attempts to register.
 const RECOVERY_AFTER_RESTART: Duration = Duration::from_secs(6);
 /// The time until a failed write to the ledger is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The inboxes of the actors that work while their node leads.
+/// The inboxes of the actors that are active only on the leader.
 #[derive(Clone)]
 pub(crate) struct LeaderInboxes {
     pub(crate) scheduler: Inbox<scheduler_actor::SchedulerInput>,
@@ -59,29 +59,29 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Begins and ends terms as the quorum decides. Returns when the quorum has ended.
+    /// Follows the elections, beginning and ending terms. Returns when the quorum shuts down.
     pub(crate) async fn run(self) {
         let mut views = self.quorum_member.quorum.view();
         let mut applied = self.quorum_member.quorum.applied();
-        let mut office: Option<Term> = None;
+        let mut active_term: Option<Term> = None;
         let mut previous = View::default();
         loop {
             let view = views.borrow_and_update().clone();
             log_changes(&previous, &view);
             if previous.voters != view.voters {
-                self.quorum_member.tell_members();
+                self.quorum_member.report_candidates();
             }
             if let Some((term, leader)) = self.quorum_member.leader() {
                 self.leaders.hear(term, leader);
             }
             let leads = view.is_leader.then_some(view.term);
-            if office.is_some() && office != leads {
+            if active_term.is_some() && active_term != leads {
                 self.end();
-                office = None;
+                active_term = None;
             }
-            if let Some(term) = leads.filter(|_| office.is_none()) {
+            if let Some(term) = leads.filter(|_| active_term.is_none()) {
                 match self.begin(term).await {
-                    Ok(()) => office = Some(term),
+                    Ok(()) => active_term = Some(term),
                     Err(error) => {
                         tracing::warn!(%error, "could not start as leader; trying again");
                         sleep(RETRY_INTERVAL).await;
@@ -103,15 +103,15 @@ impl Leadership {
 
     fn end(&self) {
         if self.term.send_replace(None).is_some() {
-            tracing::warn!("this node does not lead any more");
+            tracing::warn!("this node is no longer the leader");
             self.inboxes.scheduler.push(scheduler_actor::SchedulerInput::EndTerm);
             self.inboxes.coordination.push(coordination_actor::CoordinationInput::EndTerm);
             self.inboxes.directory.push(directory_actor::DirectoryInput::EndTerm);
         }
     }
 
-    /// Has the actors begin the term that the quorum counts as `of_quorum`.
-    async fn begin(&self, of_quorum: Term) -> Result<(), ProposeError> {
+    /// Activates the actors for the Raft term `raft_term`.
+    async fn begin(&self, raft_term: Term) -> Result<(), ProposeError> {
         let quorum = &self.quorum_member.quorum;
         let is_first = quorum.ledger().terms_after == Term::default();
         if is_first {
@@ -122,7 +122,7 @@ impl Leadership {
         let ledger = quorum.ledger();
         let first_job = ledger.jobs_below;
         quorum.propose(Entry::JobsBelow(Scheduler::jobs_below(first_job))).await?;
-        let term = self.quorum_member.term(of_quorum);
+        let term = self.quorum_member.term(raft_term);
         let header = Header {
             config: self.config.clone(),
             term,
@@ -134,7 +134,7 @@ impl Leadership {
         let (expected, recovery_timeout) = if is_first { (Vec::new(), RECOVERY) } else { self.expected_workers() };
         tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
         self.leaders.hear(term, self.mesh.node());
-        let leader_term = LeaderTerm { id: term, of_quorum, quorum: quorum.clone() };
+        let leader_term = LeaderTerm { id: term, raft_term, quorum: quorum.clone() };
         self.inboxes.directory.push(directory_actor::DirectoryInput::BeginTerm(Box::new(
             directory_actor::DirectoryTerm {
                 term: leader_term.clone(),
@@ -155,12 +155,12 @@ impl Leadership {
         )));
         self.inboxes.coordination.push(coordination_actor::CoordinationInput::BeginTerm(leader_term));
         self.term.send_replace(Some(term));
-        self.tell_all(term);
+        self.announce_leader(term);
         Ok(())
     }
 
-    /// The nodes that run workers, and the longest time to wait for them. A lone scheduler leads again before the mesh
-    /// has found its workers, so it also expects those that it had before its start.
+    /// The nodes that run workers, and how long to wait for them. A restarted single scheduler is elected before the
+    /// mesh has discovered its workers, so it also expects the workers from before the restart.
     fn expected_workers(&self) -> (Vec<NodeId>, Duration) {
         let is_lone = self.quorum_member.quorum.view().borrow().voters.len() == 1;
         let mut former = self.quorum_member.take_former_peers();
@@ -172,9 +172,9 @@ impl Leadership {
         (workers.into_iter().collect(), recovery_timeout)
     }
 
-    /// The nodes that may hold names of actors, according to the mesh. A lone scheduler leads again before the mesh has
-    /// found them, and would start their spawned actors a second time. So it also expects an id that never reports, and
-    /// the directory waits for its whole time.
+    /// The nodes that may hold actor names, according to the mesh. A restarted single scheduler is elected before the
+    /// mesh has discovered them, and would spawn their actors twice. So it also expects a dummy id that never reports,
+    /// which makes the directory wait for its full timeout.
     fn nodes(&self) -> Vec<NodeId> {
         let quorum = &self.quorum_member.quorum;
         let is_lone = quorum.view().borrow().voters.len() == 1;
@@ -184,14 +184,14 @@ impl Leadership {
         known.chain(unknown).collect()
     }
 
-    /// Tells every node that this one leads, so that none waits for a scheduler that is gone.
-    fn tell_all(&self, term: Term) {
+    /// Announces this leader to every node, so that none waits for the previous scheduler.
+    fn announce_leader(&self, term: Term) {
         for member in self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node()) {
             let mesh = self.mesh.clone();
             spawn(async move {
-                // A node that hears nothing finds the leader by asking.
-                let told = timeout(TELL_TIMEOUT, Hello::Leads { term }.open(&mesh, member.node)).await;
-                if let Ok(Err(error)) = told {
+                // A node that misses the announcement finds the leader by polling.
+                let announced = timeout(ANNOUNCE_TIMEOUT, Hello::Leads { term }.open(&mesh, member.node)).await;
+                if let Ok(Err(error)) = announced {
                     tracing::debug!(node = %member.node, %error, "a node could not be notified of the leader");
                 }
             });

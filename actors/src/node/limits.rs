@@ -1,4 +1,4 @@
-//! The system's limits for this process: open files, threads, memory.
+//! Resource limits of this process: file descriptors, threads and memory.
 
 use std::fs::read_to_string;
 use std::io;
@@ -9,11 +9,10 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use starling_runtime::os;
 use starling_runtime::os::proc::ProcFs;
 
-/// The number of files that must stay available after an optional file is opened. Connections and logs need some, too.
-const FILES_LEFT_MIN: u64 = 64;
+/// The number of file descriptors reserved for connections and logs when an optional file is opened.
+const SPARE_DESCRIPTORS_MIN: u64 = 64;
 
-/// Raises the limit of open files as far as the process may. The default of 1,024 is for programs that wait by
-/// `select`.
+/// Raises the soft limit of open files to the hard limit. The default of 1,024 exists for programs that use `select`.
 pub fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         let max = os::open_files_max(hard);
@@ -27,38 +26,38 @@ pub fn raise_open_files() {
 }
 
 /// Fails if the process is close to its limit of open files. The error tells an operator how to raise the limit.
-pub(crate) fn has_files_left() -> Result<(), String> {
-    // Some systems do not have these figures.
+pub(crate) fn check_spare_descriptors() -> Result<(), String> {
+    // Some systems do not report these values.
     let (Some(open), Ok((limit, _))) = (os::open_files(), getrlimit(Resource::RLIMIT_NOFILE)) else {
         return Ok(());
     };
-    if open + FILES_LEFT_MIN <= limit { Ok(()) } else { Err(of_files(open, limit)) }
+    if open + SPARE_DESCRIPTORS_MIN <= limit { Ok(()) } else { Err(describe_file_limit(open, limit)) }
 }
 
-fn of_files(open: u64, limit: u64) -> String {
+fn describe_file_limit(open: u64, limit: u64) -> String {
     format!(
         "the limit of open files is reached: {open} of {limit} are open; raise it with `ulimit -Hn`, LimitNOFILE of the service or \
          --ulimit nofile of the container"
     )
 }
 
-/// Describes the limit that prevented a thread with an event loop, and how to raise it.
+/// Describes the limit that prevented spawning an event loop thread, and how to raise it.
 pub(crate) fn explain(error: &io::Error) -> String {
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EMFILE) => {
             let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
-            of_files(os::open_files().unwrap_or(limit), limit)
+            describe_file_limit(os::open_files().unwrap_or(limit), limit)
         }
         Some(Errno::ENFILE) => "the machine's limit of open files is reached: raise fs.file-max".to_owned(),
-        Some(Errno::EAGAIN) => of_threads(),
-        Some(Errno::ENOMEM) => "there is no memory for another thread: each needs room for its stack".to_owned(),
+        Some(Errno::EAGAIN) => describe_thread_limit(),
+        Some(Errno::ENOMEM) => "not enough memory for the stack of another thread".to_owned(),
         _ => format!("a thread could not be started: {error}"),
     }
 }
 
-/// Describes the limit of threads that was reached. The system does not say which one it was, so the process looks.
-fn of_threads() -> String {
-    if let Some((threads, limit, file)) = full_group() {
+/// Describes the thread limit that was reached. The OS error does not identify it, so this checks each limit.
+fn describe_thread_limit() -> String {
+    if let Some((threads, limit, file)) = find_exhausted_cgroup() {
         return format!("the limit of threads is reached: {threads} of {limit} run; raise {}", file.display());
     }
     let running = ProcFs::system().status().and_then(|status| status.threads());
@@ -78,9 +77,9 @@ fn of_threads() -> String {
     )
 }
 
-/// The process's control group, or one of its parents, whose number of threads is at the limit: the number, the limit,
-/// and the file that sets it.
-fn full_group() -> Option<(u64, u64, PathBuf)> {
+/// Finds the process's cgroup, or an ancestor, that is at its thread limit. Returns the thread count, the limit, and
+/// the file that sets the limit.
+fn find_exhausted_cgroup() -> Option<(u64, u64, PathBuf)> {
     ProcFs::system().cgroups()?.iter().find_map(|cgroup| {
         let root = match &cgroup.controllers[..] {
             [] => Path::new("/sys/fs/cgroup"),
@@ -90,13 +89,13 @@ fn full_group() -> Option<(u64, u64, PathBuf)> {
             _ => return None,
         };
         let own = root.join(cgroup.pathname.trim_start_matches('/'));
-        own.ancestors().take_while(|group| group.starts_with(root)).find_map(full)
+        own.ancestors().take_while(|group| group.starts_with(root)).find_map(exhausted_cgroup)
     })
 }
 
-fn full(group: &Path) -> Option<(u64, u64, PathBuf)> {
+fn exhausted_cgroup(group: &Path) -> Option<(u64, u64, PathBuf)> {
     let number = |file: &str| read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
-    // Without a limit the file says `max`, which is no number.
+    // Without a limit the file contains `max`, which does not parse.
     let (threads, limit) = (number("pids.current")?, number("pids.max")?);
     (threads >= limit).then(|| (threads, limit, group.join("pids.max")))
 }
@@ -106,30 +105,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_of_open_files_is_as_high_as_it_may_be() {
+    fn the_open_file_limit_is_raised_to_the_maximum() {
         raise_open_files();
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         assert_eq!(soft, hard);
-        has_files_left().unwrap();
+        check_spare_descriptors().unwrap();
     }
 
     #[test]
-    fn the_limit_that_is_in_the_way_is_named() {
-        let said = |errno: Errno| explain(&io::Error::from_raw_os_error(errno as i32));
-        assert!(said(Errno::EMFILE).starts_with("the limit of open files is reached: "));
-        assert!(said(Errno::ENFILE).contains("fs.file-max"));
-        assert!(said(Errno::EAGAIN).contains("threads"));
-        assert!(said(Errno::ENOMEM).contains("memory"));
+    fn the_error_names_the_exhausted_limit() {
+        let message_for = |errno: Errno| explain(&io::Error::from_raw_os_error(errno as i32));
+        assert!(message_for(Errno::EMFILE).starts_with("the limit of open files is reached: "));
+        assert!(message_for(Errno::ENFILE).contains("fs.file-max"));
+        assert!(message_for(Errno::EAGAIN).contains("threads"));
+        assert!(message_for(Errno::ENOMEM).contains("memory"));
     }
 
     #[test]
-    fn a_full_control_group_is_told_with_its_file() {
+    fn an_exhausted_cgroup_is_reported_with_its_file() {
         let folder = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| std::fs::write(folder.path().join(file), text).unwrap();
         write("pids.current", "100\n");
         for (limit, is_full) in [("max\n", false), ("101\n", false), ("100\n", true)] {
             write("pids.max", limit);
-            assert_eq!(full(folder.path()).is_some(), is_full, "{limit}");
+            assert_eq!(exhausted_cgroup(folder.path()).is_some(), is_full, "{limit}");
         }
     }
 }

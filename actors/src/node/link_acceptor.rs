@@ -14,7 +14,7 @@ use super::leadership::LeaderInboxes;
 use super::profiler::Profiler;
 use super::quorum_member::QuorumMember;
 use super::registry_actor::{self, Locator};
-use super::vitals::VitalsTeller;
+use super::vitals::VitalsServer;
 use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
 use starling_link::background::spawn;
 use starling_link::{
@@ -22,13 +22,13 @@ use starling_link::{
     question,
 };
 
-/// The largest first message of a link, in bytes. That of a worker lists its tasks, and has room for tens of thousands.
+/// The maximum size of a link's first message. A worker's hello lists its tasks; this fits tens of thousands.
 const HELLO_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The number of requests that a profile costs.
+/// The rate-limit cost of a profile, in requests.
 const PROFILE_UNITS: usize = 40;
 
-/// Everything that a node needs to answer others.
+/// The handles that a node needs to serve incoming links.
 #[derive(Clone)]
 pub(crate) struct LinkAcceptor {
     pub(crate) mesh: Mesh,
@@ -40,7 +40,7 @@ pub(crate) struct LinkAcceptor {
     pub(crate) actors: Actors,
     pub(crate) profiler: Arc<Profiler>,
     pub(crate) name: String,
-    pub(crate) vitals: VitalsTeller,
+    pub(crate) vitals: VitalsServer,
     pub(crate) node_client: Weak<NodeClient>,
 }
 
@@ -70,7 +70,7 @@ impl LinkAcceptor {
                         inboxes.directory.push(directory_actor::DirectoryInput::NodeDown { node });
                         let is_gone = reason == DownReason::Left || self.mesh.has_ended(node);
                         inboxes.scheduler.push(scheduler_actor::SchedulerInput::NodeDown { node, is_gone });
-                        // A lease may end early only if the node has said that it leaves. Otherwise it runs out.
+                        // A lease is released early only if the node announced that it leaves. Otherwise it expires.
                         if reason == DownReason::Left {
                             inboxes.coordination.push(coordination_actor::CoordinationInput::NodeLeft(node));
                         }
@@ -83,20 +83,20 @@ impl LinkAcceptor {
                     }
                 }
             }
-            // This reads all members, so it is done once for the events that have come together.
+            // This reads all members, so it runs once per batch of events.
             if events.is_empty()
                 && std::mem::take(&mut members_changed)
                 && let Some(quorum_member) = &self.quorum_member
             {
-                quorum_member.tell_members();
+                quorum_member.report_candidates();
             }
         }
     }
 
     /// Answers the first message of a link, and serves the link until it is closed.
     async fn accept(self, link: Link, hello: Bytes) {
-        // A leader without a quorum learns of that a moment later. Until then its actors would accept links and drop
-        // them.
+        // A leader notices the loss of its quorum with a delay, during which its actors would accept links and then
+        // drop them.
         let still_leads = self.quorum_member.as_ref().is_some_and(|member| member.quorum.still_leads().is_some());
         let leading = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
         let hello = decode_hello(hello);
@@ -106,7 +106,7 @@ impl LinkAcceptor {
             (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
-                let status = super::status::ask_around(&self.mesh, &self.name, &self.leaders, quorum_member);
+                let status = super::status::query_status(&self.mesh, &self.name, &self.leaders, quorum_member);
                 return question::answer(link, status).await;
             }
             (Ok(Hello::Data), _) => {
@@ -117,7 +117,7 @@ impl LinkAcceptor {
                 return question::answer(link, holders).await;
             }
             (Ok(Hello::Dashboard), _) => {
-                // A relay with a ticket could name another one, whose token would outlast its own.
+                // A relay with a ticket could name a different ticket, whose token would outlive the relay's own.
                 let dashboard = self.node_client.upgrade().filter(|_| !link.is_relayed_by_ticket());
                 let address = dashboard.and_then(|node| Some(node.dashboard().get()?.address_for(link.ticket())));
                 return question::answer(link, async { address }).await;

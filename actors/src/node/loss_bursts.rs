@@ -1,11 +1,11 @@
-//! Recognizes workers that are lost together, so that a task is not blamed for each of them.
+//! Detects correlated worker failures, so that they count only once against a task's allowed failures.
 //!
-//! The scheduler hears of such losses one by one, and moves a task from one lost worker to the next. A task that really
-//! ends one worker after the other can be just as fast, so the time alone does not tell them apart.
+//! The scheduler sees such losses one by one, and moves a task from one lost worker to the next. A task that really
+//! kills workers in turn can be just as fast, so timing alone cannot distinguish the two cases.
 
 use std::time::{Duration, Instant};
 
-/// The longest time between two losses of a burst. No worker counts as silent so soon after it got a task.
+/// The maximum gap between two losses of a burst. No worker times out this soon after receiving a task.
 const BURST_GAP: Duration = Duration::from_secs(2);
 /// The time without a tick that counts as a stall of the scheduler. Workers close their links after a longer one.
 const STALL_MIN: Duration = Duration::from_secs(3);
@@ -24,8 +24,8 @@ impl LossBursts {
         }
     }
 
-    /// Notes the loss of a worker. Returns true if it has the same cause as the one before: a stall of the scheduler, or
-    /// a machine or network that has gone silent.
+    /// Records the loss of a worker. Returns true if it has the same cause as the previous loss: a scheduler stall, or
+    /// an unresponsive host or network.
     pub(super) fn continues_burst(&mut self, now: Instant, is_silent: bool) -> bool {
         self.tick(now);
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now - at < BURST_GAP);

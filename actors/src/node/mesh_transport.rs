@@ -1,5 +1,5 @@
-//! Carries the quorum's requests over the mesh. One long-lived link leads to each voter, and a number connects each
-//! request with its answer.
+//! The Raft transport over the mesh. Each voter has one long-lived link, on which request ids match responses to
+//! requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -20,10 +20,10 @@ use starling_link::background::spawn;
 
 /// The longest time for opening a link.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The largest number of requests from one peer that are answered at the same time.
-const ANSWERED_MAX: usize = 32;
-/// The largest number of requests to one peer that wait for their answers.
-const WAITING_MAX: usize = 1_024;
+/// The maximum number of requests from one peer that are served concurrently.
+const CONCURRENT_REQUESTS_MAX: usize = 32;
+/// The maximum number of in-flight requests to one peer.
+const IN_FLIGHT_MAX: usize = 1_024;
 
 /// Sends requests to other nodes over the mesh. Clones share the links.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ struct PeerLinks {
 /// The link to a peer, if there is one. Locked while it is being opened.
 type PeerSlot = Arc<tokio::sync::Mutex<Option<Arc<PeerLink>>>>;
 
-/// A link with the requests that wait for answers on it.
+/// A link and its in-flight requests.
 struct PeerLink {
     tx: LinkSender,
     waiting: Mutex<PendingAnswers>,
@@ -76,7 +76,7 @@ impl PeerLinks {
         let link =
             opened.map_err(|_| TransportError("a link could not be opened in time".to_owned()))?.map_err(failed)?;
         let peer = Arc::new(PeerLink { tx: link.tx, waiting: Mutex::default() });
-        spawn(take_answers(Arc::downgrade(&peer), link.rx));
+        spawn(route_responses(Arc::downgrade(&peer), link.rx));
         *slot = Some(Arc::clone(&peer));
         Ok(peer)
     }
@@ -86,7 +86,7 @@ fn failed(error: impl std::fmt::Display) -> TransportError {
     TransportError(error.to_string())
 }
 
-/// A request that waits for its answer. If it is dropped, the answer is ignored.
+/// An in-flight request. If it is dropped, the response is ignored.
 struct PendingCall {
     peer: Arc<PeerLink>,
     number: u64,
@@ -98,8 +98,8 @@ impl PendingCall {
         let (waiter, answer) = oneshot::channel();
         let number = {
             let mut waiting = peer.waiting();
-            if waiting.answers.len() >= WAITING_MAX {
-                return Err(TransportError(format!("{WAITING_MAX} requests wait for answers already")));
+            if waiting.answers.len() >= IN_FLIGHT_MAX {
+                return Err(TransportError(format!("{IN_FLIGHT_MAX} requests wait for answers already")));
             }
             waiting.next += 1;
             let number = waiting.next;
@@ -110,7 +110,7 @@ impl PendingCall {
     }
 
     async fn send(mut self, request: &Bytes) -> Result<Bytes, TransportError> {
-        self.peer.tx.send(numbered(self.number, request)).await.map_err(failed)?;
+        self.peer.tx.send(encode_frame(self.number, request)).await.map_err(failed)?;
         (&mut self.answer).await.map_err(|_| TransportError("the link was closed".to_owned()))
     }
 }
@@ -127,28 +127,28 @@ impl PeerLink {
     }
 }
 
-fn numbered(number: u64, body: &Bytes) -> Bytes {
+fn encode_frame(number: u64, body: &Bytes) -> Bytes {
     let mut frame = BytesMut::with_capacity(8 + body.len());
     frame.put_u64_le(number);
     frame.extend_from_slice(body);
     frame.freeze()
 }
 
-fn read_numbered(mut frame: Bytes) -> Option<(u64, Bytes)> {
+fn decode_frame(mut frame: Bytes) -> Option<(u64, Bytes)> {
     let number = u64::from_le_bytes(*frame.first_chunk()?);
     Some((number, frame.split_off(8)))
 }
 
-/// Passes answers to the requests that wait for them. When the link is closed, these requests fail.
-async fn take_answers(peer: Weak<PeerLink>, mut rx: LinkReceiver) {
+/// Routes responses to the pending requests, which fail when the link closes.
+async fn route_responses(peer: Weak<PeerLink>, mut rx: LinkReceiver) {
     while let Some(frame) = rx.recv().await {
         let Some(peer) = peer.upgrade() else { return };
-        let waiter = read_numbered(frame).and_then(|(number, body)| {
+        let waiter = decode_frame(frame).and_then(|(number, body)| {
             let waiter = peer.waiting().answers.remove(&number)?;
             Some((waiter, body))
         });
         if let Some((waiter, body)) = waiter {
-            // An error means that the request was given up.
+            // An error means that the request was cancelled.
             let _ = waiter.send(body);
         }
     }
@@ -160,17 +160,17 @@ async fn take_answers(peer: Weak<PeerLink>, mut rx: LinkReceiver) {
 /// Answers a peer's requests until the link is closed, several at a time.
 pub(crate) async fn serve(link: Link, quorum: Quorum) {
     let Link { peer, tx, mut rx } = link;
-    let room = Arc::new(Semaphore::new(ANSWERED_MAX));
+    let permits = Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX));
     while let Some(frame) = rx.recv().await {
-        let Some((number, request)) = read_numbered(frame) else {
+        let Some((number, request)) = decode_frame(frame) else {
             return rx.account().report(Offence::Malformed, &"a request to the quorum is too short");
         };
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (quorum, tx) = (quorum.clone(), tx.clone());
         spawn(async move {
             let answer = quorum.answer(peer, request).await;
             // An error means that the peer has gone.
-            let _ = tx.send(numbered(number, &answer)).await;
+            let _ = tx.send(encode_frame(number, &answer)).await;
             drop(permit);
         });
     }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     /// Serves the quorum's links and ignores all other events.
-    async fn take_links(mut events: mpsc::Receiver<MeshEvent>, quorum: Quorum) {
+    async fn serve_links(mut events: mpsc::Receiver<MeshEvent>, quorum: Quorum) {
         while let Some(event) = events.recv().await {
             if let MeshEvent::Link { link, .. } = event {
                 tokio::spawn(serve(link, quorum.clone()));
@@ -203,16 +203,16 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn requests_of_several_at_once_come_back_with_their_own_answers_and_a_lost_peer_is_an_error() {
+    async fn concurrent_requests_get_their_own_responses_and_a_lost_peer_is_an_error() {
         let ((near, _events), (far, far_events)) = (mesh().await, mesh().await);
         near.join(&far.listen_addrs()[0]).await.unwrap();
         let quorum =
             Quorum::start(QuorumConfig::new(far.node()), Arc::new(MeshTransport::new(far.clone()))).await.unwrap();
-        let serving = tokio::spawn(take_links(far_events, quorum.clone()));
+        let serving = tokio::spawn(serve_links(far_events, quorum.clone()));
         let transport = MeshTransport::new(near.clone());
         let calls = (0..50_u8).map(|number| transport.call(far.node(), Bytes::from(vec![number; 3])));
         for answer in futures::future::join_all(calls).await {
-            // The bytes are no valid request, and the answer refuses it.
+            // The bytes are not a valid request, so the response is a refusal.
             assert!(!answer.unwrap().is_empty());
         }
         assert_eq!(transport.peers.links.lock().len(), 1);

@@ -9,6 +9,7 @@ mod default_directory;
 mod directory_actor;
 mod dismissal;
 mod draining;
+mod execution_counters;
 mod handle;
 mod join_retries;
 mod leader_term;
@@ -28,7 +29,6 @@ mod spans;
 pub(crate) mod spawning;
 mod starting;
 mod status;
-mod tally;
 mod vitals;
 mod worker_actor;
 mod worker_loop;
@@ -69,7 +69,7 @@ use starling_link::{DataReport, Leaders, NodeStatus};
 /// The longest time that a leaving worker waits for a new scheduler.
 const LEAVE_WITHOUT_SCHEDULER: Duration = Duration::from_secs(10);
 
-/// A running node. Dropping it stops it at once. [`Node::shutdown`] first tells the other nodes that it leaves.
+/// A running node. Dropping it stops it immediately; [`Node::shutdown`] first notifies the other nodes.
 pub struct Node {
     /// A trait object, so that a crate that holds a node need not compile the code that drops its parts.
     running: Box<dyn RunningNode>,
@@ -104,18 +104,18 @@ struct NodeParts {
     claimed: Option<ClaimedDirectory>,
     /// True if that directory had a cluster's state at the start.
     has_resumed: bool,
-    /// The node's part in the quorum, if the node may hold the scheduler.
+    /// The node's quorum membership, if the node can run the scheduler.
     quorum_member: Option<QuorumMember>,
     leaders: Leaders,
     stopped: watch::Receiver<Option<Stopped>>,
     tasks: Vec<JoinHandle<()>>,
     /// The task that keeps the worker registered.
     registering: Option<JoinHandle<()>>,
-    /// The handle by which the worker leaves; `None` if the node has no worker.
+    /// The handle for retiring the worker; `None` if the node has no worker.
     leaving: Option<LeaveHandle>,
 }
 
-/// The handle by which a worker asks to leave.
+/// The handle for requesting a worker's retirement.
 struct LeaveHandle {
     inbox: Inbox<worker_actor::WorkerInput>,
     /// True while the worker is registered at a scheduler.
@@ -127,18 +127,18 @@ impl Node {
     /// mesh holds the scheduler. Other nodes that may hold it take part in elections, and need not have found each
     /// other yet.
     pub async fn start(config: NodeConfig) -> Result<Node, NodeError> {
-        Node::starting(config, MeshOptions::default()).await
+        Node::start_boxed(config, MeshOptions::default()).await
     }
 
     /// Starts a node as [`Node::start`] does, with options for its mesh.
     pub async fn start_with(config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
-        Node::starting(config, options).await
+        Node::start_boxed(config, options).await
     }
 
-    /// Does the work of [`Node::start`], so that the crate that awaits it need not compile it.
+    /// Boxes the future of [`Node::start`], so that it is compiled in this crate and not in the caller's.
     #[inline(never)]
-    fn starting(config: NodeConfig, options: MeshOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
-        Box::pin(Node::start_here(config, options))
+    fn start_boxed(config: NodeConfig, options: MeshOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
+        Box::pin(Node::start_mesh_and_actors(config, options))
     }
 
     fn parts(&self) -> &NodeParts {
@@ -188,7 +188,7 @@ impl Node {
         Some((&claimed.path, member.quorum.ledger()))
     }
 
-    /// A handle on this node, for tasks that run beside it.
+    /// A handle to this node, for background tasks.
     pub fn handle(&self) -> NodeHandle {
         let NodeParts { mesh, leaders, quorum_member, node_client, .. } = self.parts();
         let (mesh, leaders, quorum_member) = (mesh.clone(), leaders.clone(), quorum_member.clone());
@@ -215,7 +215,7 @@ impl Node {
     }
 
     /// Starts an actor on a thread of its own, which is an arbiter of the node's actix system. So the actor may run
-    /// under any runtime, and a panic in it ends no other actor. The thread ends with the node.
+    /// under any runtime, and a panic in it affects no other actor. The thread exits when the node stops.
     ///
     /// # Errors
     /// Fails if the node's actix system has ended, as it does with the node.
@@ -272,23 +272,22 @@ impl Node {
         &self.parts().store
     }
 
-    /// The nodes that hold the output of `task`, with its size in bytes, as far as this node has heard. This works
-    /// without a scheduler, and may be out of date. Nodes tell each other of the outputs of data sets and detached
-    /// jobs, of outputs that are to be on several workers, and of others that have lasted for a second. Of the latter
-    /// they name those of 1 MiB or more, and those of more than
+    /// The nodes that hold the output of `task`, with its size in bytes, according to gossip. This works without a
+    /// scheduler, and may be stale. Nodes gossip about the outputs of data sets and detached jobs, about replicated
+    /// outputs, and about some outputs that are older than a second: those of 1 MiB or more, and those of more than
     /// [`INLINE_RESULT_BYTES_MAX`](starling_core::wire::INLINE_RESULT_BYTES_MAX) bytes that a client holds. The
     /// client's `who_has` asks the scheduler, which knows all outputs.
     pub fn who_has(&self, task: TaskId) -> Vec<(NodeId, u64)> {
         self.parts().locations.read().who_has(task)
     }
 
-    /// The data that the cluster holds, as far as this node has heard: data sets and the other outputs that
+    /// The data that the cluster holds, according to gossip: data sets and the other outputs that
     /// [`Node::who_has`] knows, with their partitions, holders and sizes. This works without a scheduler.
     pub fn data(&self) -> DataReport {
         self.parts().locations.report(&self.parts().mesh)
     }
 
-    /// The number of bytes that this node has sent to others about the places of data.
+    /// The number of bytes of gossip about data locations that this node has sent.
     pub fn data_bytes_said(&self) -> u64 {
         self.parts().locations.bytes_sent()
     }
@@ -300,41 +299,40 @@ impl Node {
         reason.ok().and_then(|reason| reason.clone()).unwrap_or(Stopped::Shutdown)
     }
 
-    /// Asks the scheduler to let this worker go, and waits until it has. The worker's tasks are finished, outputs that
-    /// only it holds are moved to others, and then the node stops by itself, as [`stopped`](Node::stopped) reports.
-    /// Returns whether that has happened. Gives up after `time_limit`, or when there has been no scheduler for 10
-    /// seconds. Returns `false` at once on a node without a worker.
+    /// Retires this worker gracefully. Its tasks finish, outputs that only it holds move to other workers, and then the
+    /// node stops, as [`stopped`](Node::stopped) reports. Returns whether the worker was retired: `false` after
+    /// `time_limit`, after 10 seconds without a scheduler, and immediately on a node without a worker.
     pub async fn retire(&self, time_limit: Duration) -> bool {
         let Some(leaving) = &self.parts().leaving else { return false };
-        leaving.inbox.push(worker_actor::WorkerInput::Drain(draining::DrainStep::End));
+        leaving.inbox.push(worker_actor::WorkerInput::Drain(draining::DrainCommand::End));
         leaving.inbox.push(worker_actor::WorkerInput::Event(worker::Event::LeaveWanted));
-        timeout(time_limit, self.let_go(leaving)).await.unwrap_or(false)
+        timeout(time_limit, self.wait_until_retired(leaving)).await.unwrap_or(false)
     }
 
-    /// Waits until the scheduler has let the worker go. Returns false if the node has stopped for another reason, or has
-    /// lost its scheduler.
-    async fn let_go(&self, leaving: &LeaveHandle) -> bool {
+    /// Waits until the scheduler has retired the worker. Returns false if the node stopped for another reason, or lost
+    /// its scheduler.
+    async fn wait_until_retired(&self, leaving: &LeaveHandle) -> bool {
         let mut is_registered = leaving.is_registered.clone();
         let mut stopped = self.parts().stopped.clone();
-        // The next scheduler is asked again.
+        // The request is repeated to the next scheduler.
         let is_lost_for_good = async {
             loop {
                 let is_gone = is_registered.wait_for(|is_registered| !is_registered).await.is_err();
-                let comes_back = is_registered.wait_for(|is_registered| *is_registered);
-                if is_gone || !matches!(timeout(LEAVE_WITHOUT_SCHEDULER, comes_back).await, Ok(Ok(_))) {
+                let reregistered = is_registered.wait_for(|is_registered| *is_registered);
+                if is_gone || !matches!(timeout(LEAVE_WITHOUT_SCHEDULER, reregistered).await, Ok(Ok(_))) {
                     return;
                 }
             }
         };
         tokio::select! {
-            // A worker that was let go is also no longer registered, and both channels change at about the same time.
+            // A retired worker is also unregistered, and both channels change at about the same time.
             biased;
             reason = stopped.wait_for(Option::is_some) => matches!(reason.as_deref(), Ok(Some(Stopped::Retired))),
             () = is_lost_for_good => false,
         }
     }
 
-    /// Tells the other nodes that this one leaves, and stops it.
+    /// Notifies the other nodes that this node is leaving, and stops it.
     pub async fn shutdown(self) {
         self.leave().await;
     }

@@ -1,5 +1,5 @@
-//! Keeps a worker that has outlived its cluster out of the next one at the same address. Its Python processes still
-//! have the old cluster's modules.
+//! Stops a worker that outlived its cluster from joining a new cluster at the same address, because its Python
+//! processes still have the old cluster's modules.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use starling_link::LinkRefusal;
 use starling_runtime::mesh::Mesh;
 use tokio::time::{Instant, sleep};
 
-use crate::data_dir::joining::founding;
+use crate::data_dir::joining::bootstrap_time;
 use crate::node_config::JoinedByFile;
 
-/// The longest wait for a scheduler that leads already to write its file.
+/// How long to wait for an elected scheduler to write its scheduler file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two reads of the file.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Checks that the leader of the term `next` belongs to the worker's cluster, in which it has worked in the term `last`.
-/// A cluster that was founded anew is still the same if it has the same scheduler file.
+/// Checks that the leader of term `next` belongs to the cluster that the worker served in term `last`. A cluster that
+/// was bootstrapped again counts as the same if it has the same scheduler file.
 pub(super) async fn check(file: &JoinedByFile, mesh: &Mesh, last: Term, next: Term) -> Result<(), LinkRefusal> {
     let deadline = Instant::now() + WRITE_TIMEOUT;
-    while founding(last) != founding(next) && !(file.is_written_by_member)(&file.path, mesh) {
+    while bootstrap_time(last) != bootstrap_time(next) && !(file.is_written_by_member)(&file.path, mesh) {
         if Instant::now() >= deadline {
             let path = file.path.display();
             let why =

@@ -1,4 +1,4 @@
-//! Profiles the tasks of this node when other nodes ask for that. It needs no thread of the worker.
+//! Profiles this node's tasks on request, without using a worker thread.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(crate) struct Profiler {
     node: NodeId,
     /// Set when the worker starts.
     threads: OnceLock<Arc<TaskThreads>>,
-    /// The last profile, which can be upgraded as long as it is being taken.
+    /// A weak handle to the latest profile, valid while it is being recorded.
     last: Mutex<Option<WeakShared<Profiling>>>,
 }
 
@@ -24,13 +24,13 @@ impl Profiler {
         Profiler { node, threads: OnceLock::new(), last: Mutex::default() }
     }
 
-    /// Has profiles contain the tasks on these threads.
-    pub(crate) fn follow(&self, threads: Arc<TaskThreads>) {
+    /// Sets the task threads to sample.
+    pub(crate) fn set_threads(&self, threads: Arc<TaskThreads>) {
         // This is called once, since a node has one worker for its whole life.
         let _ = self.threads.set(threads);
     }
 
-    /// Takes a profile for this time. If one is being taken already, waits for that one instead.
+    /// Records a profile for `duration`. If one is already being recorded, waits for that one instead.
     pub(crate) async fn profile(&self, duration: Duration) -> Arc<ProfileTable> {
         self.join(duration).await
     }
@@ -57,7 +57,7 @@ impl Profiler {
             })
         });
         let profiling = profiling.shared();
-        // It goes on for others, even if the one who has asked first is gone.
+        // Profiling continues for other callers if the first caller is cancelled.
         drop(tokio::spawn(profiling.clone()));
         profiling
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_meanwhile_gets_the_same_profile() {
+    async fn concurrent_requests_share_a_profile() {
         let profiler = Profiler::new(NodeId::default());
         let duration = Duration::from_millis(50);
         let (one, other) = tokio::join!(profiler.profile(duration), profiler.profile(duration));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_afterwards_gets_another_profile() {
+    async fn a_later_request_gets_a_new_profile() {
         let profiler = Profiler::new(NodeId::default());
         let duration = Duration::from_millis(1);
         let (one, other) = (profiler.profile(duration).await, profiler.profile(duration).await);

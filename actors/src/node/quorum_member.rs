@@ -1,5 +1,5 @@
-//! A node's part in the quorum. It reports the nodes that could vote to the quorum, and the peers for the next start to
-//! the data directory.
+//! A node's membership in the Raft quorum. It reports candidate voters to the quorum, and persists the peers for the
+//! next start.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,14 +19,14 @@ use crate::node_config::NodeRole;
 use starling_link::Leaders;
 use starling_link::background::spawn;
 
-/// The largest number of candidates that the quorum is told of.
+/// The maximum number of candidates reported to the quorum.
 const CANDIDATES_MAX: usize = 16;
 /// The longest time that a starting node waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest number of possible voters that the node remembers.
 const SEEN_MAX: usize = 1_024;
 
-/// A node's part in the quorum, for the rest of the node.
+/// The node's handle to its quorum membership.
 #[derive(Clone)]
 pub(crate) struct QuorumMember {
     pub(crate) quorum: Quorum,
@@ -60,18 +60,18 @@ impl QuorumMember {
         let (peers, changed_peers) = watch::channel(Vec::new());
         if let Some(data) = data {
             // The task ends with the last clone of this value.
-            spawn(peers::keep(data.to_owned(), changed_peers));
+            spawn(peers::persist_changes(data.to_owned(), changed_peers));
         }
         let quorum_member =
             QuorumMember { quorum, mesh: mesh.clone(), seen: Arc::new(Mutex::new(seen)), former, peers };
-        quorum_member.tell_members();
+        quorum_member.report_candidates();
         Ok(quorum_member)
     }
 
-    /// Founds a cluster, or waits for a leader of the cluster that was joined, or that this node has been part of. The
-    /// wait is limited, because other nodes may have to be started first. A node that remembers peers founds nothing,
-    /// since their cluster may still exist.
-    pub(crate) async fn take_part(
+    /// Bootstraps a new cluster, or waits for a leader of the joined or resumed cluster. The wait is bounded, because
+    /// other nodes may have to be started first. A node with saved peers never bootstraps, since their cluster may
+    /// still exist.
+    pub(crate) async fn bootstrap_or_await_leader(
         &self,
         role: NodeRole,
         is_alone: bool,
@@ -82,17 +82,18 @@ impl QuorumMember {
         let others = self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node());
         let has_others = others.into_iter().any(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
         // A pinned scheduler may join a mesh that has lost its scheduler.
-        let founds = self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_others);
-        if founds {
+        let should_bootstrap =
+            self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_others);
+        if should_bootstrap {
             self.quorum.found().await?;
         }
-        let is_led = async {
+        let has_leader = async {
             tokio::select! {
                 _ = own_term.wait_for(Option::is_some) => {}
                 () = leaders.later_than(Term::default()) => {}
             }
         };
-        if timeout(LEADER_TIMEOUT, is_led).await.is_err() {
+        if timeout(LEADER_TIMEOUT, has_leader).await.is_err() {
             tracing::warn!(
                 "nobody leads yet: start more of the cluster's voters, or give another --data-dir for a new cluster"
             );
@@ -101,7 +102,7 @@ impl QuorumMember {
     }
 
     /// Reports the nodes that could vote to the quorum.
-    pub(crate) fn tell_members(&self) {
+    pub(crate) fn report_candidates(&self) {
         let members = self.mesh.members();
         let candidates = members.iter().filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
         let mut seen = self.seen.lock();
@@ -120,8 +121,8 @@ impl QuorumMember {
         self.quorum.candidates(live);
     }
 
-    /// Has the data directory keep the peers that lead back to the cluster, and the mesh dial the voters. Without any
-    /// live peer the mesh dials all of them.
+    /// Persists the peers needed to rejoin the cluster, and makes the mesh dial the voters. If no peer is alive, the
+    /// mesh dials all saved peers.
     fn remember(&self, members: &[Member], voters: &[NodeId]) {
         let is_peer = |member: &&Member| member.node != self.mesh.node() && member.info.role != Role::Client;
         let mut peers: BTreeMap<NodeId, Member> = self.seen.lock().clone();
@@ -139,13 +140,13 @@ impl QuorumMember {
         let dialed = peers.iter().filter(|peer| is_alone || voters.contains(&peer.node));
         self.mesh.keep_dialing(dialed.map(|peer| (peer.node, peer.addrs.clone())).collect());
         self.peers.send_if_modified(|kept| {
-            let is_news = *kept != peers;
+            let has_changed = *kept != peers;
             *kept = peers;
-            is_news
+            has_changed
         });
     }
 
-    /// The peers from before this node's start. Further calls give none.
+    /// Takes the peers from before this node's start. Later calls return an empty list.
     pub(crate) fn take_former_peers(&self) -> Vec<Member> {
         std::mem::take(&mut self.former.lock())
     }
@@ -155,13 +156,13 @@ impl QuorumMember {
         self.seen.lock().get(&node).cloned()
     }
 
-    /// The scheduler's number for the term that the quorum counts as `of_quorum`.
-    pub(crate) fn term(&self, of_quorum: Term) -> Term {
-        self.quorum.ledger().terms_after.after(of_quorum.0)
+    /// Converts the Raft term `raft_term` to the scheduler's term.
+    pub(crate) fn term(&self, raft_term: Term) -> Term {
+        self.quorum.ledger().terms_after.after(raft_term.0)
     }
 
-    /// The current leader with its term, as far as this node can know. A node that has just started cannot number the
-    /// term before it has the beginning of the ledger.
+    /// The current leader and its term, as far as this node knows. A node that has just started cannot compute the term
+    /// until it has the first ledger entries.
     pub(crate) fn leader(&self) -> Option<(Term, NodeId)> {
         let view = self.quorum.view().borrow().clone();
         let is_founded = self.quorum.ledger().terms_after != Term::default();
@@ -169,7 +170,7 @@ impl QuorumMember {
     }
 }
 
-/// The preference for a node as the scheduler's place.
+/// The node's election priority.
 fn rank_of(member: &Member) -> Rank {
     Rank {
         pinned: member.info.role == Role::Scheduler,
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn pinned_goes_before_reach_and_reach_before_room() {
+    fn rank_orders_by_role_then_reachability_then_memory() {
         let in_order = [
             member(Role::Auto, &[], 64_000),
             member(Role::Auto, &["/ip4/127.0.0.1/tcp/1"], 32_000),

@@ -1,8 +1,7 @@
-//! The actor of the registry. It exchanges the places of outputs with other nodes, and keeps a registry that any thread
-//! may read.
+//! The registry actor: gossips about output locations, and maintains a registry that any thread can read.
 //!
-//! In each round it compares its registry with a few peers, more often while there are changes. Nodes report only
-//! outputs that the scheduler has listed, since most outputs of a running job are never looked for here.
+//! Each anti-entropy round compares the registry with a few peers, more often while it is changing. Nodes publish only
+//! outputs that the scheduler has listed, since most outputs of a running job are never looked up here.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,43 +23,43 @@ use super::actor_host::NodeActor;
 use starling_link::background::spawn_on;
 use starling_link::{DataReport, Hello, MessageReceiver, Outbox, next_messages};
 
-/// The time between two rounds while there are changes, in a small mesh.
-const ROUND: Duration = Duration::from_millis(200);
-/// The same in a large mesh, whose digests are large, too.
-const ROUND_MAX: Duration = Duration::from_secs(1);
-/// The time between two rounds while there are none.
-const QUIET_ROUND: Duration = Duration::from_secs(5);
-/// The same while nodes keep joining a large mesh. Gossip peers change then, and links to them would soon be closed.
-const GROWING_ROUND: Duration = Duration::from_secs(30);
+/// The gossip interval while the registry is changing, in a small mesh.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
+/// The gossip interval while the registry is changing, in a large mesh, which has large digests.
+const GOSSIP_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The gossip interval while nothing changes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The idle gossip interval while nodes keep joining a large mesh. Gossip peers change then, so links would not last.
+const GROWING_MESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The time after the last change in which rounds are frequent.
-const NEWS_FRESH: Duration = Duration::from_secs(2);
-/// The number of nodes that are asked in a round.
-const ASKED: usize = 2;
-/// The number of nodes up to which a newcomer counts as a change.
+const ACTIVE_PERIOD: Duration = Duration::from_secs(2);
+/// The number of peers contacted in each round.
+const FANOUT: usize = 2;
+/// The mesh size up to which a joining node counts as a change.
 const SMALL_MESH: usize = 16;
-/// The term on links about data, which no leader ends.
-const OF_NO_TERM: Term = Term(0);
+/// The placeholder term of registry links, which survive leader changes.
+const NO_TERM: Term = Term(0);
 /// The largest number of changes in one message.
 const CHANGES_MAX: usize = 20_000;
 
-/// The messages in which nodes exchange the places of data.
+/// The gossip messages about data locations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Gossip {
-    /// Names the changes that the sender knows, and asks for the others. The peer answers with `News`. If `answer` is
-    /// true, it also sends an `Ask` of its own.
+    /// The sender's digest, which requests the changes that it lacks. The peer replies with `News` and, if `answer` is
+    /// true, with an `Ask` of its own.
     Ask { digest: Digest, answer: bool },
     /// The changes that the peer lacks.
     News(Vec<Delta>),
-    /// The hash of the sender's digest, which itself grows with the mesh. A peer with another one answers with `Ask`.
+    /// The hash of the sender's digest, which saves sending the digest. A peer whose hash differs replies with `Ask`.
     Compare(u64),
 }
 
-/// One of the two links that there may be with a peer.
+/// Identifies the inbound or the outbound link to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PeerLink {
     node: NodeId,
     /// True if this node has opened the link, and so decides when it ends.
-    is_own: bool,
+    is_outbound: bool,
 }
 
 /// The inputs of [`RegistryActor`].
@@ -68,7 +67,7 @@ pub(crate) enum RegistryInput {
     /// A node that may hold values is up.
     NodeUp(NodeId),
     NodeDown(NodeId),
-    /// This node has begun or ceased to hold these outputs, which others may look for.
+    /// This node has gained or dropped these published outputs.
     Own(Vec<(TaskId, Option<Holding>)>),
     /// A link to a peer is open.
     Link {
@@ -84,17 +83,17 @@ pub(crate) enum RegistryInput {
     },
 }
 
-/// The places of data that this node has heard of, for any thread. Clones share them.
+/// The data locations known to this node, readable from any thread. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Locations {
     registry: Arc<RwLock<Registry>>,
-    /// The number of bytes that this node has sent to others about places of data.
+    /// The number of gossip bytes that this node has sent.
     bytes_sent: Arc<AtomicU64>,
 }
 
 impl Locations {
-    /// A node that keeps its identity has to go on with greater numbers after a restart. Any other one is in no digest
-    /// until it holds an output.
+    /// A node with a persistent identity must continue with higher version numbers after a restart. Other nodes appear
+    /// in no digest until they hold an output.
     pub(crate) fn new(node: NodeId, keeps_identity: bool) -> Locations {
         let now_us = unix_time::now_us();
         let first = if keeps_identity { now_us } else { 0 };
@@ -109,7 +108,7 @@ impl Locations {
         self.registry.write()
     }
 
-    /// The data that this node has heard of, for people.
+    /// A human-readable report of the data known to this node.
     pub(crate) fn report(&self, mesh: &Mesh) -> DataReport {
         let members = mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
         let registry = self.read();
@@ -135,7 +134,7 @@ pub(crate) struct Locator {
 
 pub(crate) struct RegistryActor {
     locations: Locations,
-    /// True once a warning said that other nodes are not told of all outputs here.
+    /// True once the warning about unpublished outputs has been logged.
     has_warned: bool,
     inbox: Inbox<RegistryInput>,
     mesh: Mesh,
@@ -143,7 +142,7 @@ pub(crate) struct RegistryActor {
     runtime: Handle,
     /// The open links, and `None` for those that are being opened or closed.
     links: HashMap<PeerLink, Option<Outbox<Gossip>>>,
-    last_news: Instant,
+    last_change: Instant,
     last_join: Instant,
     last_round: Instant,
 }
@@ -158,7 +157,7 @@ impl RegistryActor {
             mesh,
             runtime,
             links: HashMap::new(),
-            last_news: now,
+            last_change: now,
             last_join: now,
             last_round: now,
         }
@@ -173,12 +172,12 @@ impl RegistryActor {
                 drop(registry);
                 let news = (!deltas.is_empty()).then_some(Gossip::News(deltas));
                 let ask = own.map(|digest| Gossip::Ask { digest, answer: false });
-                self.say(peer, news.into_iter().chain(ask).collect());
+                self.send_gossip(peer, news.into_iter().chain(ask).collect());
             }
             Gossip::Compare(hash) => {
                 let digest = self.locations.read().sparse_digest();
                 if hash != hash_digest(&digest) {
-                    self.say(peer, vec![Gossip::Ask { digest, answer: true }]);
+                    self.send_gossip(peer, vec![Gossip::Ask { digest, answer: true }]);
                 }
             }
             Gossip::News(deltas) => {
@@ -188,14 +187,14 @@ impl RegistryActor {
                 let is_new = merged.filter(|delta| is_small || !delta.changes.is_empty()).count() > 0;
                 drop(registry);
                 if is_new {
-                    self.last_news = Instant::now();
+                    self.last_change = Instant::now();
                 }
             }
         }
     }
 
-    /// Records that this node has begun or ceased to hold outputs.
-    fn hold(&mut self, changes: Vec<(TaskId, Option<Holding>)>) {
+    /// Records that this node has gained or dropped outputs.
+    fn update_holdings(&mut self, changes: Vec<(TaskId, Option<Holding>)>) {
         let mut registry = self.locations.write();
         for (task, holding) in changes {
             match holding {
@@ -211,10 +210,10 @@ impl RegistryActor {
                 "this node has more outputs than it announces: data sets and the largest ones are announced first"
             );
         }
-        self.last_news = Instant::now();
+        self.last_change = Instant::now();
     }
 
-    fn say(&mut self, peer: PeerLink, messages: Vec<Gossip>) {
+    fn send_gossip(&mut self, peer: PeerLink, messages: Vec<Gossip>) {
         let Some(Some(outbox)) = self.links.get(&peer) else { return };
         let size = |message| postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
         let bytes: usize = messages.iter().map(|message| size(message).unwrap_or(0)).sum();
@@ -226,12 +225,12 @@ impl RegistryActor {
 
     fn round_interval(&self, now: Instant) -> Duration {
         let nodes = self.locations.read().node_count();
-        if now - self.last_news < NEWS_FRESH {
-            (ROUND * nodes.div_ceil(SMALL_MESH) as u32).min(ROUND_MAX)
-        } else if nodes > SMALL_MESH && now - self.last_join < QUIET_ROUND {
-            GROWING_ROUND
+        if now - self.last_change < ACTIVE_PERIOD {
+            (GOSSIP_INTERVAL * nodes.div_ceil(SMALL_MESH) as u32).min(GOSSIP_INTERVAL_MAX)
+        } else if nodes > SMALL_MESH && now - self.last_join < IDLE_INTERVAL {
+            GROWING_MESH_INTERVAL
         } else {
-            QUIET_ROUND
+            IDLE_INTERVAL
         }
     }
 
@@ -245,7 +244,7 @@ impl RegistryActor {
         let (mesh, inbox) = (self.mesh.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             let opened = Hello::Registry.open(&mesh, peer.node).await;
-            // The link lasts until the mesh ends, so it must not keep the mesh alive.
+            // The link lasts until the mesh shuts down, so it must not keep the mesh alive.
             drop(mesh);
             match opened {
                 Ok(link) => read_link(link, peer, inbox).await,
@@ -260,9 +259,9 @@ impl RegistryActor {
 
 impl NodeActor for RegistryActor {
     type Input = RegistryInput;
-    const TICK: Option<Duration> = Some(ROUND);
+    const TICK: Option<Duration> = Some(GOSSIP_INTERVAL);
     // The threads that report to this actor have other work.
-    const IN_PLACE: bool = false;
+    const RUNS_INLINE: bool = false;
 
     fn input(&mut self, input: RegistryInput) {
         match input {
@@ -270,19 +269,19 @@ impl NodeActor for RegistryActor {
                 self.locations.write().node_up(node);
                 self.last_join = Instant::now();
                 if self.locations.read().node_count() <= SMALL_MESH {
-                    self.last_news = self.last_join;
+                    self.last_change = self.last_join;
                 }
             }
             RegistryInput::NodeDown(node) => {
                 self.locations.write().node_down(node);
                 self.close_links(|peer| peer.node == node);
             }
-            RegistryInput::Own(changes) => self.hold(changes),
+            RegistryInput::Own(changes) => self.update_holdings(changes),
             RegistryInput::Link { peer, outbox } => {
                 self.links.insert(peer, Some(outbox));
             }
             RegistryInput::LinkClosed { peer } => {
-                // A later link may have taken the place of the closed one. Its peer opens another.
+                // A newer link may have replaced the closed one. Its peer opens another.
                 if let Some(Some(outbox)) = self.links.remove(&peer) {
                     outbox.close();
                 }
@@ -296,10 +295,10 @@ impl NodeActor for RegistryActor {
     }
 
     fn needs_ticks(&self) -> bool {
-        self.last_news.elapsed() < NEWS_FRESH
+        self.last_change.elapsed() < ACTIVE_PERIOD
     }
 
-    /// Asks a few nodes, if the next round is due.
+    /// Runs a gossip round, if one is due.
     fn tick(&mut self) {
         let now = Instant::now();
         if now - self.last_round < self.round_interval(now) {
@@ -308,18 +307,18 @@ impl NodeActor for RegistryActor {
         self.last_round = now;
         let chosen = self.mesh.gossip_peers();
         // A link to any other node would keep a connection open.
-        self.close_links(|peer| peer.is_own && !chosen.contains(&peer.node));
+        self.close_links(|peer| peer.is_outbound && !chosen.contains(&peer.node));
         for node in chosen {
-            if [true, false].into_iter().all(|is_own| !self.links.contains_key(&PeerLink { node, is_own })) {
-                self.open(PeerLink { node, is_own: true });
+            if [true, false].into_iter().all(|is_outbound| !self.links.contains_key(&PeerLink { node, is_outbound })) {
+                self.open(PeerLink { node, is_outbound: true });
             }
         }
         let mut open: Vec<_> =
             self.links.iter().filter(|(_, outbox)| outbox.is_some()).map(|(peer, _)| *peer).collect();
         let hash = hash_digest(&self.locations.read().sparse_digest());
-        for _ in 0..ASKED.min(open.len()) {
+        for _ in 0..FANOUT.min(open.len()) {
             let peer = open.swap_remove(rand::random_range(0..open.len()));
-            self.say(peer, vec![Gossip::Compare(hash)]);
+            self.send_gossip(peer, vec![Gossip::Compare(hash)]);
         }
     }
 }
@@ -333,15 +332,15 @@ fn hash_digest(digest: &Digest) -> u64 {
 
 /// Reads a link that a peer has opened, until it is closed.
 pub(crate) async fn serve(link: Link, inbox: Inbox<RegistryInput>) {
-    let peer = PeerLink { node: link.peer, is_own: false };
+    let peer = PeerLink { node: link.peer, is_outbound: false };
     read_link(link, peer, inbox).await;
 }
 
 async fn read_link(link: Link, peer: PeerLink, inbox: Inbox<RegistryInput>) {
     let outbox = Outbox::new();
-    outbox.start(link.tx, OF_NO_TERM);
+    outbox.start(link.tx, NO_TERM);
     inbox.extend_when_free([RegistryInput::Link { peer, outbox: outbox.clone() }]).await;
-    let mut messages = MessageReceiver::new(link.rx, OF_NO_TERM);
+    let mut messages = MessageReceiver::new(link.rx, NO_TERM);
     while let Some(messages) = next_messages(&mut messages, peer.node).await {
         inbox.extend_when_free([RegistryInput::FromPeer { peer, messages }]).await;
     }

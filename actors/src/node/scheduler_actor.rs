@@ -1,8 +1,7 @@
-//! The actor of the scheduler. While its node leads, it passes messages between the links of workers and clients and
-//! the machine.
+//! The actor that drives the scheduler. On the leader, it connects workers and clients to the state machine.
 //!
-//! It sends nothing unless the quorum's clock says that the node still leads. So a process that was stopped for a while
-//! notices that before it sends anything. While the node does not lead, the actor has neither a machine nor links.
+//! It checks the leader lease before every send, so a process that was paused cannot act as a stale leader. On a
+//! follower, the actor has neither a state machine nor links.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
@@ -23,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::actor_host::NodeActor;
-use super::leader_term::{LeaderTerm, NotLogged};
+use super::leader_term::{CommitError, LeaderTerm};
 use super::loss_bursts::LossBursts;
 use super::serving;
 use super::spans::SchedulerSpans;
@@ -31,17 +30,17 @@ use crate::node_config::NTHREADS_MAX;
 use starling_link::background::spawn_on;
 use starling_link::{Decoding, Encoding, Outbox, Welcome, forbidden_to_viewers};
 
-/// The time in which a client may come back after its link was lost, as long as its node is alive.
+/// How long a disconnected client may reconnect, as long as its node is alive.
 const CLIENT_GRACE: Duration = Duration::from_secs(15);
 
 /// The inputs of [`SchedulerActor`].
 pub(crate) enum SchedulerInput {
-    /// This node has begun to lead.
+    /// This node became the leader.
     BeginTerm(Box<SchedulerTerm>),
-    /// This node has ceased to lead.
+    /// This node is no longer the leader.
     EndTerm,
-    /// The quorum has taken an entry into the ledger in this term, or has not, for this reason.
-    Logged { term: Term, entry: LedgerEntry, outcome: Result<(), NotLogged> },
+    /// The outcome of proposing a ledger entry in this term.
+    Logged { term: Term, entry: LedgerEntry, outcome: Result<(), CommitError> },
     /// A worker has opened a link, and its first message was valid.
     WorkerLink {
         info: WorkerInfo,
@@ -51,7 +50,7 @@ pub(crate) enum SchedulerInput {
     },
     /// Messages from a worker, in order.
     FromWorker { worker: WorkerId, messages: Vec<WorkerMessage> },
-    /// A worker's link is closed. The mesh itself closes that of a silent node.
+    /// A worker's link is closed. `is_silent` means that the mesh closed it because the node stopped responding.
     WorkerLinkClosed { worker: WorkerId, is_silent: bool },
     /// A client, which runs on `node`, has opened a link.
     ClientLink { node: NodeId, outbox: Outbox<ClientReply>, welcome: oneshot::Sender<(ClientId, Term)> },
@@ -59,11 +58,12 @@ pub(crate) enum SchedulerInput {
     FromClient { client: ClientId, messages: Vec<ClientMessage> },
     /// A client's link is closed.
     ClientLinkClosed { client: ClientId },
-    /// Membership has declared a node down. If `is_gone` is true, the node has ended and its clients do not come back.
+    /// Membership has declared a node down. If `is_gone` is true, the node has exited and its clients will not
+    /// reconnect.
     NodeDown { node: NodeId, is_gone: bool },
 }
 
-/// The data with which a scheduler begins.
+/// The initial state of the scheduler in a new term.
 pub(crate) struct SchedulerTerm {
     pub(crate) term: LeaderTerm,
     pub(crate) header: Header,
@@ -89,7 +89,7 @@ pub(crate) struct SchedulerActor {
     workers: HashMap<WorkerId, WorkerLink>,
     bursts: LossBursts,
     clients: HashMap<ClientId, ClientLink>,
-    /// The clients whose link is lost, with the time until which they may come back.
+    /// The disconnected clients, with their deadlines to reconnect.
     disconnected: Vec<(Instant, ClientId, NodeId)>,
     /// The id of the next worker. No id is used twice.
     next_worker: u32,
@@ -108,19 +108,18 @@ struct LeadingScheduler {
     spans: Option<SchedulerSpans>,
     term: LeaderTerm,
     mesh: Mesh,
-    /// Jobs and data sets that the ledger did not take in time, as their clients were told. The quorum may still agree
-    /// on them.
+    /// Jobs and data sets whose clients got an error because the ledger write timed out. The entries may still be
+    /// committed.
     refused_keeps: Vec<RefusedKeep>,
-    /// During the recovery: the nodes whose workers have not reported their outputs yet, and the latest end of the
-    /// recovery.
+    /// During recovery: the nodes whose workers have not reported their outputs yet, and the recovery deadline.
     recovery: Option<(BTreeSet<NodeId>, Instant)>,
 }
 
-/// A job or data set that was refused to its client, and that no later scheduler may take up.
+/// A job or data set that was reported to its client as not persisted, so no later scheduler may restore it.
 struct RefusedKeep {
     name: KeptName,
     job: JobId,
-    /// True while the quorum is asked to forget it.
+    /// True while its removal from the ledger is in flight.
     is_leaving: bool,
 }
 
@@ -147,7 +146,7 @@ const LOGGED_NAME_CHARS_MAX: usize = 128;
 const UNSENT_KEPT_MAX: usize = 4_096;
 
 impl SchedulerActor {
-    /// Creates the actor, which has its requests run on `runtime`, and describes tasks in `spans`.
+    /// Creates the actor. Its proposals run on `runtime`, and it traces tasks to `spans`.
     pub(crate) fn new(inbox: Inbox<SchedulerInput>, runtime: Handle, spans: Option<Spans>) -> SchedulerActor {
         SchedulerActor {
             leading: None,
@@ -195,7 +194,7 @@ impl SchedulerActor {
         self.effects = Outputs::default();
     }
 
-    /// The time of a group of events, since reading the clock costs as much as a small event.
+    /// The timestamp for a batch of events. Reading the clock costs as much as handling a small event.
     fn now(&self) -> Time {
         Time(self.started.elapsed().as_micros() as u64)
     }
@@ -260,15 +259,15 @@ impl SchedulerActor {
 
     fn on_node_down(&mut self, node: NodeId) {
         self.stop_waiting_for(node);
-        let on_it = self.workers.iter().filter(|(_, link)| link.node == node);
-        let lost: Vec<WorkerId> = on_it.map(|(&worker, _)| worker).collect();
+        let on_node = self.workers.iter().filter(|(_, link)| link.node == node);
+        let lost: Vec<WorkerId> = on_node.map(|(&worker, _)| worker).collect();
         for worker in lost {
             self.lose_worker(worker, "its node is down", true);
         }
     }
 
-    /// Drops the clients of a node that has left, or whose process has ended. They do not come back, even if their
-    /// links do not seem closed yet.
+    /// Drops the clients of a node that has left or exited. They will not reconnect, even if their links still appear
+    /// open.
     fn on_node_gone(&mut self, node: NodeId) {
         let disconnected = self.disconnected.extract_if(.., |(_, _, at)| *at == node).map(|(_, client, _)| client);
         let linked = self.clients.iter().filter(|(_, link)| link.node == node).map(|(client, _)| *client);
@@ -276,8 +275,8 @@ impl SchedulerActor {
         gone.into_iter().for_each(|client| self.lose_client(client));
     }
 
-    /// Closes all links, because this node cannot be sure to lead. If it goes on leading in its term, as after a pause
-    /// of the whole cluster, workers and clients find it again. If not, the actor receives `EndTerm`.
+    /// Closes all links because the leader lease has expired. If this node keeps its term, as after a pause of the
+    /// whole cluster, workers and clients reconnect. Otherwise the actor receives `EndTerm`.
     fn close_links(&mut self) {
         let unsent = std::mem::take(&mut self.effects);
         if let Some(leading) = self.leading.as_ref().filter(|_| !self.workers.is_empty() || !self.clients.is_empty()) {
@@ -301,7 +300,7 @@ impl SchedulerActor {
         self.effects = Outputs { warnings: std::mem::take(&mut self.effects.warnings), ..Outputs::default() };
     }
 
-    /// True if this node may speak as the leader at this moment.
+    /// True if this node's leader lease is still valid.
     fn still_leads(&mut self) -> bool {
         let Some(leading) = &self.leading else { return false };
         if leading.term.still_leads() {
@@ -311,18 +310,18 @@ impl SchedulerActor {
         false
     }
 
-    /// Has the quorum forget jobs and data sets that it has agreed on too late, so that no later scheduler takes them
-    /// up. Their clients were told that they are not kept.
+    /// Removes jobs and data sets that were committed too late from the ledger, so that no later scheduler restores
+    /// them. Their clients have already received an error.
     fn forget_refused_keeps(&mut self) {
         let Some(LeadingScheduler { machine, term, refused_keeps, .. }) = &mut self.leading else { return };
         if refused_keeps.is_empty() {
             return;
         }
         let ledger = term.quorum.ledger();
-        // If the same name was kept again since, the new one stays.
+        // If the name has been persisted again since, keep the new entry.
         refused_keeps.retain(|it| !machine.keeps(&it.name));
         for it in refused_keeps.iter_mut().filter(|it| !it.is_leaving) {
-            if ledger.kept.get(&it.name).is_some_and(|there| there.job == it.job) {
+            if ledger.kept.get(&it.name).is_some_and(|stored| stored.job == it.job) {
                 it.is_leaving = true;
                 self.effects.to_log.push(LedgerEntry::Forget(it.name.clone()));
             }
@@ -393,7 +392,7 @@ impl NodeActor for SchedulerActor {
                 }
                 self.event(match outcome {
                     Ok(()) => Input::Logged(entry),
-                    Err(NotLogged { problem, was_proposed }) => Input::NotLogged { entry, problem, was_proposed },
+                    Err(CommitError { problem, was_proposed }) => Input::NotLogged { entry, problem, was_proposed },
                 });
             }
             SchedulerInput::WorkerLink { info, protocol, outbox, welcome } => {
@@ -455,8 +454,8 @@ impl NodeActor for SchedulerActor {
         }
     }
 
-    /// Sends the machine's messages, as one batch for each receiver. A receiver that cannot be reached is lost, and the
-    /// machine may have messages about that.
+    /// Sends the state machine's messages, in one batch per receiver. An unreachable receiver is reported as lost,
+    /// which may produce further messages.
     fn perform(&mut self) {
         self.end_recovery_if_complete();
         while !self.effects.to_workers.is_empty() || !self.effects.to_clients.is_empty() {
@@ -477,7 +476,7 @@ impl NodeActor for SchedulerActor {
     }
 }
 
-/// A link whose messages are gathered before they are sent.
+/// A link whose messages are batched.
 trait BatchedLink<M> {
     fn parts(&mut self) -> (&Outbox<M>, &mut Vec<M>);
 }
@@ -524,7 +523,7 @@ fn send_grouped<K: Copy + Eq + Hash, M: Serialize + Send + 'static>(
 /// Serves a worker's link until it is closed.
 pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, mesh: &Mesh, inbox: Inbox<SchedulerInput>) {
     let (node, protocol) = (link.peer, link.protocol());
-    serving::pace_registration(&link).await;
+    serving::throttle_registration(&link).await;
     info.nthreads = info.nthreads.clamp(1, NTHREADS_MAX);
     let outbox = Outbox::new();
     let (welcome, worker) = oneshot::channel();
@@ -546,10 +545,10 @@ pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, mesh: &Mesh, 
     inbox.push(SchedulerInput::WorkerLinkClosed { worker, is_silent: mesh.member(node).is_none() });
 }
 
-/// Serves a client's link until it is closed, or until a viewer sends more than questions.
+/// Serves a client's link until it is closed, or until a viewer sends a message that is not read-only.
 pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<SchedulerInput>) {
     name = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
-    serving::pace_registration(&link).await;
+    serving::throttle_registration(&link).await;
     let outbox = Outbox::new();
     let (welcome, client) = oneshot::channel();
     inbox.extend_when_free([SchedulerInput::ClientLink { node: link.peer, outbox: outbox.clone(), welcome }]).await;

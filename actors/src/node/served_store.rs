@@ -1,4 +1,4 @@
-//! A node's store for its peers, who fetch outputs from it and put values into it.
+//! Exposes the node's store to peers, which fetch outputs from it and put values into it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,8 +10,8 @@ use starling_runtime::value::{Encoded, Value};
 
 use super::worker_actor::WorkerInput;
 
-/// The store of a node that may have a worker. It takes values only if there is one, since only a worker's machine
-/// knows when to drop them.
+/// The store as peers see it. It accepts values only if the node has a worker, because only the worker's state machine
+/// knows when to release them.
 pub(crate) struct ServedStore {
     store: Arc<Store>,
     /// Set when the worker's actor starts.
@@ -23,7 +23,7 @@ impl ServedStore {
         Arc::new(ServedStore { store, worker: OnceLock::new() })
     }
 
-    pub(crate) fn tell(&self, worker: Inbox<WorkerInput>) {
+    pub(crate) fn set_worker(&self, worker: Inbox<WorkerInput>) {
         // This is called once, since a node has one worker for its whole life.
         let _ = self.worker.set(worker);
     }
@@ -33,15 +33,15 @@ impl BlockStore for ServedStore {
     fn get(&self, task: TaskId) -> Option<Encoded> {
         // The mesh calls this on a thread that may wait for the disk.
         self.store.get_encoded(task).unwrap_or_else(|error| {
-            // The peer hears that the output is not here, and the scheduler has it computed again.
+            // The output is reported as missing, so the scheduler recomputes it.
             tracing::error!(%task, %error, "an output cannot be read for another node");
             None
         })
     }
 
     fn get_try(&self, task: TaskId, attempt: Attempt) -> Option<Encoded> {
-        // Only the machine knows the attempt that has produced an output. If the answer is the same before and after
-        // the value is taken, it also holds for the value.
+        // Only the state machine knows which attempt produced an output. If the attempt matches both before and after
+        // the read, the value belongs to it.
         let holds = || {
             let (answer, answered) = std::sync::mpsc::sync_channel(1);
             self.worker.get()?.push(WorkerInput::Holds { task, attempt, answer });

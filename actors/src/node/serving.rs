@@ -8,46 +8,46 @@ use starling_runtime::mesh::{Budget, Link};
 
 use starling_link::{Decoding, Encoding, MessageReceiver, Outbox, Welcome, encode_one, next_messages};
 
-/// The number of requests that a new link to an actor costs.
+/// The rate-limit cost of a new link to an actor, in requests.
 const REGISTRATION_UNITS: usize = 20;
 
-/// Waits until the node that has opened a link may register once more.
-pub(super) async fn pace_registration(link: &Link) {
+/// Waits until the peer's rate limit allows another registration.
+pub(super) async fn throttle_registration(link: &Link) {
     link.rx.account().spend(Budget::Requests, REGISTRATION_UNITS).await;
 }
 
 /// Answers the first message of a link with `welcome`, and then serves both directions until the link is closed. It
 /// sends the messages of `outbox`, and puts received messages into `inbox` as `input` wraps them. The caller has to
-/// report that the link is closed. Messages for which `is_question` is true are taken at a limited rate.
-pub(super) async fn serve<Said, Heard, I>(
+/// report that the link is closed. Messages for which `is_question` is true are rate-limited.
+pub(super) async fn serve<Sent, Received, I>(
     link: Link,
     term: Term,
     welcome: Welcome,
-    outbox: &Outbox<Said>,
+    outbox: &Outbox<Sent>,
     inbox: &Inbox<I>,
-    is_question: impl Fn(&Heard) -> bool,
-    input: impl Fn(Vec<Heard>) -> I,
+    is_question: impl Fn(&Received) -> bool,
+    input: impl Fn(Vec<Received>) -> I,
 ) where
-    Said: Serialize + Send + 'static,
-    Heard: DeserializeOwned,
+    Sent: Serialize + Send + 'static,
+    Received: DeserializeOwned,
 {
     let codec = (Encoding::plain(), Decoding::plain());
     serve_while_allowed(link, codec, term, welcome, outbox, inbox, is_question, |messages| Some(input(messages))).await;
 }
 
 /// As [`serve`], in this encoding, and closes the link when `input` refuses messages.
-pub(super) async fn serve_while_allowed<Said, Heard, I>(
+pub(super) async fn serve_while_allowed<Sent, Received, I>(
     link: Link,
-    (encoding, decoding): (Encoding<Said>, Decoding<Heard>),
+    (encoding, decoding): (Encoding<Sent>, Decoding<Received>),
     term: Term,
     welcome: Welcome,
-    outbox: &Outbox<Said>,
+    outbox: &Outbox<Sent>,
     inbox: &Inbox<I>,
-    is_question: impl Fn(&Heard) -> bool,
-    input: impl Fn(Vec<Heard>) -> Option<I>,
+    is_question: impl Fn(&Received) -> bool,
+    input: impl Fn(Vec<Received>) -> Option<I>,
 ) where
-    Said: Serialize + Send + 'static,
-    Heard: DeserializeOwned,
+    Sent: Serialize + Send + 'static,
+    Received: DeserializeOwned,
 {
     let Ok(frame) = encode_one(&welcome) else { return };
     // The message may name all tasks, and the link may last long.

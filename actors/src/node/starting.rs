@@ -1,4 +1,4 @@
-//! Starts a node: its mesh, its actors, and its part in the cluster.
+//! Node startup: starts the mesh and the actors, joins the cluster, and registers the worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use starling_core::directory::NodeInfo;
 use starling_core::scheduler;
 use starling_core::wire::WorkerInfo;
 use starling_core::worker::{self, Worker};
-use starling_remote::TaskHost;
+use starling_remote::{Actors, TaskHost};
 use starling_runtime::executor::Executor;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::memory;
@@ -17,12 +17,14 @@ use starling_runtime::spans::Spans;
 use starling_runtime::store::Store;
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::actor_host::ActorHost;
 use super::coordination_actor::CoordinationActor;
 use super::directory_actor::DirectoryActor;
 use super::dismissal::watch_dismissal;
+use super::execution_counters::ExecutionCounters;
 use super::join_retries::JoinRetries;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
@@ -32,10 +34,9 @@ use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
 use super::spawning::{ActorDef, Spawner};
-use super::tally::ExecutionTally;
-use super::vitals::VitalsTeller;
+use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
-use super::worker_loop::WorkerLoop;
+use super::worker_loop::{RegisteredLink, WorkerLoop};
 use super::{LeaveHandle, Node, NodeParts, default_directory, limits, worker_actor};
 use crate::data_dir::{ClaimedDirectory, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
@@ -46,11 +47,11 @@ use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 
 /// The name of the file with the revoked tickets, in the data directory.
 const ACCESS_FILE: &str = "access";
-/// The number of waiting inputs at which an actor's peers have to wait.
+/// The inbox length at which an actor applies backpressure.
 const INBOX_FULL: usize = 4096;
 /// The longest time that a worker looks for a scheduler in the mesh that it has joined.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for each attempt within a death timeout.
+/// The upper bound of that search in each attempt, if there is a death timeout.
 const SCHEDULER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The longest time that a node waits for its former peers, if it can do nothing without them.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,12 +59,12 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_BYTES_MAX: u64 = 64 << 20;
 /// The largest saturation, in microseconds: one minute.
 const SATURATION_US_MAX: u64 = 60_000_000;
-/// The work that each thread of a worker has in advance, in microseconds. It covers a few wake-ups, and lets
-/// the ends of small Python tasks be read together.
+/// The work queued ahead on each worker thread, in microseconds. It hides a few wake-ups, and lets the results of small
+/// Python tasks be read in batches.
 const RUN_AHEAD_US: u64 = 2_000;
 
 impl Node {
-    pub(super) async fn start_here(mut config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
+    pub(super) async fn start_mesh_and_actors(mut config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
         if config.role == NodeRole::Joining && config.secret.as_ref().is_some_and(|secret| secret.ticket().is_some()) {
             config.role = NodeRole::Worker;
         }
@@ -86,199 +87,299 @@ impl Node {
         };
         let served = ServedStore::new(store.clone());
         let (mesh, events) = Mesh::start(mesh_config, served.clone()).await?;
-        let started = Node::start_on(config, options, mesh.clone(), events, store, &served, claimed).await;
+        let started =
+            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served).await }.await;
         if started.is_err() {
             mesh.shutdown().await;
         }
         started
     }
+}
 
-    async fn start_on(
-        mut config: NodeConfig,
+/// The state that the steps of a node's startup share, once its mesh is running.
+struct Startup {
+    config: NodeConfig,
+    options: MeshOptions,
+    retries: JoinRetries,
+    actors: Actors,
+    leaders: Leaders,
+    registry: Locator,
+    host: ActorHost,
+    mesh: Mesh,
+    store: Arc<Store>,
+    claimed: Option<ClaimedDirectory>,
+    profiler: Arc<Profiler>,
+    counters: Arc<ExecutionCounters>,
+    /// True if the data directory lists peers from an earlier run.
+    had_peers: bool,
+    /// The address through which the node has joined the mesh, once it has.
+    joined: Option<Multiaddr>,
+    /// Set by `start_quorum`, on a node that can lead.
+    quorum_member: Option<QuorumMember>,
+    /// Set by `start_quorum`, on a node that can lead.
+    inboxes: Option<LeaderInboxes>,
+    /// True if the quorum has resumed from stored state.
+    has_resumed: bool,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Startup {
+    /// Starts the actix system and the registry actor.
+    fn new(
+        config: NodeConfig,
         options: MeshOptions,
         mesh: Mesh,
-        events: mpsc::Receiver<MeshEvent>,
         store: Arc<Store>,
-        served: &ServedStore,
         claimed: Option<ClaimedDirectory>,
-    ) -> Result<Node, NodeError> {
+    ) -> Result<Startup, NodeError> {
         let retries = JoinRetries::new(options.death_timeout);
         if let Some(claimed) = &claimed {
             mesh.keep_access_in(claimed.path.join(ACCESS_FILE))?;
         }
         let host = ActorHost::start()?;
         let locations = Locations::new(mesh.node(), claimed.is_some());
-        let registry = {
+        let inbox = {
             let (mesh, locations) = (mesh.clone(), locations.clone());
             let runtime = tokio::runtime::Handle::current();
             host.spawn("registry", INBOX_FULL, move |inbox| RegistryActor::new(mesh, locations, inbox, runtime))?
         };
-        let registry = Locator { inbox: registry, locations: locations.clone() };
-        let leaders = Leaders::new();
-        let actors = remote_actors(&mesh)?;
-        let remembered = claimed.as_ref().map_or_else(Vec::new, |claimed| peers::read(&claimed.path));
-        mesh.keep_dialing(remembered.iter().map(|peer| (peer.node, peer.addrs.clone())).collect());
-        let had_peers = !remembered.is_empty();
-        let mut joined = None;
-        if config.role == NodeRole::Joining {
-            joined = retries.run(|| join(&mesh, &config.join, had_peers)).await?;
-            // The role depends on those that may lead, which may be restarting.
-            let may_lead = |member: &Member| matches!(member.info.role, Role::Scheduler | Role::Auto);
-            drop(timeout(retries.time_left(), mesh.met(may_lead)).await);
-            let others = mesh.members();
-            let is_pinned = others.iter().any(|member| member.info.role == Role::Scheduler);
-            config.role = if is_pinned { NodeRole::Worker } else { NodeRole::Auto };
-            mesh.introduce(member_info(&config)).await?;
+        Ok(Startup {
+            config,
+            options,
+            retries,
+            actors: remote_actors(&mesh)?,
+            leaders: Leaders::new(),
+            registry: Locator { inbox, locations },
+            host,
+            profiler: Arc::new(Profiler::new(mesh.node())),
+            mesh,
+            store,
+            claimed,
+            counters: Arc::default(),
+            had_peers: false,
+            joined: None,
+            quorum_member: None,
+            inboxes: None,
+            has_resumed: false,
+            tasks: Vec::new(),
+        })
+    }
+
+    /// Runs the remaining steps in order.
+    async fn run(mut self, events: mpsc::Receiver<MeshEvent>, served: &ServedStore) -> Result<Node, NodeError> {
+        let saved_peers = self.dial_saved_peers();
+        if self.config.role == NodeRole::Joining {
+            self.join_and_choose_role().await?;
         }
+        if self.config.role.may_lead() {
+            self.start_quorum(saved_peers).await?;
+        }
+        let node_client = self.create_node_client();
+        let spawner = Arc::new(Spawner::new(self.host.arbiters(), node_client.clone()));
+        let directory_link = self.link_to_directory(&spawner);
+        // This comes before joining, because other nodes may open links immediately.
+        self.accept_links(events, &node_client);
+        self.join_cluster().await?;
         let (stop, stopped) = watch::channel(None);
-        let mut tasks = Vec::new();
-        let quorum_member = if config.role.may_lead() {
-            let (info, addrs) = (member_info(&config), mesh.listen_addrs());
-            let own = Member { node: mesh.node(), info, addrs, incarnation: 0 };
-            if let Some((claimed, cluster)) = claimed.as_ref().zip(options.cluster.as_ref()) {
-                claimed.reserve_for(cluster);
-            }
-            let data = claimed.as_ref().map(|claimed| claimed.path.as_path());
-            Some(QuorumMember::start(&mesh, data, config.voters, &own, remembered).await?)
+        let (registering, leaving) = if self.config.role.runs_tasks() {
+            let (worker, leaving) = self.start_worker(&node_client, served)?;
+            let first = self.register_worker(&worker).await?;
+            (Some(spawn(worker.run(first, stop.clone()))), Some(leaving))
         } else {
-            None
+            (None, None)
         };
-        if let (Some(claimed), Some(member), Some(_)) = (&claimed, &quorum_member, &options.cluster) {
-            tasks.push(spawn(default_directory::record_founding(claimed.path.clone(), member.quorum.clone())));
+        if self.config.role != NodeRole::Scheduler {
+            directory_link.known().await;
         }
-        let has_resumed = quorum_member.as_ref().is_some_and(|quorum_member| !quorum_member.quorum.is_new());
-        let inboxes = match &quorum_member {
-            Some(quorum_member) => {
-                let leadership = prepare_to_lead(&host, &config, &mesh, &leaders, quorum_member)?;
-                let inboxes = leadership.inboxes.clone();
-                tasks.push(spawn(leadership.run()));
-                Some(inboxes)
-            }
-            None => None,
+        self.watch_stop_conditions(stop);
+        let parts = NodeParts {
+            name: self.config.name,
+            role: self.config.role,
+            mesh: self.mesh,
+            store: self.store,
+            locations: self.registry.locations,
+            actors: self.actors,
+            node_client,
+            host: self.host,
+            spawner,
+            claimed: self.claimed,
+            has_resumed: self.has_resumed,
+            quorum_member: self.quorum_member,
+            leaders: self.leaders,
+            stopped,
+            tasks: self.tasks,
+            registering,
+            leaving,
         };
-        let node_client = Arc::new(NodeClient::new(
-            mesh.clone(),
-            leaders.clone(),
-            actors.clone(),
-            config.name.clone(),
-            config.memory.clone(),
-            store.clone(),
+        Ok(Node { running: Box::new(parts) })
+    }
+
+    /// Makes the mesh dial the peers that are saved in the data directory, and returns them.
+    fn dial_saved_peers(&mut self) -> Vec<Member> {
+        let saved = self.claimed.as_ref().map_or_else(Vec::new, |claimed| peers::read(&claimed.path));
+        self.mesh.keep_dialing(saved.iter().map(|peer| (peer.node, peer.addrs.clone())).collect());
+        self.had_peers = !saved.is_empty();
+        saved
+    }
+
+    async fn join_with_retries(&self) -> Result<Option<Multiaddr>, NodeError> {
+        self.retries.run(|| join(&self.mesh, &self.config.join, self.had_peers)).await
+    }
+
+    /// Resolves the role `Joining`: to `Worker` if the mesh has a dedicated scheduler, and otherwise to `Auto`.
+    async fn join_and_choose_role(&mut self) -> Result<(), NodeError> {
+        self.joined = self.join_with_retries().await?;
+        // The role depends on the nodes that can lead, which may be restarting.
+        let may_lead = |member: &Member| matches!(member.info.role, Role::Scheduler | Role::Auto);
+        drop(timeout(self.retries.time_left(), self.mesh.met(may_lead)).await);
+        let is_pinned = self.mesh.members().iter().any(|member| member.info.role == Role::Scheduler);
+        self.config.role = if is_pinned { NodeRole::Worker } else { NodeRole::Auto };
+        self.mesh.introduce(member_info(&self.config)).await?;
+        Ok(())
+    }
+
+    /// Starts the Raft node, and the actors that it activates when it is elected.
+    async fn start_quorum(&mut self, saved_peers: Vec<Member>) -> Result<(), NodeError> {
+        let (info, addrs) = (member_info(&self.config), self.mesh.listen_addrs());
+        let own = Member { node: self.mesh.node(), info, addrs, incarnation: 0 };
+        let default_dir = self.claimed.as_ref().zip(self.options.cluster.as_ref());
+        if let Some((claimed, cluster)) = default_dir {
+            claimed.reserve_for(cluster);
+        }
+        let data = self.claimed.as_ref().map(|claimed| claimed.path.as_path());
+        let member = QuorumMember::start(&self.mesh, data, self.config.voters, &own, saved_peers).await?;
+        if let Some((claimed, _)) = default_dir {
+            self.tasks
+                .push(spawn(default_directory::record_bootstrap_time(claimed.path.clone(), member.quorum.clone())));
+        }
+        self.has_resumed = !member.quorum.is_new();
+        let leadership = prepare_to_lead(&self.host, &self.config, &self.mesh, &self.leaders, &member)?;
+        self.inboxes = Some(leadership.inboxes.clone());
+        self.quorum_member = Some(member);
+        self.tasks.push(spawn(leadership.run()));
+        Ok(())
+    }
+
+    fn create_node_client(&self) -> Arc<NodeClient> {
+        Arc::new(NodeClient::new(
+            self.mesh.clone(),
+            self.leaders.clone(),
+            self.actors.clone(),
+            self.config.name.clone(),
+            self.config.memory.clone(),
+            self.store.clone(),
             tokio::runtime::Handle::current(),
-        ));
-        let spawner = Arc::new(Spawner::new(host.arbiters(), node_client.clone()));
-        let spawning = Arc::downgrade(&spawner);
-        let directory_link = DirectoryLink::new(&mesh, &leaders, node_info(&config), Some(spawning));
-        actors.set_directory(Arc::new(directory_link.clone()));
-        directory_link.start(&actors);
-        let profiler = Arc::new(Profiler::new(mesh.node()));
-        let tally = Arc::<ExecutionTally>::default();
+        ))
+    }
+
+    /// Connects the node's remote actors and its spawner to the leader's directory.
+    fn link_to_directory(&self, spawner: &Arc<Spawner>) -> DirectoryLink {
+        let spawner = Arc::downgrade(spawner);
+        let link = DirectoryLink::new(&self.mesh, &self.leaders, node_info(&self.config), Some(spawner));
+        self.actors.set_directory(Arc::new(link.clone()));
+        link.start(&self.actors);
+        link
+    }
+
+    /// Starts serving incoming links, and removing hosted actors that have stopped.
+    fn accept_links(&mut self, events: mpsc::Receiver<MeshEvent>, node_client: &Arc<NodeClient>) {
         let acceptor = LinkAcceptor {
-            mesh: mesh.clone(),
-            registry: registry.clone(),
-            leaders: leaders.clone(),
-            quorum_member: quorum_member.clone(),
-            inboxes: inboxes.clone(),
-            actors: actors.clone(),
-            profiler: profiler.clone(),
-            name: config.name.clone(),
-            vitals: VitalsTeller::new(&config, &mesh, &store, &tally),
-            node_client: Arc::downgrade(&node_client),
+            mesh: self.mesh.clone(),
+            registry: self.registry.clone(),
+            leaders: self.leaders.clone(),
+            quorum_member: self.quorum_member.clone(),
+            inboxes: self.inboxes.clone(),
+            actors: self.actors.clone(),
+            profiler: self.profiler.clone(),
+            name: self.config.name.clone(),
+            vitals: VitalsServer::new(&self.config, &self.mesh, &self.store, &self.counters),
+            node_client: Arc::downgrade(node_client),
         };
-        // This comes before joining, because other nodes may ask at once.
-        tasks.push(spawn(acceptor.watch(events)));
-        tasks.push(spawn({
-            let actors = actors.clone();
-            async move { actors.look_after().await }
-        }));
-        if joined.is_none() {
-            let is_new = quorum_member.as_ref().is_none_or(|quorum_member| quorum_member.quorum.is_new());
-            joined = if is_new {
-                retries.run(|| join(&mesh, &config.join, had_peers)).await?
+        self.tasks.push(spawn(acceptor.watch(events)));
+        let actors = self.actors.clone();
+        self.tasks.push(spawn(async move { actors.look_after().await }));
+    }
+
+    /// Joins the mesh, unless the node already has. A node that can lead then bootstraps a cluster or awaits a leader.
+    async fn join_cluster(&mut self) -> Result<(), NodeError> {
+        if self.joined.is_none() {
+            let is_new = self.quorum_member.as_ref().is_none_or(|member| member.quorum.is_new());
+            self.joined = if is_new {
+                self.join_with_retries().await?
             } else {
-                // This node has been part of a cluster before, whose other nodes may come back, too.
-                join_any(&mesh, &config.join).await.unwrap_or_else(|error| {
+                // This node has belonged to a cluster before, whose other nodes may be restarting too.
+                join_any(&self.mesh, &self.config.join).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "no address answered; waiting for other nodes");
                     None
                 })
             };
         }
-        if let Some((quorum_member, inboxes)) = quorum_member.as_ref().zip(inboxes) {
-            quorum_member.take_part(config.role, joined.is_none(), had_peers, &leaders, inboxes.term).await?;
+        if let Some((member, inboxes)) = self.quorum_member.as_ref().zip(self.inboxes.take()) {
+            member
+                .bootstrap_or_await_leader(
+                    self.config.role,
+                    self.joined.is_none(),
+                    self.had_peers,
+                    &self.leaders,
+                    inboxes.term,
+                )
+                .await?;
         }
-        let mut registering = None;
-        let mut leaving = None;
-        if config.role.runs_tasks() {
-            let leave: Arc<Notify> = Arc::default();
-            let inbox =
-                spawn_worker(&host, &config, &mesh, &node_client, &store, registry, &profiler, leave.clone(), tally)?;
-            served.tell(inbox.clone());
-            let (registered, is_registered) = watch::channel(false);
-            leaving = Some(LeaveHandle { inbox: inbox.clone(), is_registered });
-            tasks.push(spawn(memory::watch(store.clone(), config.memory.counts_process, {
-                let inbox = inbox.clone();
-                move |status| inbox.push(worker_actor::WorkerInput::Event(worker::Event::Status(status)))
-            })));
-            let worker = WorkerLoop {
-                inbox,
-                registered,
-                leave,
-                info: WorkerInfo {
-                    node: mesh.node(),
-                    name: config.name.clone(),
-                    nthreads: config.nthreads.clamp(1, NTHREADS_MAX),
-                    memory_limit: config.memory.limit,
-                    host: starling_runtime::os::host_name(),
-                    resources: config.resources.clone(),
-                },
-                mesh: mesh.clone(),
-                leaders: leaders.clone(),
-                join: config.join.clone(),
-                joined_by_file: options.joined_by_file,
-                node_client: Arc::downgrade(&node_client),
-            };
-            node_client.set_worker_info(&worker.info);
-            let register = || async {
-                // A request that is given up and repeated only adds to the work of an overloaded scheduler.
-                match worker.register(retries.time_left().clamp(SCHEDULER_TIMEOUT, SCHEDULER_TIMEOUT_MAX)).await {
-                    // `joined` is set, since a worker has an address to join.
-                    Ok(None) if config.role == NodeRole::Worker => {
-                        Err(joined.clone().map_or(NodeError::NoJoin, NodeError::NoScheduler))
-                    }
-                    Err(NodeError::Mesh(MeshError::Timeout { .. })) if config.role.may_lead() => Ok(None),
-                    first => first,
-                }
-            };
-            let first = Box::pin(retries.run(register)).await?;
-            registering = Some(spawn(worker.run(first, stop.clone())));
-        }
-        if config.role != NodeRole::Scheduler {
-            directory_link.known().await;
-        }
-        // A worker joins again by itself.
-        let join_again = if config.role.runs_tasks() { Vec::new() } else { config.join.clone() };
-        tasks.push(spawn(watch_dismissal(stop.clone(), mesh.clone(), join_again)));
-        tasks.push(spawn(watch_faults(host.fault(), stop, mesh.clone())));
-        let (name, role) = (config.name, config.role);
-        let parts = NodeParts {
-            name,
-            role,
-            mesh,
-            store,
-            locations,
-            actors,
-            node_client,
-            host,
-            spawner,
-            claimed,
-            has_resumed,
-            quorum_member,
-            leaders,
-            stopped,
-            tasks,
-            registering,
-            leaving,
+        Ok(())
+    }
+
+    /// Starts the worker actor and its memory monitor. The worker is not registered yet.
+    fn start_worker(
+        &mut self,
+        node_client: &Arc<NodeClient>,
+        served: &ServedStore,
+    ) -> Result<(WorkerLoop, LeaveHandle), NodeError> {
+        let leave: Arc<Notify> = Arc::default();
+        let inbox = spawn_worker(self, node_client, leave.clone())?;
+        served.set_worker(inbox.clone());
+        let (registered, is_registered) = watch::channel(false);
+        let leaving = LeaveHandle { inbox: inbox.clone(), is_registered };
+        self.tasks.push(spawn(memory::watch(self.store.clone(), self.config.memory.counts_process, {
+            let inbox = inbox.clone();
+            move |status| inbox.push(worker_actor::WorkerInput::Event(worker::Event::Status(status)))
+        })));
+        let worker = WorkerLoop {
+            inbox,
+            registered,
+            leave,
+            info: worker_info(&self.config, &self.mesh),
+            mesh: self.mesh.clone(),
+            leaders: self.leaders.clone(),
+            join: self.config.join.clone(),
+            joined_by_file: self.options.joined_by_file.take(),
+            node_client: Arc::downgrade(node_client),
         };
-        Ok(Node { running: Box::new(parts) })
+        node_client.set_worker_info(&worker.info);
+        Ok((worker, leaving))
+    }
+
+    /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler yet.
+    async fn register_worker(&self, worker: &WorkerLoop) -> Result<Option<RegisteredLink>, NodeError> {
+        let register = || async {
+            // Cancelling and repeating a request only adds to the load of an overloaded scheduler.
+            match worker.register(self.retries.time_left().clamp(SCHEDULER_TIMEOUT, SCHEDULER_TIMEOUT_MAX)).await {
+                // `joined` is set, since a worker has an address to join.
+                Ok(None) if self.config.role == NodeRole::Worker => {
+                    Err(self.joined.clone().map_or(NodeError::NoJoin, NodeError::NoScheduler))
+                }
+                Err(NodeError::Mesh(MeshError::Timeout { .. })) if self.config.role.may_lead() => Ok(None),
+                first => first,
+            }
+        };
+        Box::pin(self.retries.run(register)).await
+    }
+
+    /// Stops the node when its ticket becomes invalid or one of its actors panics.
+    fn watch_stop_conditions(&mut self, stop: watch::Sender<Option<Stopped>>) {
+        // A worker rejoins in its own loop.
+        let rejoin = if self.config.role.runs_tasks() { Vec::new() } else { self.config.join.clone() };
+        self.tasks.push(spawn(watch_dismissal(stop.clone(), self.mesh.clone(), rejoin)));
+        self.tasks.push(spawn(watch_faults(self.host.fault(), stop, self.mesh.clone())));
     }
 }
 
@@ -292,7 +393,7 @@ async fn join(mesh: &Mesh, addrs: &[Multiaddr], had_peers: bool) -> Result<Optio
     let is_peer = |member: &Member| member.node != mesh.node() && member.info.role != Role::Client;
     match timeout(PEERS_TIMEOUT, mesh.met(is_peer)).await {
         Ok(peer) => {
-            tracing::info!(node = %peer.node, name = %peer.info.name, "found the mesh by a former peer");
+            tracing::info!(node = %peer.node, name = %peer.info.name, "rejoined the mesh through a saved peer");
             Ok(peer.addrs.first().cloned())
         }
         Err(_) => joined,
@@ -300,7 +401,7 @@ async fn join(mesh: &Mesh, addrs: &[Multiaddr], had_peers: bool) -> Result<Optio
 }
 
 /// The node's memory in mebibytes, for other nodes.
-fn room(config: &NodeConfig) -> u64 {
+fn memory_mib(config: &NodeConfig) -> u64 {
     let limit = if config.memory.limit == 0 { memory::of_machine() } else { config.memory.limit };
     limit >> 20
 }
@@ -314,7 +415,7 @@ fn member_info(config: &NodeConfig) -> MemberInfo {
         // A joining node is a worker until it knows its role.
         NodeRole::Joining | NodeRole::Worker => Role::Worker,
     };
-    MemberInfo { name: config.name.clone(), role, room: room(config), keeps: config.data_dir.is_some() }
+    MemberInfo { name: config.name.clone(), role, room: memory_mib(config), keeps: config.data_dir.is_some() }
 }
 
 /// The data that the node announces about itself to the directory.
@@ -323,7 +424,19 @@ fn node_info(config: &NodeConfig) -> NodeInfo {
     NodeInfo { name: config.name.clone(), can_host, types: if can_host { ActorDef::types() } else { Vec::new() } }
 }
 
-/// Starts the actors that work while this node leads.
+/// The data that the worker announces about itself to the scheduler.
+fn worker_info(config: &NodeConfig, mesh: &Mesh) -> WorkerInfo {
+    WorkerInfo {
+        node: mesh.node(),
+        name: config.name.clone(),
+        nthreads: config.nthreads.clamp(1, NTHREADS_MAX),
+        memory_limit: config.memory.limit,
+        host: starling_runtime::os::host_name(),
+        resources: config.resources.clone(),
+    }
+}
+
+/// Starts the actors that are active while this node is the leader.
 fn prepare_to_lead(
     host: &ActorHost,
     config: &NodeConfig,
@@ -362,19 +475,16 @@ fn prepare_to_lead(
     })
 }
 
+/// Starts the executor and the worker actor.
 fn spawn_worker(
-    host: &ActorHost,
-    config: &NodeConfig,
-    mesh: &Mesh,
+    startup: &Startup,
     node_client: &Arc<NodeClient>,
-    store: &Arc<Store>,
-    registry: Locator,
-    profiler: &Profiler,
     leave: Arc<Notify>,
-    tally: Arc<ExecutionTally>,
 ) -> Result<Inbox<worker_actor::WorkerInput>, NodeError> {
+    let Startup { host, config, mesh, store, profiler, .. } = startup;
+    let (registry, counters) = (startup.registry.clone(), startup.counters.clone());
     let nthreads = config.nthreads.clamp(1, NTHREADS_MAX);
-    // Fetched outputs may wait in memory for room in the store, so they may take only a small part of it.
+    // Fetched outputs may wait in memory until the store has capacity, so they get only a fraction of the limit.
     let fetch_bytes_max = match config.memory.limit {
         0 => FETCH_BYTES_MAX,
         limit => (limit / 16).clamp(1 << 20, FETCH_BYTES_MAX),
@@ -395,18 +505,18 @@ fn spawn_worker(
     let executor = Executor::start(nthreads, store.clone(), runtime.clone(), Some(Arc::new(task_host)), {
         let inbox_slot = Arc::clone(&inbox_slot);
         move |event| {
-            tally.count(&event);
+            counters.count(&event);
             if let Some(inbox) = inbox_slot.get() {
                 inbox.push(worker_actor::WorkerInput::Event(event));
             }
         }
     })?;
-    profiler.follow(executor.task_threads());
+    profiler.set_threads(executor.task_threads());
     let (mesh, store) = (mesh.clone(), store.clone());
     let (spans, name) = (Spans::installed(), config.name.clone());
     let inbox = host.spawn("worker", INBOX_FULL, move |inbox| {
         let actor = WorkerActor::new(machine, inbox, registry, executor, store, mesh, runtime);
-        actor.told_to_leave(leave).described(spans, name)
+        actor.with_leave_signal(leave).with_spans(spans, name)
     })?;
     // It is set before any task can be assigned, since registration follows.
     let _ = inbox_slot.set(inbox.clone());

@@ -1,4 +1,4 @@
-//! Builds the answer to a question about the cluster's state.
+//! Builds a node's report of the cluster status.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use starling_runtime::mesh::{Member, Mesh};
 use super::quorum_member::QuorumMember;
 use starling_link::{Leaders, MemberStatus, NodeStatus, QuorumStatus};
 
-/// Asks the voters whether they can vote, and returns everything that this node knows.
-pub(super) async fn ask_around(
+/// Asks the voters whether they can vote, and returns the status.
+pub(super) async fn query_status(
     mesh: &Mesh,
     name: &str,
     leaders: &Leaders,
@@ -18,13 +18,12 @@ pub(super) async fn ask_around(
     let Some(quorum_member) = quorum_member else { return gather(mesh, name, leaders, None, None) };
     let members = mesh.members();
     let voters = quorum_member.quorum.view().borrow().voters.clone();
-    let there = voters.into_iter().filter(|voter| members.iter().any(|member| member.node == *voter));
-    let voting = quorum_member.quorum.voting(&there.collect()).await;
+    let live_voters = voters.into_iter().filter(|voter| members.iter().any(|member| member.node == *voter));
+    let voting = quorum_member.quorum.voting(&live_voters.collect()).await;
     gather(mesh, name, leaders, Some(quorum_member), voting.as_ref())
 }
 
-/// Returns the state that this node knows. Of the live voters only those in `voting` count as able to vote, or all
-/// if that is `None`.
+/// Returns the status from local state. If `voting` is set, only the live voters in it count as able to vote.
 pub(super) fn gather(
     mesh: &Mesh,
     name: &str,
@@ -57,7 +56,7 @@ pub(super) fn gather(
     }
 }
 
-/// A member of the quorum knows whether somebody leads now. Other nodes know only the last leader, which may be gone.
+/// A quorum member knows the current leader. Other nodes know only the last announced leader, which may be gone.
 pub(super) fn known_leader(leaders: &Leaders, quorum_member: Option<&QuorumMember>) -> Option<(Term, NodeId)> {
     quorum_member.map_or_else(|| leaders.known(), QuorumMember::leader)
 }

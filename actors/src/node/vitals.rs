@@ -1,4 +1,4 @@
-//! Gives a node's account of itself to whoever asks for it. Nothing is measured before that.
+//! Worker metrics, measured on demand.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use starling_runtime::processes::ProcessMeter;
 use starling_runtime::store::{MemoryConfig, Store};
 use tokio::sync::Mutex;
 
-use super::tally::ExecutionTally;
+use super::execution_counters::ExecutionCounters;
 use crate::node_config::NodeConfig;
 use starling_link::{WorkerVitals, question};
 
-/// Answers questions for a node's [`WorkerVitals`]. Clones belong to the same node.
+/// Serves requests for a node's [`WorkerVitals`]. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct VitalsTeller {
-    /// Locked while a thread measures. So a disk that does not answer blocks one thread, however many questions come.
+pub(crate) struct VitalsServer {
+    /// Locked during a measurement, so a hung disk blocks only one thread, however many requests arrive.
     measured: Arc<Mutex<MeasuredNode>>,
 }
 
@@ -23,35 +23,35 @@ struct MeasuredNode {
     memory: MemoryConfig,
     mesh: Mesh,
     store: Arc<Store>,
-    tally: Arc<ExecutionTally>,
+    counters: Arc<ExecutionCounters>,
     processes: ProcessMeter,
 }
 
-impl VitalsTeller {
+impl VitalsServer {
     pub(crate) fn new(
         config: &NodeConfig,
         mesh: &Mesh,
         store: &Arc<Store>,
-        tally: &Arc<ExecutionTally>,
-    ) -> VitalsTeller {
+        counters: &Arc<ExecutionCounters>,
+    ) -> VitalsServer {
         let measured = MeasuredNode {
             name: config.name.clone(),
             memory: config.memory.clone(),
             mesh: mesh.clone(),
             store: Arc::clone(store),
-            tally: Arc::clone(tally),
+            counters: Arc::clone(counters),
             processes: ProcessMeter::start(mesh.node(), config.role.runs_tasks().then_some(store)),
         };
-        VitalsTeller { measured: Arc::new(Mutex::new(measured)) }
+        VitalsServer { measured: Arc::new(Mutex::new(measured)) }
     }
 
-    /// Answers the question that has opened this link.
+    /// Responds to the request that opened this link.
     pub(crate) async fn answer(self, link: Link) {
         let measuring = async {
             let mut measured = self.measured.lock_owned().await;
             match tokio::task::spawn_blocking(move || measured.vitals()).await {
                 Ok(vitals) => vitals,
-                // The node ends, and the link with it.
+                // The node is shutting down, which closes the link.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -60,7 +60,7 @@ impl VitalsTeller {
 }
 
 impl MeasuredNode {
-    /// Reads the system's figures. May wait for the disk.
+    /// Reads the system metrics. May block on the disk.
     fn vitals(&mut self) -> WorkerVitals {
         let processes = self.processes.measure();
         WorkerVitals {
@@ -77,9 +77,9 @@ impl MeasuredNode {
             disk_free: self.store.disk_free(),
             received: self.mesh.fetched_bytes(),
             sent: self.mesh.sent_bytes(),
-            finished: self.tally.finished(),
-            failed: self.tally.failed(),
-            run_us: self.tally.run_us(),
+            finished: self.counters.finished(),
+            failed: self.counters.failed(),
+            run_us: self.counters.run_us(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The actor of the worker. It connects the machine with the scheduler's link, the executor's threads and the mesh.
+//! The actor that drives the worker's state machine, and connects it to the scheduler, the executor and the mesh.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -23,23 +23,23 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::actor_host::NodeActor;
-use super::draining::{DrainState, DrainStep};
+use super::draining::{DrainCommand, DrainState};
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
 use starling_link::background::spawn_on;
 use starling_link::{Outbox, TRY_AGAIN, find};
 
-/// The longest time for which completions wait for others while tasks run here.
-const GATHER: Duration = Duration::from_millis(2);
-/// The largest number of completions that wait for others.
-const GATHERED_MAX: usize = 64;
+/// The maximum delay for batching completions while other tasks are running.
+const BATCH_DELAY: Duration = Duration::from_millis(2);
+/// The maximum number of completions in a batch.
+const BATCH_LEN_MAX: usize = 64;
 /// The longest run time of a tiny task, in microseconds. Waking a thread to report such a task takes longer than the
 /// task.
 const TINY_US: u64 = 20;
-/// The longest time for which completions of tiny tasks wait for others, even if other tasks need their outputs.
-const GATHER_TINY: Duration = Duration::from_micros(100);
-/// The largest number of nodes at which an output is looked for.
-const SOUGHT_AT_MAX: usize = 4;
+/// The maximum delay for batching completions of tiny tasks, even if other tasks need their outputs.
+const TINY_BATCH_DELAY: Duration = Duration::from_micros(100);
+/// The maximum number of nodes to try when searching for an output.
+const SEARCHED_NODES_MAX: usize = 4;
 
 /// The inputs of [`WorkerActor`].
 pub(crate) enum WorkerInput {
@@ -49,7 +49,7 @@ pub(crate) enum WorkerInput {
     FromScheduler(Vec<WorkerOrder>),
     /// An event of the machine, such as the end of an execution or a fetch.
     Event(Event),
-    /// An output begins or ceases to stand for state on this node.
+    /// An output was pinned or unpinned. A pinned output represents state that lives on this node.
     Pin(PinChange),
     /// A peer has a value for the store, and waits for the answer. An error gives the reason why the worker refuses it.
     Put { task: TaskId, value: Admitted, answer: SyncSender<Result<(), String>> },
@@ -59,8 +59,8 @@ pub(crate) enum WorkerInput {
     /// The link to the scheduler is closed. Outputs stay here, and other nodes still find them.
     SchedulerLost,
     /// The worker is to leave after its running tasks.
-    Drain(DrainStep),
-    /// The gathered messages have waited long enough.
+    Drain(DrainCommand),
+    /// The batching delay has expired.
     Flush,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct WorkerActor {
     machine: Worker,
     inbox: Inbox<WorkerInput>,
     registry: Locator,
-    /// The outputs whose place other nodes know.
+    /// The outputs whose location has been published to the registry.
     published: FixedSet<TaskId>,
     started: Instant,
     executor: Executor,
@@ -76,9 +76,9 @@ pub(crate) struct WorkerActor {
     mesh: Mesh,
     /// Runs fetches.
     runtime: Handle,
-    /// Notified when the scheduler has let this worker go.
+    /// Notified when the scheduler has retired this worker.
     leave: Arc<Notify>,
-    /// Decides whether the worker stays nevertheless.
+    /// Decides whether a draining worker postpones its retirement.
     draining: DrainState,
     /// `None` while there is no scheduler.
     outbox: Option<Outbox<WorkerMessage>>,
@@ -86,17 +86,17 @@ pub(crate) struct WorkerActor {
     status: WorkerStatus,
     /// The effects of the last events. The list is reused.
     effects: WorkerEffects,
-    /// An empty list that takes the place of `effects` while these are performed.
+    /// An empty buffer that is swapped with `effects` while they are performed.
     spare: WorkerEffects,
     to_scheduler: Vec<WorkerMessage>,
-    /// True if a message in `to_scheduler` must not wait for others.
+    /// True if a message in `to_scheduler` must be sent without batching delay.
     is_urgent: bool,
     /// True while a [`WorkerInput::Flush`] is due.
     is_flush_due: bool,
     /// The time at which messages last went to the scheduler.
     last_sent: Instant,
     to_registry: Vec<(TaskId, Option<Holding>)>,
-    /// Describes tasks, if their spans are exported.
+    /// Traces tasks, if spans are exported.
     spans: Option<WorkerSpans>,
 }
 
@@ -135,13 +135,13 @@ impl WorkerActor {
         }
     }
 
-    /// Has the actor notify `leave` when the scheduler has let the worker go.
-    pub(crate) fn told_to_leave(self, leave: Arc<Notify>) -> WorkerActor {
+    /// Sets the signal to notify when the scheduler has retired the worker.
+    pub(crate) fn with_leave_signal(self, leave: Arc<Notify>) -> WorkerActor {
         WorkerActor { leave, ..self }
     }
 
-    /// Has the actor describe its tasks in `spans`, under the worker's name.
-    pub(crate) fn described(self, spans: Option<Spans>, name: String) -> WorkerActor {
+    /// Traces tasks to `spans`, under the worker's name.
+    pub(crate) fn with_spans(self, spans: Option<Spans>, name: String) -> WorkerActor {
         let spans = spans.map(|spans| WorkerSpans::new(spans, self.started, name));
         WorkerActor { spans, ..self }
     }
@@ -158,8 +158,8 @@ impl WorkerActor {
         self.machine.apply(now, WorkerEvent::Released(event), &mut self.effects);
     }
 
-    fn drain(&mut self, step: DrainStep) {
-        let DrainStep::Ask { hold, activity } = step else { return self.draining.hold = None };
+    fn drain(&mut self, step: DrainCommand) {
+        let DrainCommand::Ask { hold, activity } = step else { return self.draining.hold = None };
         self.draining.hold = Some(hold);
         self.machine.drain(&mut self.effects);
         self.event(Event::LeaveWanted);
@@ -167,12 +167,12 @@ impl WorkerActor {
         let _ = activity.send(self.draining.activity(&self.machine));
     }
 
-    /// The time of a group of events, since reading the clock costs as much as a small event.
+    /// The timestamp for a batch of events. Reading the clock costs as much as handling a small event.
     fn now(&self) -> Time {
         Time(self.started.elapsed().as_micros() as u64)
     }
 
-    /// Completes the memory's state, which another task reports, by the number of abandoned threads.
+    /// Adds the number of abandoned threads to the status that the memory monitor reports.
     fn on_status(&mut self, status: WorkerStatus) {
         self.status = WorkerStatus { threads_abandoned: self.executor.abandoned(), ..status };
         self.event(Event::Status(self.status));
@@ -213,7 +213,7 @@ impl WorkerActor {
         }
     }
 
-    /// Fetches outputs in a task of its own, and puts them into the store before it tells the machine.
+    /// Fetches outputs in a background task, which stores them and then notifies the state machine.
     fn fetch(&self, from: WorkerId, node: NodeId, tasks: Vec<TaskId>) {
         let (mesh, store, inbox) = (self.mesh.clone(), Arc::clone(&self.store), self.inbox.clone());
         spawn_on(&self.runtime, async move {
@@ -236,7 +236,7 @@ impl WorkerActor {
                 let inserting = move || -> Vec<(TaskId, Result<u64, StoreError>)> {
                     waiting.into_iter().map(|(task, value)| (task, store.insert(task, value))).collect()
                 };
-                // This fails only when the node ends.
+                // This fails only when the node shuts down.
                 for (task, inserted) in tokio::task::spawn_blocking(inserting).await.unwrap_or_default() {
                     match inserted {
                         Ok(nbytes) => drop(outcome.insert(task, Some(nbytes))),
@@ -260,14 +260,14 @@ impl WorkerActor {
         let own = self.mesh.node();
         let mut nodes = self.registry.locations.read().who_has_try(task, attempt);
         nodes.retain(|node| *node != own);
-        nodes.truncate(SOUGHT_AT_MAX);
+        nodes.truncate(SEARCHED_NODES_MAX);
         if nodes.is_empty() {
             return self.event(Event::Sought { task, nbytes: None });
         }
         let (mesh, store, inbox) = (self.mesh.clone(), Arc::clone(&self.store), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             let nbytes = match find(&mesh, &nodes, task, attempt).await {
-                // This may wait for the disk, and fails only when the node ends.
+                // This may wait for the disk, and fails only when the node shuts down.
                 Some(found) => {
                     tokio::task::spawn_blocking(move || store.insert(task, Value::Encoded(found))).await.ok()
                 }
@@ -307,9 +307,9 @@ impl WorkerActor {
                 self.event(Event::TakenBack { task, attempt, execution });
             }
             Effect::Abandon { task, attempt } => {
-                // If the task has ended meanwhile, its end is reported as usual.
+                // If the task has finished meanwhile, its end is reported as usual.
                 if self.executor.abandon(task, attempt) {
-                    tracing::warn!(%task, attempt = attempt.0, "a task was given up after its timeout");
+                    tracing::warn!(%task, attempt = attempt.0, "a task was abandoned after its timeout");
                     self.failed(task, attempt, FailureCause::Cancelled);
                 }
             }
@@ -339,28 +339,28 @@ impl WorkerActor {
         self.machine.mean_us().is_some_and(|mean_us| mean_us <= TINY_US)
     }
 
-    /// True if the messages may wait for others, because other tasks are running and will soon end, too.
-    fn may_gather(&self) -> bool {
-        let gather = if self.is_tiny() { GATHER_TINY } else { GATHER };
+    /// True if the messages can be held for batching, because other running tasks will finish soon.
+    fn may_batch(&self) -> bool {
+        let gather = if self.is_tiny() { TINY_BATCH_DELAY } else { BATCH_DELAY };
         !self.is_urgent
             && self.machine.is_busy()
-            && self.to_scheduler.len() < GATHERED_MAX
+            && self.to_scheduler.len() < BATCH_LEN_MAX
             && self.last_sent.elapsed() < gather
     }
 
-    /// Has the gathered messages sent after a while, even if nothing else happens here.
-    fn send_later(&mut self) {
+    /// Schedules a flush of the batched messages, in case no other input arrives.
+    fn schedule_flush(&mut self) {
         if std::mem::replace(&mut self.is_flush_due, true) {
             return;
         }
         let inbox = self.inbox.clone();
         spawn_on(&self.runtime, async move {
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(BATCH_DELAY).await;
             inbox.push(WorkerInput::Flush);
         });
     }
 
-    /// Sends the gathered messages to the scheduler.
+    /// Sends the batched messages to the scheduler.
     fn send(&mut self) {
         self.is_urgent = false;
         self.last_sent = Instant::now();
@@ -373,8 +373,8 @@ impl WorkerActor {
 
     fn execute(&mut self, execution: Execution) {
         if let Err(execution) = self.executor.execute(execution) {
-            // The machine counts free threads, so this is a fault of Starling's. The task is reported as failed, so
-            // that its client does not wait for ever.
+            // The state machine counts free threads, so this is an internal error. Fail the task, so that its client
+            // does not wait forever.
             tracing::error!(task = %execution.task, "no thread is free for a task");
             let cause = FailureCause::Store { message: "no thread is free".into() };
             self.failed(execution.task, execution.attempt, cause);
@@ -394,7 +394,7 @@ impl NodeActor for WorkerActor {
     fn input(&mut self, input: WorkerInput) {
         match input {
             WorkerInput::Registered { outbox } => {
-                // Tasks that have begun or ended by now are reported as such.
+                // First collect the tasks that have started or finished.
                 self.perform();
                 self.outbox = Some(outbox);
                 self.event(Event::Registered);
@@ -421,7 +421,7 @@ impl NodeActor for WorkerActor {
             WorkerInput::SchedulerLost => {
                 self.perform();
                 self.outbox = None;
-                // The inventory tells the next scheduler everything that was not sent.
+                // The next scheduler learns of unsent results from the worker's inventory.
                 self.to_scheduler.clear();
                 self.event(Event::SchedulerLost);
             }
@@ -452,8 +452,8 @@ impl NodeActor for WorkerActor {
         if self.to_scheduler.is_empty() {
             return;
         }
-        if self.may_gather() {
-            self.send_later();
+        if self.may_batch() {
+            self.schedule_flush();
         } else {
             self.send();
         }

@@ -20,22 +20,22 @@ use starling_link::{
     next_messages,
 };
 
-/// The longest time of one search for a scheduler, after one was lost.
-const LOOK_FOR: Duration = Duration::from_secs(1);
-/// The same after a search that has timed out, since all workers come to a new scheduler at once.
-const LOOK_FOR_OVERLOADED: Duration = Duration::from_secs(10);
-/// The shortest pause between two tries.
-const AGAIN_MIN: Duration = Duration::from_millis(50);
-/// The longest pause between two tries.
-const AGAIN_MAX: Duration = Duration::from_secs(2);
+/// The timeout of one search for a scheduler, after the previous one was lost.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout after a search has timed out, since all workers register with a new scheduler at once.
+const SEARCH_TIMEOUT_OVERLOADED: Duration = Duration::from_secs(10);
+/// The minimum backoff between attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The maximum backoff between attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The length below which a link counts as short. A pause follows it, which doubles with each such link. It ends when
-/// another scheduler takes over, since that one soon has the outputs of absent workers computed again.
+/// A link that closes sooner than this triggers an exponential backoff. The backoff ends when another scheduler takes
+/// over, because a new scheduler soon recomputes the outputs of absent workers.
 const SHORT_LINK: Duration = Duration::from_secs(1);
 
-/// The pause before the next try of something that was begun at `since`.
-fn pause(since: Instant) -> Duration {
-    since.elapsed().div_f64(4.0).clamp(AGAIN_MIN, AGAIN_MAX)
+/// The backoff for an operation whose first attempt was at `since`.
+fn backoff(since: Instant) -> Duration {
+    since.elapsed().div_f64(4.0).clamp(BACKOFF_MIN, BACKOFF_MAX)
 }
 
 /// Keeps a worker registered at the current leader.
@@ -48,7 +48,7 @@ pub(crate) struct WorkerLoop {
     pub(crate) join: Vec<Multiaddr>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) registered: watch::Sender<bool>,
-    /// Notified when the scheduler has let the worker go.
+    /// Notified when the scheduler has retired the worker.
     pub(crate) leave: Arc<Notify>,
 }
 
@@ -80,8 +80,8 @@ impl WorkerLoop {
         }
     }
 
-    /// Opens the worker's link, and returns it with the answer. A scheduler of the previous protocol refuses other built-in
-    /// tasks. The worker then asks for that scheduler's list, as a client does, and tries again.
+    /// Opens the worker's link, and returns it with the answer. A scheduler of the previous protocol refuses other
+    /// built-in tasks. The worker then asks for that scheduler's list, as a client does, and tries again.
     async fn open_link(&self, search_timeout: Duration) -> Result<Option<(Link, Welcome)>, MeshError> {
         let open = async |hello| self.leaders.open(&self.mesh, &hello, search_timeout).await;
         let mut kinds = Tasks::linked().infos();
@@ -108,7 +108,7 @@ impl WorkerLoop {
         }
     }
 
-    /// Runs until the scheduler lets the worker go or refuses it.
+    /// Runs until the scheduler retires or refuses the worker.
     pub(crate) async fn run(self, first: Option<RegisteredLink>, stop: watch::Sender<Option<Stopped>>) {
         let reason = tokio::select! {
             refusal = self.stay_registered(first) => Stopped::Refused(refusal),
@@ -123,7 +123,7 @@ impl WorkerLoop {
 
     async fn stay_registered(&self, first: Option<RegisteredLink>) -> LinkRefusal {
         let mut next = first;
-        let mut pause = AGAIN_MIN;
+        let mut pause = BACKOFF_MIN;
         let mut last_term = None;
         loop {
             if let Some(registered) = next.take() {
@@ -137,9 +137,9 @@ impl WorkerLoop {
                 self.serve(registered).await;
                 let is_short = since.elapsed() < SHORT_LINK;
                 pause = if is_short && !self.leaders.later_within(term, pause).await {
-                    (2 * pause).min(AGAIN_MAX)
+                    (2 * pause).min(BACKOFF_MAX)
                 } else {
-                    AGAIN_MIN
+                    BACKOFF_MIN
                 };
             }
             let registered = tokio::select! {
@@ -156,29 +156,29 @@ impl WorkerLoop {
     /// Registers at the next scheduler that is found.
     async fn register_again(&self) -> Result<RegisteredLink, LinkRefusal> {
         let since = Instant::now();
-        let mut search_timeout = LOOK_FOR;
+        let mut search_timeout = SEARCH_TIMEOUT;
         loop {
             let known = self.leaders.known().map(|(term, _)| term).unwrap_or_default();
             let outcome = self.register(search_timeout).await;
             let has_timed_out = matches!(outcome, Err(NodeError::Mesh(MeshError::Timeout { .. })));
-            search_timeout = if has_timed_out { LOOK_FOR_OVERLOADED } else { LOOK_FOR };
+            search_timeout = if has_timed_out { SEARCH_TIMEOUT_OVERLOADED } else { SEARCH_TIMEOUT };
             match outcome {
                 Ok(Some(registered)) => return Ok(registered),
                 Err(NodeError::Refused(refusal @ LinkRefusal::TasksDiffer { .. })) => return Err(refusal),
                 Ok(None) => tracing::warn!("the mesh shows no scheduler; retrying"),
                 Err(error) => tracing::warn!(%error, "could not register; trying again"),
             }
-            self.leaders.later_within(known, pause(since)).await;
+            self.leaders.later_within(known, backoff(since)).await;
         }
     }
 
-    /// Dials the addresses that the worker was told to join again and again, in case the mesh has lost all its nodes. A
-    /// dial to a host that is gone may take seconds, so this runs beside the search. Returns if the worker's ticket has
-    /// ended while it was not connected, so that nobody could tell it.
+    /// Keeps dialing the join addresses, in case the mesh has lost all its nodes. Dialing a dead host may take seconds,
+    /// so this runs concurrently with the search. Returns if the worker's ticket became invalid while it was
+    /// disconnected.
     async fn join_again(&self) -> Refusal {
         let since = Instant::now();
         loop {
-            sleep(pause(since)).await;
+            sleep(backoff(since)).await;
             // Further handshakes would only add to the load of a leader that is slow to answer.
             let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
             if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_worker_that_is_dropped_at_once_registers_again_after_longer_and_longer_pauses() {
+    async fn a_worker_that_is_disconnected_immediately_backs_off() {
         let ((near, _events), (far, mut far_events)) = (mesh(Role::Worker).await, mesh(Role::Scheduler).await);
         near.join(&far.listen_addrs()[0]).await.unwrap();
         let worker = WorkerLoop {
@@ -266,6 +266,6 @@ mod tests {
         timeout(Duration::from_secs(30), dropping).await.expect("the worker registers again");
         running.abort();
         // The pauses are at least 50, 100 and 200 ms long.
-        assert!(registered_at[3] - registered_at[0] >= 7 * AGAIN_MIN, "{registered_at:?}");
+        assert!(registered_at[3] - registered_at[0] >= 7 * BACKOFF_MIN, "{registered_at:?}");
     }
 }

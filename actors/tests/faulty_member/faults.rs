@@ -1,4 +1,5 @@
-//! The ways in which a member with the secret misbehaves. Each goes on until the member's process is killed.
+//! Fault injection: the ways in which an authenticated member misbehaves. Each continues until the member's process is
+//! killed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,8 +16,8 @@ use tokio::time::sleep;
 
 pub(crate) const BANNED: Option<&str> = Some("is banned");
 
-/// A fault, which is also the name of its member, and the words of the line in the log that names that member. `None` if
-/// only a fast machine lets the member exceed its rate.
+/// A fault, which is also the name of its member, and the words of the line in the log that names that member. `None`
+/// if only a fast machine lets the member exceed its rate.
 pub(crate) const FAULTS: [(&str, Option<&str>); 16] = [
     ("garbage-gossip", BANNED),
     ("garbage-hellos", BANNED),

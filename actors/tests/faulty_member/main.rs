@@ -106,8 +106,8 @@ impl HonestCluster {
 
     /// Runs small tasks and a transfer to the leader, and checks the results.
     async fn round(&self) {
-        let made = self.client.submit(ones::task(100_000).workers(["honest-worker"]));
-        let moved = self.client.submit(length::task(&made).workers(["honest-leader"]));
+        let output = self.client.submit(ones::task(100_000).workers(["honest-worker"]));
+        let moved = self.client.submit(length::task(&output).workers(["honest-leader"]));
         let squares = self.client.gather(&self.client.map((0..ROUND_TASKS).map(square::task))).await.unwrap();
         assert!(squares.into_iter().eq((0..ROUND_TASKS).map(square)));
         assert_eq!(moved.result().await.unwrap(), 100_000);
@@ -143,8 +143,8 @@ impl HonestCluster {
         let has_opened_streams = Arc::new(AtomicBool::new(false));
         let (lines, flag) = (BufReader::new(child.stdout.take().unwrap()).lines(), has_opened_streams.clone());
         std::thread::spawn(move || {
-            let said = lines.map_while(Result::ok).filter(|line| line.contains(STREAMS_OPENED));
-            said.for_each(|_| flag.store(true, Ordering::Relaxed));
+            let matching_lines = lines.map_while(Result::ok).filter(|line| line.contains(STREAMS_OPENED));
+            matching_lines.for_each(|_| flag.store(true, Ordering::Relaxed));
         });
         FaultyProcess { child, has_opened_streams }
     }
@@ -198,7 +198,7 @@ async fn a_job_goes_on_in_bounded_memory_and_the_log_names_each_faulty_member() 
     let before = peak_resident_mib();
 
     let mut faulty = Vec::from(FAULTS.map(|(fault, words)| (fault, words, cluster.start_faulty(fault))));
-    // A member that has played its part is ended, which leaves the CPU time to the others.
+    // Kill a member once it has been logged, to free CPU time for the others.
     let all_are_named = || {
         faulty.retain(|(fault, words, _)| *fault == "many-streams" || words.is_none_or(|it| !is_named(fault, it)));
         FAULTS.iter().all(|(fault, words)| words.is_none_or(|words| is_named(fault, words)))
@@ -219,8 +219,8 @@ async fn a_job_goes_on_in_bounded_memory_and_the_log_names_each_faulty_member() 
     }
 }
 
-/// Compares the job's speed with and without each fault. The figures by CPU time leave out the time for which the faulty
-/// process itself has taken a core, which it would not on another machine. `FAULTS=a,b` selects faults.
+/// Compares the job's speed with and without each fault. The figures by CPU time leave out the time for which the
+/// faulty process itself has taken a core, which it would not on another machine. `FAULTS=a,b` selects faults.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement, which takes minutes"]
 async fn measure_the_speed_of_honest_work() {
@@ -270,11 +270,11 @@ async fn play_a_faulty_member() {
         }
     };
     let member = FaultyMember { mesh, leader, addr, streams_opened: AtomicU64::new(0) };
-    let telling = async {
+    let reporting = async {
         while member.streams_opened.load(Ordering::Relaxed) < 10_000 {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         println!("{STREAMS_OPENED}");
     };
-    tokio::join!(telling, member.misbehave(fault));
+    tokio::join!(reporting, member.misbehave(fault));
 }

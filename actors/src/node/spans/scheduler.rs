@@ -1,4 +1,4 @@
-//! The spans of a scheduler: a short one for each job, and one for each try of a task.
+//! The scheduler's tracing spans: a short one for each job, and one for each task attempt.
 //!
 //! The span of a job covers the time from its opening to its first submission. So a trace has its root while the job
 //! runs, and the spans of the tasks may outlast it.
@@ -20,7 +20,7 @@ const JOBS_MAX: usize = 1_024;
 /// the tasks are assigned.
 const SUBMISSIONS_MAX: usize = 4_096;
 
-/// Describes the work of a scheduler.
+/// Derives spans from the scheduler's events and effects.
 pub(crate) struct SchedulerSpans {
     spans: Spans,
     clock: UnixClock,
@@ -28,7 +28,7 @@ pub(crate) struct SchedulerSpans {
     opening: Option<String>,
     jobs: BTreeMap<JobId, TracedJob>,
     /// The tasks that are assigned to a worker.
-    tasks: HashMap<TaskId, TracedTry>,
+    tasks: HashMap<TaskId, TracedAttempt>,
     /// The names of the workers.
     workers: HashMap<WorkerId, String>,
 }
@@ -42,7 +42,7 @@ struct TracedJob {
     submissions: VecDeque<(u32, Time)>,
 }
 
-struct TracedTry {
+struct TracedAttempt {
     attempt: Attempt,
     worker: WorkerId,
     function: &'static str,
@@ -50,8 +50,8 @@ struct TracedTry {
     assigned: Time,
 }
 
-/// The end of a try.
-enum End {
+/// The outcome of an attempt.
+enum AttemptOutcome {
     /// The task has finished, with an output of this size.
     Finished(u64),
     Failed(String),
@@ -60,7 +60,7 @@ enum End {
 }
 
 impl SchedulerSpans {
-    /// Describes a scheduler whose times count from `started`.
+    /// Creates the observer for a scheduler whose timestamps are relative to `started`.
     pub(crate) fn new(spans: Spans, started: Instant) -> SchedulerSpans {
         SchedulerSpans {
             spans,
@@ -72,13 +72,13 @@ impl SchedulerSpans {
         }
     }
 
-    /// Sees an event before the machine does.
+    /// Observes an event before the state machine handles it.
     pub(crate) fn event(&mut self, now: Time, event: &Input) {
         match event {
             Input::WorkerJoined { worker, info, .. } => drop(self.workers.insert(*worker, info.name.clone())),
             Input::WorkerLost { worker, .. } => self.lose(now, *worker),
             Input::FromWorker { message: WorkerMessage::ProcessEnded { task, attempt, message, .. }, .. } => {
-                self.end(now, *task, *attempt, End::Failed(format!("was given up: {message}")));
+                self.end(now, *task, *attempt, AttemptOutcome::Failed(format!("was given up: {message}")));
             }
             Input::FromClient { message: ClientMessage::Released(message), .. } => match message {
                 FromClient::OpenJob { name, .. } => self.opening = Some(name.clone()),
@@ -89,16 +89,16 @@ impl SchedulerSpans {
             },
             Input::FromWorker { message: WorkerMessage::Released(message), .. } => match message {
                 FromWorker::Finished { task, attempt, nbytes, .. } => {
-                    self.end(now, *task, *attempt, End::Finished(*nbytes));
+                    self.end(now, *task, *attempt, AttemptOutcome::Finished(*nbytes));
                 }
                 FromWorker::Failed { task, attempt, failure } => {
-                    self.end(now, *task, *attempt, End::Failed(failure.cause.to_string()));
+                    self.end(now, *task, *attempt, AttemptOutcome::Failed(failure.cause.to_string()));
                 }
                 FromWorker::InputsMissing { task, attempt, .. } => {
-                    self.end(now, *task, *attempt, End::Withdrawn("inputs missing"));
+                    self.end(now, *task, *attempt, AttemptOutcome::Withdrawn("inputs missing"));
                 }
                 FromWorker::StealAnswer { task, attempt, given: true } => {
-                    self.end(now, *task, *attempt, End::Withdrawn("given back"));
+                    self.end(now, *task, *attempt, AttemptOutcome::Withdrawn("given back"));
                 }
                 _ => {}
             },
@@ -106,7 +106,7 @@ impl SchedulerSpans {
         }
     }
 
-    /// Sees the messages with which the machine has reacted.
+    /// Observes the messages that the state machine produced.
     pub(crate) fn effects(
         &mut self,
         now: Time,
@@ -124,9 +124,9 @@ impl SchedulerSpans {
             match message {
                 ToWorker::Compute(assignment) => {
                     let (task, attempt) = (assignment.task, assignment.attempt);
-                    // A later try of the task begins with its assignment.
+                    // The span of a retry begins with its assignment.
                     let submitted = self.submitted(task).filter(|_| attempt.number() <= 1);
-                    let traced = TracedTry {
+                    let traced = TracedAttempt {
                         attempt,
                         worker: *worker,
                         function: name_of(assignment.kind),
@@ -135,7 +135,9 @@ impl SchedulerSpans {
                     };
                     self.tasks.insert(task, traced);
                 }
-                ToWorker::Cancel { task, attempt } => self.end(now, *task, *attempt, End::Withdrawn("cancelled")),
+                ToWorker::Cancel { task, attempt } => {
+                    self.end(now, *task, *attempt, AttemptOutcome::Withdrawn("cancelled"))
+                }
                 _ => {}
             }
         }
@@ -176,8 +178,8 @@ impl SchedulerSpans {
         Some(submissions.get(after.checked_sub(1)?)?.1)
     }
 
-    fn end(&mut self, now: Time, task: TaskId, attempt: Attempt, end: End) {
-        // The end of an earlier try comes too late, as it does for the scheduler.
+    fn end(&mut self, now: Time, task: TaskId, attempt: Attempt, end: AttemptOutcome) {
+        // Ignore the result of a stale attempt, as the scheduler does.
         if self.tasks.get(&task).is_none_or(|traced| traced.attempt != attempt) {
             return;
         }
@@ -189,12 +191,12 @@ impl SchedulerSpans {
             ("starling.worker", Fact::Text(worker)),
         ];
         let failure = match end {
-            End::Finished(nbytes) => {
+            AttemptOutcome::Finished(nbytes) => {
                 facts.push(("starling.output.bytes", Fact::Number(nbytes)));
                 None
             }
-            End::Failed(failure) => Some(failure),
-            End::Withdrawn(reason) => {
+            AttemptOutcome::Failed(failure) => Some(failure),
+            AttemptOutcome::Withdrawn(reason) => {
                 facts.push(("starling.withdrawn", Fact::Text(reason.to_owned())));
                 None
             }
@@ -211,10 +213,10 @@ impl SchedulerSpans {
     }
 
     fn lose(&mut self, now: Time, worker: WorkerId) {
-        let on_it = self.tasks.iter().filter(|(_, traced)| traced.worker == worker);
-        let lost: Vec<(TaskId, Attempt)> = on_it.map(|(task, traced)| (*task, traced.attempt)).collect();
+        let on_worker = self.tasks.iter().filter(|(_, traced)| traced.worker == worker);
+        let lost: Vec<(TaskId, Attempt)> = on_worker.map(|(task, traced)| (*task, traced.attempt)).collect();
         for (task, attempt) in lost {
-            self.end(now, task, attempt, End::Failed("its worker was lost".to_owned()));
+            self.end(now, task, attempt, AttemptOutcome::Failed("its worker was lost".to_owned()));
         }
         self.workers.remove(&worker);
     }
@@ -287,7 +289,7 @@ mod tests {
     }
 
     /// The spans after that of the job.
-    async fn tries(spans: SchedulerSpans, mut waiting: WaitingSpans) -> Vec<Span> {
+    async fn attempt_spans(spans: SchedulerSpans, mut waiting: WaitingSpans) -> Vec<Span> {
         drop(spans);
         let mut all = Vec::new();
         while waiting.take(&mut all, 100).await > 0 {}
@@ -304,42 +306,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_try_lasts_from_the_submission_to_its_end() {
+    async fn an_attempt_spans_from_submission_to_completion() {
         let (mut spans, waiting) = assigned();
         spans.event(Time(90), &finished(FIRST));
-        let tries = tries(spans, waiting).await;
+        let tries = attempt_spans(spans, waiting).await;
         assert_eq!(tries[0].end_us - tries[0].begin_us, 70);
     }
 
     #[tokio::test]
-    async fn a_try_names_its_worker() {
+    async fn an_attempt_names_its_worker() {
         let (mut spans, waiting) = assigned();
         spans.event(Time(90), &finished(FIRST));
-        assert!(tries(spans, waiting).await[0].facts.contains(&("starling.worker", Fact::Text("alpha".to_owned()))));
+        assert!(
+            attempt_spans(spans, waiting).await[0].facts.contains(&("starling.worker", Fact::Text("alpha".to_owned())))
+        );
     }
 
     #[tokio::test]
-    async fn a_lost_worker_fails_the_try() {
+    async fn a_lost_worker_fails_the_attempt() {
         let (mut spans, waiting) = assigned();
         spans.event(Time(90), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
-        assert_eq!(tries(spans, waiting).await[0].failure.as_deref(), Some("its worker was lost"));
+        assert_eq!(attempt_spans(spans, waiting).await[0].failure.as_deref(), Some("its worker was lost"));
     }
 
     #[tokio::test]
-    async fn a_later_try_begins_with_its_assignment() {
+    async fn a_retry_begins_with_its_assignment() {
         let (mut spans, waiting) = assigned();
         spans.event(Time(50), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
         spans.effects(Time(60), &[(WORKER, compute(Attempt(2)))], &[]);
         spans.event(Time(90), &finished(Attempt(2)));
-        let tries = tries(spans, waiting).await;
+        let tries = attempt_spans(spans, waiting).await;
         assert_eq!(tries[1].end_us - tries[1].begin_us, 30);
     }
 
     #[tokio::test]
-    async fn the_late_end_of_an_earlier_try_is_passed_over() {
+    async fn the_result_of_a_stale_attempt_is_ignored() {
         let (mut spans, waiting) = assigned();
         spans.effects(Time(60), &[(WORKER, compute(Attempt(2)))], &[]);
         spans.event(Time(90), &finished(FIRST));
-        assert!(tries(spans, waiting).await.is_empty());
+        assert!(attempt_spans(spans, waiting).await.is_empty());
     }
 }

@@ -9,16 +9,16 @@ use starling_runtime::spans::{Fact, Span, Spans, Subject, UnixClock};
 
 use super::name_of;
 
-/// The largest number of fetched inputs that are remembered. Copies that no task takes are among them.
+/// The maximum number of tracked fetches, including replicas that no task consumes.
 const FETCHES_MAX: usize = 64 * 1024;
 
-/// Describes the work of a worker.
+/// Derives spans from the worker's events and effects.
 pub(crate) struct WorkerSpans {
     spans: Spans,
     clock: UnixClock,
     /// The worker's name.
     worker: String,
-    /// The inputs that are fetched, and those that no task has taken yet.
+    /// The inputs that are being fetched, or were fetched and are not consumed yet.
     fetches: HashMap<TaskId, TracedFetch>,
     /// The functions of the tasks that were handed to the threads.
     running: HashMap<TaskId, &'static str>,
@@ -33,13 +33,13 @@ struct TracedFetch {
 }
 
 impl WorkerSpans {
-    /// Describes the worker `worker`, whose times count from `started`.
+    /// Creates the observer for `worker`, whose timestamps are relative to `started`.
     pub(crate) fn new(spans: Spans, started: Instant, worker: String) -> WorkerSpans {
         let clock = UnixClock::since(started);
         WorkerSpans { spans, clock, worker, fetches: HashMap::new(), running: HashMap::new() }
     }
 
-    /// Sees an event before the machine does.
+    /// Observes an event before the state machine handles it.
     pub(crate) fn event(&mut self, now: Time, event: &Event) {
         match event {
             Event::Fetched { outcome, .. } => {
@@ -72,7 +72,7 @@ impl WorkerSpans {
         }
     }
 
-    /// Sees an effect before it is performed.
+    /// Observes an effect before it is performed.
     pub(crate) fn effect(&mut self, now: Time, effect: &Effect) {
         match effect {
             Effect::Fetch { node, tasks, .. } => {

@@ -19,7 +19,7 @@ use starling_client::NodeClient;
 use starling_client::{ActorEnv, BoxError, RemoteActor, Snapshot};
 
 /// The shortest time between two snapshots.
-const EVERY_MIN: Duration = Duration::from_millis(10);
+const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A type of which the cluster can spawn actors.
 pub struct ActorDef {
@@ -30,14 +30,14 @@ pub struct ActorDef {
 
 inventory::collect!(ActorDef);
 
-/// The data from which an actor is made.
+/// The inputs for creating an actor.
 pub(super) struct ActorInit {
     pub(super) actors: Actors,
     pub(super) node_client: Arc<NodeClient>,
     pub(super) spec: Arc<ActorSpec>,
     pub(super) incarnation: Incarnation,
     pub(super) state: Option<Bytes>,
-    /// Turns to `true` when the actor has to end.
+    /// Becomes `true` when the actor must stop.
     pub(super) stop: watch::Receiver<bool>,
     /// The last snapshot, with its number.
     pub(super) states: watch::Sender<Option<(u64, Bytes)>>,
@@ -50,14 +50,14 @@ pub(super) struct StartedActor {
 }
 
 impl ActorDef {
-    /// Describes a type whose actors are made from their arguments alone.
+    /// Describes a type whose actors are created from their arguments alone.
     pub const fn of<A: RemoteActor>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: false, begin: begin_anew::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: false, begin: create_from_args::<A> }
     }
 
     /// Describes a type whose actors are also restored from snapshots.
     pub const fn with_snapshots<A: Snapshot>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: true, begin: begin_from_state::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: true, begin: restore_from_snapshot::<A> }
     }
 
     fn linked() -> &'static BTreeMap<&'static str, &'static ActorDef> {
@@ -75,18 +75,18 @@ impl ActorDef {
         ActorDef::linked().keys().map(|&name| name.to_owned()).collect()
     }
 
-    /// Makes an actor. Has to run on the actor's own thread.
+    /// Creates an actor. Must run on the actor's own thread.
     pub(super) fn begin(&self, init: ActorInit) -> Result<StartedActor, BoxError> {
         (self.begin)(init)
     }
 }
 
-fn begin_anew<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, BoxError> {
+fn create_from_args<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = init.actors.decode(&init.spec.args)?;
     begin(init, |env| <A as RemoteActor>::create(args, env), |_| {}, |_| {})
 }
 
-fn begin_from_state<A: Snapshot>(mut init: ActorInit) -> Result<StartedActor, BoxError> {
+fn restore_from_snapshot<A: Snapshot>(mut init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = init.actors.decode(&init.spec.args)?;
     let state = init.state.take();
     let state = state.map(|state| init.actors.decode::<A::State>(&state)).transpose()?;
@@ -100,13 +100,13 @@ fn begin_from_state<A: Snapshot>(mut init: ActorInit) -> Result<StartedActor, Bo
             None => <A as RemoteActor>::create(args, env),
         },
         |context: &mut Context<A>| {
-            context.run_interval(A::EVERY.max(EVERY_MIN), move |actor, _| states.borrow_mut().take(actor));
+            context.run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| states.borrow_mut().take(actor));
         },
         move |actor| at_last.borrow_mut().take(actor),
     )
 }
 
-/// Hosts an actor, makes it, and lets it end when it is told to.
+/// Hosts and creates an actor, and stops it on request.
 fn begin<A: RemoteActor>(
     init: ActorInit,
     create: impl FnOnce(&ActorEnv) -> Result<A, BoxError>,
@@ -116,39 +116,39 @@ fn begin<A: RemoteActor>(
     let ActorInit { actors, node_client, spec, incarnation, mut stop, .. } = init;
     let mut context = Context::<A>::new();
     let actor = actors.host(&spec.name, context.address(), spec.id, incarnation)?;
-    let hosting = HostingGuard { actors: &actors, actor, is_made: false };
+    let hosting = HostingGuard { actors: &actors, actor, is_created: false };
     let env = ActorEnv::new(actors.clone(), node_client, &spec.name, actor);
-    let made = create(&env)?;
+    let created = create(&env)?;
     hosting.keep();
     install(&mut context);
     let stopped = async move {
-        // An error means that the node has ended.
+        // An error means that the node has shut down.
         let _ = stop.wait_for(|stop| *stop).await;
     };
     context.spawn(wrap_future::<_, A>(stopped).map(|(), actor, context: &mut Context<A>| {
         at_last(actor);
         context.stop();
     }));
-    Ok(StartedActor { actor, running: Box::pin(context.into_future(made)) })
+    Ok(StartedActor { actor, running: Box::pin(context.into_future(created)) })
 }
 
-/// Stops hosting an actor that could not be made.
+/// Stops hosting an actor if its creation fails.
 struct HostingGuard<'a> {
     actors: &'a Actors,
     actor: u64,
-    is_made: bool,
+    is_created: bool,
 }
 
 impl HostingGuard<'_> {
     fn keep(mut self) {
-        self.is_made = true;
+        self.is_created = true;
     }
 }
 
 impl Drop for HostingGuard<'_> {
-    /// Does nothing if the actor was made.
+    /// Does nothing if the actor was created.
     fn drop(&mut self) {
-        if !self.is_made {
+        if !self.is_created {
             self.actors.let_go(self.actor);
         }
     }

@@ -1,5 +1,5 @@
-//! Runs the actors that the cluster spawns on a node. `actor_def` makes an actor from bytes, and `spawner` starts and
-//! ends actors.
+//! Runs the actors that the cluster spawns on a node. `actor_def` creates an actor from serialized arguments, and
+//! `spawner` starts and stops actors.
 //!
 //! The traits of such actors are in `client/spawning`, which this folder imports.
 

@@ -1,4 +1,4 @@
-//! Starts and ends the actors that the directory spawns on this node.
+//! Starts and stops the actors that the directory spawns on this node.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,8 +21,8 @@ use starling_client::NodeClient;
 use starling_link::background::spawn_on;
 use starling_link::{ActorSpawner, DirectoryLink};
 
-/// The longest time in which an actor may end after it was told to. After that it is left alone.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an actor may take to stop before it is abandoned.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs spawned actors on this node, each with an arbiter of its own.
 pub(crate) struct Spawner {
@@ -40,17 +40,17 @@ struct SpawnerState {
     is_leaving: bool,
 }
 
-/// An actor that is being made or runs.
+/// An actor that is starting or running.
 struct LocalActor {
     incarnation: Incarnation,
-    /// Set once the actor is made.
+    /// Set once the actor is created.
     actor: Option<u64>,
     stop: watch::Sender<bool>,
-    /// True if the actor will not be made again, on any node.
+    /// True if the actor will not be restarted on any node.
     is_over: bool,
 }
 
-/// An order of the directory to spawn an actor here.
+/// A request from the directory to spawn an actor here.
 struct SpawnOrder {
     actors: Actors,
     directory: DirectoryLink,
@@ -70,8 +70,8 @@ impl Spawner {
         self.state.lock()
     }
 
-    /// Ends all actors, and waits until they have ended and other nodes have their last snapshots. Later orders are
-    /// ignored.
+    /// Stops all actors, and waits until they have stopped and their last snapshots are replicated. Later spawn
+    /// requests are ignored.
     pub(crate) async fn leave(&self) {
         {
             let mut state = self.lock();
@@ -81,29 +81,29 @@ impl Spawner {
             }
         }
         let mut count = self.count.subscribe();
-        if timeout(END_TIMEOUT, count.wait_for(|count| *count == 0)).await.is_err() {
+        if timeout(STOP_TIMEOUT, count.wait_for(|count| *count == 0)).await.is_err() {
             tracing::warn!("not all spawned actors have ended in time");
         }
     }
 
     /// Runs an actor from its creation to its end, and reports both to the directory.
-    async fn make(self: Arc<Spawner>, order: SpawnOrder) {
+    async fn supervise(self: Arc<Spawner>, order: SpawnOrder) {
         let (name, spec, incarnation) = (order.spec.name.clone(), order.spec.clone(), order.incarnation);
-        let lived = self.live(&order).await;
+        let result = self.create_and_run(&order).await;
         let (slot, is_leaving) = {
             let mut state = self.lock();
             (state.slots.remove(&name), state.is_leaving)
         };
-        let is_over = match &lived {
+        let is_over = match &result {
             Ok(end) => {
                 tracing::info!(actor = name, ?end, "a spawned actor has ended");
                 let is_last = *end == End::Stopped && spec.restart != Restart::Always;
                 // The directory does not wait for the end of an actor that it has stopped.
-                let was_told = *order.stop.borrow();
-                if !was_told {
+                let was_stopped = *order.stop.borrow();
+                if !was_stopped {
                     order.directory.report(FromNode::Ended { name: name.clone(), incarnation, end: end.clone() });
                 }
-                slot.is_some_and(|slot| slot.is_over) || is_last && !was_told
+                slot.is_some_and(|slot| slot.is_over) || is_last && !was_stopped
             }
             Err(problem) => {
                 tracing::warn!(actor = name, problem, "an actor could not be created");
@@ -121,8 +121,8 @@ impl Spawner {
         self.count.send_replace(count);
     }
 
-    /// Makes the actor and waits for its end. The error says why it could not be made.
-    async fn live(&self, order: &SpawnOrder) -> Result<End, String> {
+    /// Creates the actor and waits until it stops. Fails if it cannot be created.
+    async fn create_and_run(&self, order: &SpawnOrder) -> Result<End, String> {
         let SpawnOrder { actors, directory, spec, incarnation, stop } = order;
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
@@ -139,10 +139,10 @@ impl Spawner {
             stop: stop.clone(),
             states: states.clone(),
         };
-        let (made, is_made) = oneshot::channel();
+        let (created, is_created) = oneshot::channel();
         let (ended, has_ended) = oneshot::channel();
-        arbiter.spawn_fn(move || drop(actix::spawn(run(def, init, made, ended))));
-        let outcome = is_made.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()));
+        arbiter.spawn_fn(move || drop(actix::spawn(run(def, init, created, ended))));
+        let outcome = is_created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()));
         let actor = match outcome {
             Ok(actor) => actor,
             Err(problem) => {
@@ -155,9 +155,9 @@ impl Spawner {
         }
         tracing::info!(actor = name, type_name = spec.type_name, "a spawned actor runs");
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
-        let keeping = SnapshotKeeper { actors, name, spec: spec.id, incarnation, kept: None };
-        // If the arbiter ends, the sender is dropped.
-        let end = keeping.until(states.subscribe(), has_ended).await.unwrap_or(End::Panicked);
+        let replicator = SnapshotReplicator { actors, name, spec: spec.id, incarnation, kept: None };
+        // If the arbiter stops, the sender is dropped.
+        let end = replicator.replicate_until(states.subscribe(), has_ended).await.unwrap_or(End::Panicked);
         actors.let_go(actor);
         arbiter.stop();
         Ok(end)
@@ -201,7 +201,7 @@ impl ActorSpawner for Spawner {
         drop(state);
         let (actors, directory) = (actors.clone(), directory.clone());
         let order = SpawnOrder { actors, directory, spec, incarnation, stop: stopped };
-        spawn_on(&self.runtime, Arc::clone(&self).make(order));
+        spawn_on(&self.runtime, Arc::clone(&self).supervise(order));
     }
 
     fn stop(&self, name: &str, actor: u64, is_over: bool) -> bool {
@@ -213,27 +213,27 @@ impl ActorSpawner for Spawner {
     }
 }
 
-/// Makes the actor and runs it until it ends, on its arbiter.
+/// Creates the actor on its arbiter, and runs it until it stops.
 async fn run(
     def: &'static ActorDef,
     init: ActorInit,
-    made: oneshot::Sender<Result<u64, String>>,
+    created: oneshot::Sender<Result<u64, String>>,
     ended: oneshot::Sender<End>,
 ) {
     let begun = catch_unwind(AssertUnwindSafe(|| def.begin(init)));
     // The receivers are gone if the node has stopped.
     match begun {
         Ok(Ok(StartedActor { actor, running })) => {
-            let _ = made.send(Ok(actor));
+            let _ = created.send(Ok(actor));
             let outcome = AssertUnwindSafe(running).catch_unwind().await;
             let _ = ended.send(if outcome.is_err() { End::Panicked } else { End::Stopped });
         }
-        Ok(Err(error)) => drop(made.send(Err(describe(&*error)))),
-        Err(_) => drop(made.send(Err("it panicked".to_owned()))),
+        Ok(Err(error)) => drop(created.send(Err(describe(&*error)))),
+        Err(_) => drop(created.send(Err("it panicked".to_owned()))),
     }
 }
 
-/// An error's text with the texts of its sources.
+/// Formats an error with its chain of sources.
 fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -244,19 +244,19 @@ fn describe(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Has other nodes keep the snapshots of an actor.
-struct SnapshotKeeper<'a> {
+/// Replicates an actor's snapshots to other nodes.
+struct SnapshotReplicator<'a> {
     actors: &'a Actors,
     name: &'a str,
     spec: u64,
     incarnation: Incarnation,
-    /// The number of the last snapshot that other nodes keep, and these nodes.
+    /// The number of the last replicated snapshot, and the nodes that store it.
     kept: Option<(u64, Vec<NodeId>)>,
 }
 
-impl SnapshotKeeper<'_> {
-    /// Keeps snapshots until the actor has ended, the last one included.
-    async fn until(
+impl SnapshotReplicator<'_> {
+    /// Replicates snapshots until the actor has stopped, including its final snapshot.
+    async fn replicate_until(
         mut self,
         mut states: watch::Receiver<Option<(u64, Bytes)>>,
         mut has_ended: oneshot::Receiver<End>,
@@ -277,7 +277,7 @@ impl SnapshotKeeper<'_> {
     async fn keep(&mut self, states: &mut watch::Receiver<Option<(u64, Bytes)>>) {
         let Some((number, state)) = states.borrow_and_update().clone() else { return };
         let keepers = self.actors.keepers(self.name);
-        // The same snapshot is sent again if other nodes have to keep it.
+        // The same snapshot is sent again if the set of replica nodes changes.
         if self.kept.as_ref().is_some_and(|(kept, at)| *kept == number && keepers.iter().all(|node| at.contains(node)))
         {
             return;

@@ -1,20 +1,20 @@
-//! Counts the executions of a worker, for its account of itself.
+//! Counters of task executions, for the worker's metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use starling_core::failure::FailureCause;
 use starling_core::worker::{Event, Outcome};
 
-/// The executions that have ended since the node's start.
+/// The executions that have completed since the node's start.
 #[derive(Default)]
-pub(crate) struct ExecutionTally {
+pub(crate) struct ExecutionCounters {
     finished: AtomicU64,
     failed: AtomicU64,
     run_us: AtomicU64,
 }
 
-impl ExecutionTally {
-    /// Counts the event if it is the end of an execution. A cancelled one has only taken time.
+impl ExecutionCounters {
+    /// Counts the event if it completes an execution. A cancelled execution adds only to the run time.
     pub(crate) fn count(&self, event: &Event) {
         let Event::Executed { run_us, outcome, .. } = event else { return };
         self.run_us.fetch_add(*run_us, Ordering::Relaxed);
