@@ -1,14 +1,13 @@
-//! Starling's own tasks, in which two releases may differ during an upgrade.
+//! Compatibility of built-in tasks, which may differ between releases during a rolling upgrade.
 //!
-//! A scheduler refuses a worker with other tasks. Between two protocols, that holds only for the program's own tasks. The
-//! node with the later protocol sees to it, because the other one compares whole lists: it takes the other's built-in
-//! tasks for its own. A task fails on a worker that lacks it, with
+//! A scheduler refuses a worker whose task functions differ from its own. Across protocol versions, only user-defined
+//! tasks must match. The older node compares complete lists, so the newer node substitutes the peer's built-in tasks
+//! for its own. A task fails on a worker that lacks it, with
 //! [`UnknownKind`](starling_core::failure::FailureCause::UnknownKind).
 
 use starling_core::wire::{KindInfo, PROTOCOL_VERSION};
 
-/// The tasks that a node has for the comparison with a peer's, on a link of this protocol. They are in the order of their
-/// ids if `ours` are.
+/// The task list to compare with a peer's, on a link of this protocol. It is sorted by id if `ours` is.
 pub fn kinds_to_compare(ours: Vec<KindInfo>, theirs: &[KindInfo], protocol: u32) -> Vec<KindInfo> {
     if protocol >= PROTOCOL_VERSION {
         return ours;

@@ -8,7 +8,7 @@ use starling_runtime::message::append;
 /// Appends a message to a frame. Appends nothing if the peer's protocol lacks the message.
 pub struct Encoding<M>(pub(crate) fn(M, &mut Vec<u8>) -> postcard::Result<()>);
 
-/// Reads the first message of some bytes, and returns it with the rest.
+/// Decodes the first message of a buffer, and returns it with the remaining bytes.
 pub struct Decoding<M>(pub(crate) Decode<M>);
 
 type Decode<M> = fn(&[u8]) -> postcard::Result<(M, &[u8])>;

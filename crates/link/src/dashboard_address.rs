@@ -18,7 +18,7 @@ pub struct DashboardAddress {
 }
 
 impl DashboardAddress {
-    /// The dashboard of any node that has one, with that node. All of them show the same, and take the same token.
+    /// Finds a node that serves a dashboard. All dashboards show the same data, and accept the same token.
     pub async fn find(mesh: &Mesh) -> Option<(Member, DashboardAddress)> {
         for member in mesh.members() {
             if member_may_lead(mesh, member.node)
@@ -35,7 +35,7 @@ impl DashboardAddress {
 pub struct ServedDashboard {
     /// The address.
     pub addr: SocketAddr,
-    /// Gives the present token for the holder of a ticket, or else for those of the secret.
+    /// Returns the current token for the holder of a ticket, or for holders of the secret if the ticket is `None`.
     pub token_for: Box<dyn Fn(Option<TicketId>) -> Option<String> + Send + Sync>,
 }
 

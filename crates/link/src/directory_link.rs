@@ -1,8 +1,8 @@
-//! Links a node or client to the directory of the current leader.
+//! The connection from a node or client to the leader's directory of named actors.
 //!
-//! On each new link a node reports the names that its actors hold, and then follows the directory's orders. After
-//! [`GRACE`] without a link, its actors stop answering under their names, because others may hold these names by then.
-//! A client opens a link only when it has a question.
+//! On each new link a node reports the names that its actors hold, and then executes the directory's commands. After
+//! [`GRACE`] without a link, it suspends its named actors, because their names may have been reassigned by then. A
+//! client connects lazily, on its first request.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -23,32 +23,32 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use crate::background::spawn_on;
 use crate::{Hello, Leaders, MessageReceiver, Outbox, Welcome, next_messages};
 
-/// The time without a link after which a node's actors stop answering under their names. The directory waits longer
-/// before it gives these names to others.
+/// The time without a link after which a node suspends its named actors. The directory waits longer before it reassigns
+/// their names.
 const GRACE: Duration = Duration::from_secs(4);
-/// The longest time of one search for the leader.
-const LOOK_FOR: Duration = Duration::from_secs(1);
+/// The timeout of one search for the leader.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two searches.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest wait for the holder of a name, over as many links as it takes.
+/// The timeout of a name lookup, including reconnects.
 const FIND_TIMEOUT: Duration = Duration::from_secs(3);
-/// The further wait on a link to a new directory, which keeps lookups until it has started the actors of the ledger.
+/// The extra timeout on a link to a new directory, which defers lookups until it has restored the ledger's actors.
 const RESTORE_TIMEOUT: Duration = Duration::from_micros(GRACE_US);
-/// The longest wait for other answers.
+/// The timeout of other requests.
 const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for an actor to be spawned, which the ledger has to record first.
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest time that a starting node waits for the directory to know it.
-const KNOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a starting node waits for the directory to confirm its registration.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest number of names in one message.
-const NAMES_TOGETHER: usize = 500;
-/// The largest number of reports that wait for a link. The directory learns of others from the names that the node
-/// holds.
+const NAMES_PER_MESSAGE: usize = 500;
+/// The maximum number of reports queued while disconnected. The directory infers dropped reports from the names that
+/// the node holds.
 const REPORTS_MAX: usize = 4_096;
 
-/// Makes actors on a node when the directory orders it.
+/// Creates actors on a node at the directory's request.
 pub trait ActorSpawner: Send + Sync {
-    /// Makes an actor, and reports the outcome to the directory. If the actor runs already, that is reported again.
+    /// Creates an actor, and reports the outcome to the directory. If it is already running, repeats the report.
     fn start(
         self: Arc<Self>,
         actors: &Actors,
@@ -57,11 +57,11 @@ pub trait ActorSpawner: Send + Sync {
         incarnation: Incarnation,
     );
 
-    /// Ends an actor. Returns whether it was spawned here.
+    /// Stops an actor. Returns whether it was spawned here.
     fn stop(&self, name: &str, actor: u64, is_over: bool) -> bool;
 }
 
-/// A link to the directory, which is opened again whenever it is lost. Clones share it.
+/// A link to the directory that reconnects automatically. Clones share it.
 #[derive(Clone)]
 pub struct DirectoryLink {
     shared: Arc<DirectoryLinkShared>,
@@ -71,7 +71,7 @@ struct DirectoryLinkShared {
     mesh: Mesh,
     leaders: Leaders,
     info: NodeInfo,
-    /// Makes actors on this node. `None` where no actors are spawned. The node keeps the value alive.
+    /// Creates actors on this node; `None` if it hosts no spawned actors. The node keeps the spawner alive.
     spawner: Option<Weak<dyn ActorSpawner>>,
     /// Runs the link.
     runtime: Handle,
@@ -114,24 +114,24 @@ impl DirectoryLink {
         }
     }
 
-    /// Opens the link, and keeps it open until the mesh ends.
+    /// Opens the link, and keeps it open until the mesh shuts down.
     pub fn start(&self, actors: &Actors) {
         if !self.shared.is_started.swap(true, Ordering::AcqRel) {
-            spawn_on(&self.shared.runtime, self.clone().keep(actors.clone()));
+            spawn_on(&self.shared.runtime, self.clone().stay_connected(actors.clone()));
         }
     }
 
-    /// Waits until the directory knows this node for the first time. Returns at once if no node may lead, and after
-    /// `KNOWN_TIMEOUT` in any case.
+    /// Waits until the directory has first registered this node. Returns immediately if no node may lead, and after
+    /// `REGISTRATION_TIMEOUT` in any case.
     pub async fn known(&self) {
         let mut is_confirmed = self.shared.is_confirmed.subscribe();
         if self.is_there() {
-            // After a timeout the node goes on, and becomes known a little later.
-            let _ = timeout(KNOWN_TIMEOUT, is_confirmed.wait_for(|is_confirmed| *is_confirmed)).await;
+            // After a timeout the node continues, and is registered a little later.
+            let _ = timeout(REGISTRATION_TIMEOUT, is_confirmed.wait_for(|is_confirmed| *is_confirmed)).await;
         }
     }
 
-    /// Reports the start or end of an actor that was spawned here, over this link or the next one.
+    /// Reports that an actor spawned here has started or stopped, over this link or the next one.
     pub fn report(&self, report: FromNode) {
         let mut reports = self.shared.reports();
         if let Some(outbox) = &*self.shared.outbox.borrow() {
@@ -142,7 +142,7 @@ impl DirectoryLink {
         }
     }
 
-    async fn keep(self, actors: Actors) {
+    async fn stay_connected(self, actors: Actors) {
         let shared = &*self.shared;
         let mut suspend_at = None;
         while !shared.mesh.is_closed() {
@@ -180,7 +180,7 @@ impl DirectoryLink {
         {
             let mut reports = shared.reports();
             let names = actors.held_names();
-            let mut chunks: Vec<_> = names.chunks(NAMES_TOGETHER).map(<[_]>::to_vec).collect();
+            let mut chunks: Vec<_> = names.chunks(NAMES_PER_MESSAGE).map(<[_]>::to_vec).collect();
             let last = chunks.pop().unwrap_or_default();
             let introduce = FromNode::Introduce(shared.info.clone());
             let names = chunks.into_iter().map(|names| FromNode::Names { names, is_last: false });
@@ -192,7 +192,7 @@ impl DirectoryLink {
         let mut messages = MessageReceiver::new(link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
-                messages.into_iter().for_each(|message| self.take(message, actors));
+                messages.into_iter().for_each(|message| self.handle_message(message, actors));
             }
         };
         tokio::select! {
@@ -204,15 +204,15 @@ impl DirectoryLink {
             shared.outbox.send_replace(None);
         }
         outbox.close();
-        // Tasks that wait for an answer ask again.
+        // Pending requests are retried by their callers.
         shared.asks().clear();
     }
 
-    fn take(&self, message: ToNode, actors: &Actors) {
+    fn handle_message(&self, message: ToNode, actors: &Actors) {
         match message {
             ToNode::Answer { ask, answer } => {
                 if let Some(waiting) = self.shared.asks().remove(&ask) {
-                    // An error means that the task waits no longer.
+                    // An error means that the caller has stopped waiting.
                     let _ = waiting.send(answer);
                 }
             }
@@ -243,7 +243,7 @@ impl Directory for DirectoryLink {
         let DirectoryLinkShared { mesh, leaders, linked_at, .. } = &*self.shared;
         let may_lead = |role: Role| matches!(role, Role::Scheduler | Role::Auto);
         let was_linked = linked_at.borrow().is_some();
-        // A node whose network is cut sees no other members.
+        // A partitioned node sees no other members.
         mesh.members().iter().any(|member| may_lead(member.info.role)) || was_linked && !leaders.have_left(mesh)
     }
 
@@ -280,7 +280,7 @@ impl Directory for DirectoryLink {
     fn release(&self, name: String, actor: u64) {
         let _reports = self.shared.reports();
         if let Some(outbox) = &*self.shared.outbox.borrow() {
-            // If the outbox is closed, the name is not among those that the next link begins with.
+            // If the outbox is closed, the next link's initial report omits the name.
             let _ = outbox.send([FromNode::Released { name, actor }]);
         }
     }
@@ -301,7 +301,7 @@ impl DirectoryLinkShared {
 
     /// Opens a link to the leader, if one is found soon.
     async fn open(&self) -> Option<(Link, Term)> {
-        match self.leaders.open(&self.mesh, &Hello::Directory, LOOK_FOR).await {
+        match self.leaders.open(&self.mesh, &Hello::Directory, SEARCH_TIMEOUT).await {
             Ok(Some((link, Welcome::Directory { term }))) => Some((link, term)),
             Ok(Some((link, welcome))) => {
                 tracing::debug!(node = %link.peer, ?welcome, "no link to the directory");
@@ -315,20 +315,20 @@ impl DirectoryLinkShared {
         }
     }
 
-    /// Asks over the current link, or over the next one. `None` if that link is lost before the answer comes.
+    /// Sends a request over the current link, or the next one. `None` if that link is lost before the response.
     async fn ask_once(&self, question: &Ask) -> Option<Answer> {
         let mut changes = self.outbox.subscribe();
         // The sender lives as long as `self`.
         let outbox = changes.wait_for(Option::is_some).await.ok()?.clone()?;
         let ask = self.next_ask.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
-        let forget = ForgetAsk { shared: self, ask };
+        let forget = PendingRequestGuard { shared: self, ask };
         self.asks().insert(ask, answer);
         if outbox.send([FromNode::Ask { ask, question: question.clone() }]).is_err() {
             sleep(RETRY_INTERVAL).await;
             return None;
         }
-        // If the link has ended just before the question was recorded, nothing else ends the wait.
+        // If the link closed just before the request was recorded, nothing else would end the wait.
         let is_over = async {
             let _ = changes.wait_for(Option::is_none).await;
         };
@@ -342,13 +342,13 @@ impl DirectoryLinkShared {
     }
 }
 
-/// Removes a question when the task that asked it waits no longer.
-struct ForgetAsk<'a> {
+/// Removes a pending request when its caller stops waiting.
+struct PendingRequestGuard<'a> {
     shared: &'a DirectoryLinkShared,
     ask: u64,
 }
 
-impl Drop for ForgetAsk<'_> {
+impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
         self.shared.asks().remove(&self.ask);
     }

@@ -1,4 +1,4 @@
-//! The messages on links that no machine takes, with any content.
+//! Fuzz targets for the link messages that no state machine handles.
 
 use bytes::Bytes;
 use starling_core::ids::{NodeId, Term};

@@ -1,4 +1,4 @@
-//! The first messages of a control link: its purpose, and the answer to that.
+//! The handshake of a control link: a [`Hello`] states the link's purpose, and a [`Welcome`] accepts or refuses it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,51 +14,51 @@ use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 pub enum Hello {
     /// To the scheduler: a worker registers. It must have the scheduler's [tasks](crate::kinds_to_compare).
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
-    /// To the scheduler: a client wants to submit tasks, or a viewer to [ask questions](crate::forbidden_to_viewers).
+    /// To the scheduler: a client connects to submit tasks, or a viewer for [queries](crate::forbidden_to_viewers).
     Client { name: String },
-    /// To the scheduler: a client opens a session of the coordination. `is_new` is true until the client has heard once
-    /// that the session is open.
+    /// To the scheduler: a client opens a coordination session. `is_new` is true until the client has received the
+    /// first confirmation.
     Session { session: SessionId, is_new: bool },
-    /// To any node but a client: the nodes exchange the places of data. Has no answer.
+    /// To any node but a client: gossip about data locations follows. Has no answer.
     Registry,
-    /// To a node that may hold the scheduler: requests of the quorum follow, and each is answered.
+    /// To a node that can lead: Raft requests follow, and each is answered.
     Quorum,
     /// To any node: the sender leads in this term. Has no answer.
     Leads { term: Term },
-    /// To any node but a client: a question about the cluster's state. The answer is a
+    /// To any node but a client: requests the cluster status. The answer is a
     /// [`NodeStatus`](crate::NodeStatus).
     Status,
     /// To any node but a client: messages to actors follow.
     Actors,
-    /// To the scheduler's node: the names that the sender's actors hold, and questions about names.
+    /// To the scheduler's node: the names that the sender's actors hold, and name lookups.
     Directory,
-    /// To any node but a client: a question about the cluster's data. The answer is a
+    /// To any node but a client: requests a report of the cluster's data. The answer is a
     /// [`DataReport`](crate::DataReport).
     Data,
-    /// To any node but a client: a question for the holders of an output. The answer is a list of nodes.
+    /// To any node but a client: requests the holders of an output. The answer is a list of nodes.
     WhoHas { task: TaskId, attempt: Attempt },
-    /// To any node but a client: a question about the node's process, transfers and disk. The answer is a
+    /// To any node but a client: requests the node's process, transfer and disk metrics. The answer is a
     /// [`WorkerVitals`](crate::WorkerVitals).
     Vitals,
-    /// To any node but a client: a question for the functions in which the node's tasks spend their time, during the
-    /// next milliseconds. The answer is a [`ProfileTable`](starling_runtime::profile::ProfileTable).
+    /// To any node but a client: requests a profile of the node's tasks over the next `ms` milliseconds. The answer is
+    /// a [`ProfileTable`](starling_runtime::profile::ProfileTable).
     Profile { ms: u32 },
-    /// To any node but a client: a question for the last warnings and errors. The answer is a list of
+    /// To any node but a client: requests the recent warnings and errors. The answer is a list of
     /// [`LogLine`](crate::LogLine)s.
     Log { lines_max: u32 },
     /// To a worker: a request for the host of its Python processes follows, and is answered. Both are
     /// [long messages](crate::question::send_long).
     Python,
-    /// To any node but a client: a question for its dashboard. The answer is an optional
+    /// To any node but a client: requests the address of its dashboard. The answer is an optional
     /// [`DashboardAddress`](crate::DashboardAddress).
     Dashboard,
-    /// To any node but a client: a question for its secret and revocations. The answer is an
+    /// To any node but a client: requests the state of its secret and revocations. The answer is an
     /// [`AccessReport`](starling_runtime::mesh::AccessReport).
     Access,
 }
 
 impl Hello {
-    /// Who may open such a link, and who may answer it.
+    /// The access levels required to open and to serve such a link.
     pub fn terms(&self) -> LinkTerms {
         use Access::{Client, Full, Viewer, Worker};
         match self {
@@ -103,7 +103,7 @@ pub enum Welcome {
     Worker { worker: WorkerId, term: Term },
     /// The scheduler has accepted the client, and lists its own tasks.
     Client { client: ClientId, term: Term, kinds: Vec<KindInfo> },
-    /// The session of the coordination is open.
+    /// The coordination session is open.
     Session { term: Term },
     /// The scheduler refuses the link.
     Refused(LinkRefusal),
@@ -148,10 +148,10 @@ pub enum LinkRefusal {
     /// The first message could not be read, or named another node than the sender.
     #[error("the node cannot read the first message of this link: run the same release on all nodes")]
     BadHello,
-    /// The scheduler runs, but cannot record anything new.
+    /// The scheduler is running, but cannot persist anything new.
     #[error("{0}")]
     KeepsNothing(String),
-    /// The opener's ticket does not allow the link, or has ended.
+    /// The opener's ticket does not allow the link, or is no longer valid.
     #[error("{0}")]
     NotAllowed(String),
 }

@@ -1,9 +1,8 @@
-//! Leads a client into the mesh, and from there to the leader.
+//! Leader discovery for clients: joins the mesh, and searches for the leader until a deadline.
 //!
-//! A client's job and its session each look for the leader by a [`LeaderSearch`]. A worker and the link to the
-//! directory have searches of their own, because they never give up. The worker pauses for longer and longer, and
-//! meanwhile dials the nodes that it was told to join. The link to the directory has the node's actors stop answering
-//! if its search takes too long.
+//! A client's job and its coordination session each use a [`LeaderSearch`]. Workers and the directory link have their
+//! own search loops, because they retry forever. A worker backs off, and meanwhile dials its join addresses. The
+//! directory link suspends the node's named actors if its search takes too long.
 
 use std::time::Duration;
 
@@ -14,9 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Hello, Leaders, Welcome, encode_one, why_nobody_leads};
 
-/// The longest time of one try to find the leader.
-const TRY: Duration = Duration::from_secs(1);
-/// The pause between two tries.
+/// The timeout of one attempt to find the leader.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Everything that a client needs to find the leader.
@@ -24,9 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct LeaderRoute {
     /// The client's mesh.
     pub mesh: Mesh,
-    /// The leader as far as it is known.
+    /// The last known leader.
     pub leaders: Leaders,
-    /// The longest time of a search.
+    /// The timeout of a search.
     pub search_timeout: Duration,
     /// Runs the links.
     pub runtime: Handle,
@@ -40,22 +39,21 @@ impl LeaderRoute {
     }
 }
 
-/// A client's search for the leader. It goes on until its time is over, or until nobody can be found any more.
+/// A client's search for the leader. It continues until its deadline, or until the cluster has shut down.
 pub struct LeaderSearch<'a> {
     route: &'a LeaderRoute,
     deadline: Instant,
-    /// The reason why the last try has failed.
+    /// The reason why the last attempt failed.
     why: String,
-    /// True if this node's ticket does not allow the link, so that further tries are of no use.
+    /// True if this node's ticket does not allow the link, so that retrying cannot succeed.
     is_forbidden: bool,
 }
 
 impl LeaderSearch<'_> {
-    /// Makes one try, and returns the leader's answer unless it is a refusal. The caller has to check that the answer
-    /// is useful.
+    /// Makes one attempt, and returns the leader's answer unless it is a refusal. The caller must validate the answer.
     pub async fn ask(&mut self, hello: &Hello) -> Option<(Link, Welcome)> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        match self.route.leaders.open(&self.route.mesh, hello, TRY.min(left)).await {
+        match self.route.leaders.open(&self.route.mesh, hello, ATTEMPT_TIMEOUT.min(left)).await {
             Ok(Some((_, Welcome::Refused(refusal)))) => self.why = refusal.to_string(),
             Ok(Some(answered)) => return Some(answered),
             Ok(None) => {}
@@ -67,16 +65,16 @@ impl LeaderSearch<'_> {
         None
     }
 
-    /// Records that the answer of the last try was of no use, and why.
+    /// Records why the answer of the last attempt was unusable.
     pub fn has_failed(&mut self, why: String) {
         self.why = why;
     }
 
-    /// Waits until the next try is due.
+    /// Waits until the next attempt is due.
     ///
     /// # Errors
-    /// The search is over, because the mesh or the cluster has ended, because the time is over, or because `is_wanted`
-    /// is false. The text gives the reason.
+    /// The mesh or the cluster has shut down, the deadline has passed, or `is_wanted` is false. The error string gives
+    /// the reason.
     pub async fn next_try(&self, is_wanted: bool) -> Result<(), String> {
         let LeaderRoute { mesh, leaders, .. } = self.route;
         if mesh.is_closed() {
@@ -99,8 +97,8 @@ impl LeaderSearch<'_> {
     }
 }
 
-/// Joins the first address that answers, and has the mesh dial the others later. The error is that of the first
-/// address.
+/// Joins the first address that responds, and makes the mesh dial the others later. If all fail, returns the error of
+/// the first address.
 pub async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<Multiaddr>, MeshError> {
     let mut first_error = None;
     for (at, addr) in addrs.iter().enumerate() {
@@ -138,7 +136,7 @@ mod tests {
     use crate::no_outputs::NoOutputs;
 
     #[tokio::test]
-    async fn a_search_ends_at_its_timeout_and_says_what_stood_in_the_way_last() {
+    async fn a_search_times_out_with_the_last_error() {
         let member = MemberInfo { name: "client".into(), role: Role::Client, room: 0, keeps: false };
         let config =
             MeshConfig { keypair: None, listen: Vec::new(), secret: None, member, limits: MeshLimits::default() };
@@ -149,14 +147,14 @@ mod tests {
             search_timeout,
             runtime: Handle::current(),
         };
-        let (hasty, patient) = (route(Duration::ZERO), route(Duration::from_secs(3_600)));
-        let mut search = hasty.search();
+        let (short_timeout, long_timeout) = (route(Duration::ZERO), route(Duration::from_secs(3_600)));
+        let mut search = short_timeout.search();
         assert!(search.ask(&Hello::Directory).await.is_none());
         assert_eq!(search.next_try(true).await, Err("no other scheduler was found".to_owned()));
         search.has_failed("it is busy".to_owned());
         assert_eq!(search.next_try(true).await, Err("it is busy".to_owned()));
 
-        let search = patient.search();
+        let search = long_timeout.search();
         assert_eq!(search.next_try(true).await, Ok(()));
         assert_eq!(search.next_try(false).await, Err("no other scheduler was found".to_owned()));
         mesh.close();

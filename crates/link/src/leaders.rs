@@ -1,4 +1,4 @@
-//! The current leader, as far as this node has heard.
+//! Tracks the current leader, and discovers it with hedged requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::question::{first_frame, timed_out};
 use crate::{Hello, LinkRefusal, Welcome};
 
-/// The longest wait for the answer to the first message of a link.
+/// The timeout of a link's handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest wait for a node that may be gone, before others are asked.
+/// How long to wait for a node that may be gone, before trying others.
 const TRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time after which the next node is asked, too.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// The delay after which the next node is tried concurrently.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of members for which these three times hold. They grow with a larger mesh, whose questions would otherwise keep
-/// the voters from their election.
+/// The mesh size up to which these three durations apply. They grow with a larger mesh, whose requests would otherwise
+/// overload the voters during their election.
 const SMALL_MESH: usize = 8;
 /// The largest factor by which they grow.
 const SLOWDOWN_MAX: usize = 20;
-/// The number of nodes in a round after which only a known leader is asked. A new leader tells everybody, so asking all
-/// nodes of a large mesh would only connect each with each.
+/// The number of nodes per round after which only a known leader is tried. A new leader announces itself to all nodes,
+/// so trying every node of a large mesh would only create all-to-all connections.
 const ASKED_MAX: usize = 5;
 
-/// The last known leader. Clones share this knowledge.
+/// The last known leader. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Leaders {
     known: Arc<watch::Sender<Option<(Term, NodeId)>>>,
     /// The former leaders that have left the mesh.
     left: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// True if the leader that has answered last can be started again as the same node.
+    /// True if the leader that responded last can restart with the same identity.
     may_return: Arc<AtomicBool>,
 }
 
@@ -49,17 +49,17 @@ impl Default for Leaders {
 }
 
 impl Leaders {
-    /// Knows no leader yet.
+    /// Creates the tracker, with no known leader.
     pub fn new() -> Leaders {
         Leaders { known: Arc::new(watch::Sender::new(None)), left: Arc::default(), may_return: Arc::default() }
     }
 
-    /// Notes that a member has joined.
+    /// Records that a member has joined.
     pub fn is_up(&self, member: &Member) {
         self.left.lock().remove(&member.node);
     }
 
-    /// Notes that a member is gone.
+    /// Records that a member is down.
     pub fn is_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {
@@ -70,13 +70,13 @@ impl Leaders {
     /// True if the last leader has left, and no other node could lead.
     pub fn have_left(&self, mesh: &Mesh) -> bool {
         let left = self.left.lock();
-        // The mesh reports nothing of a member that has left before it was reported, or that was taken for silent first.
+        // The mesh reports no departure for a member that left before it was reported as up, or that timed out first.
         let has_left = self.known().is_some_and(|(_, leader)| left.contains(&leader) || mesh.has_left(leader));
         has_left && !mesh.members().iter().any(|member| may_lead(member) && !left.contains(&member.node))
     }
 
-    /// True if the leaders [have left](Leaders::have_left) for good. One with a data directory is expected back while
-    /// its workers wait for it, as during an upgrade.
+    /// True if the leaders [have left](Leaders::have_left) permanently. One with a data directory is expected back
+    /// while its workers wait for it, as during an upgrade.
     pub fn are_shut_down(&self, mesh: &Mesh) -> bool {
         let has_workers = || mesh.members().iter().any(|member| member.info.role == Role::Worker);
         self.have_left(mesh) && !(self.may_return.load(Ordering::Relaxed) && has_workers())
@@ -85,11 +85,11 @@ impl Leaders {
     /// Records that a node leads, or has led, in this term. Older terms than the known one are ignored.
     pub fn hear(&self, term: Term, node: NodeId) {
         self.known.send_if_modified(|known| {
-            let is_news = known.is_none_or(|(known, _)| known < term);
-            if is_news {
+            let is_newer = known.is_none_or(|(known, _)| known < term);
+            if is_newer {
                 *known = Some((term, node));
             }
-            is_news
+            is_newer
         });
     }
 
@@ -97,10 +97,10 @@ impl Leaders {
     pub fn hear_from(&self, mesh: &Mesh, term: Term, node: NodeId) {
         if member_may_lead(mesh, node) {
             self.hear(term, node);
-            // A search may have heard of this term, and asked, before its leader was ready.
+            // A search may have learned of this term, and tried its leader before that was ready.
             self.known.send_modify(|_| {});
         } else {
-            tracing::warn!(%node, "a node that cannot lead says that it does");
+            tracing::warn!(%node, "ignored a leadership claim from a node that cannot lead");
         }
     }
 
@@ -128,11 +128,11 @@ impl Leaders {
 
     /// Opens a link to the scheduler and returns the link with the answer. `None` if no scheduler is found in time.
     ///
-    /// A node whose network is cut does not answer at once. It is still waited for while the others are asked, and all
-    /// of them are asked again.
+    /// A partitioned node does not fail quickly. Its request stays pending while the other nodes are tried, and
+    /// retried.
     ///
     /// # Errors
-    /// The error of the last node that could not be asked. Any refusal except [`LinkRefusal::NotScheduler`] is an
+    /// The error of the last unreachable node. Any refusal except [`LinkRefusal::NotScheduler`] is an
     /// answer, not an error.
     pub async fn open(
         &self,
@@ -155,7 +155,7 @@ impl Leaders {
         let mut news = self.known.subscribe();
         loop {
             let next = self.next_to_ask(mesh, &asked);
-            let pause = slowdown * if next.is_some() { NEXT_AFTER } else { RETRY_INTERVAL };
+            let pause = slowdown * if next.is_some() { HEDGE_DELAY } else { RETRY_INTERVAL };
             match next {
                 Some(node) => {
                     asked.push(node);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_term_is_news() {
+    fn only_a_later_term_replaces_the_known_leader() {
         let leaders = Leaders::new();
         let [a, b] = [NodeId([1; 32]), NodeId([2; 32])];
         assert!(leaders.is_current(Term(0)));
@@ -291,8 +291,8 @@ mod tests {
         leaders.hear(Term(4), NodeId([1; 32]));
         assert!(!leaders.later_within(Term(4), pause).await);
         let hour = Duration::from_secs(3_600);
-        let hearing = async { leaders.hear(Term(5), NodeId([2; 32])) };
-        let (is_later, ()) = tokio::join!(leaders.later_within(Term(4), hour), hearing);
+        let announcement = async { leaders.hear(Term(5), NodeId([2; 32])) };
+        let (is_later, ()) = tokio::join!(leaders.later_within(Term(4), hour), announcement);
         assert!(is_later);
     }
 }

@@ -1,4 +1,4 @@
-//! Control links, the search for the leader, and questions that any node answers. Both clients and nodes use these.
+//! Control links, leader discovery, and RPCs that any node serves. Used by both clients and nodes.
 
 pub mod background;
 mod built_in;
@@ -39,5 +39,5 @@ pub use self::outbox::{Outbox, frame_in, frame_with};
 pub use self::viewers::forbidden_to_viewers;
 pub use starling_core::vitals::WorkerVitals;
 
-/// The end of a worker's reason to refuse a value, if that reason passes by itself.
+/// The suffix of a worker's error message when it refuses a value for a transient reason.
 pub const TRY_AGAIN: &str = "try again in a moment";

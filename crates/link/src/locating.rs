@@ -1,4 +1,4 @@
-//! Finds outputs that are not where the scheduler has said.
+//! Finds outputs that are missing from the location that the scheduler reported.
 
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::mesh::{Mesh, MeshError};

@@ -10,10 +10,10 @@ use crate::Decoding;
 /// The largest number of messages that are decoded at once.
 const DECODED_MAX: usize = 256;
 
-/// The number of first bytes by which a repeated frame is recognized, and the number of its bytes that cost a request.
+/// The length of the prefix that identifies a repeated frame. This many repeated bytes cost one request of rate limit.
 const PREFIX_BYTES: usize = 64;
 
-/// Reads the messages of a link. A peer that keeps repeating a frame is slowed down.
+/// Reads the messages of a link. A peer that keeps repeating a frame is throttled.
 pub struct MessageReceiver<M> {
     frames: LinkReceiver,
     term: Term,
@@ -66,7 +66,8 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
         take_messages(&self.decoding, &mut self.rest, peer).map(Some)
     }
 
-    /// True if a frame looks like the one before. Messages begin with ids and tokens, so honest ones seldom do.
+    /// True if a frame looks like the previous one. That is rare for a correct peer: messages start with ids and
+    /// tokens.
     fn is_repeated(&mut self, frame: &[u8]) -> bool {
         let (mut prefix, length) = ([0; PREFIX_BYTES], frame.len().min(PREFIX_BYTES));
         prefix[..length].copy_from_slice(&frame[..length]);

@@ -1,4 +1,4 @@
-//! Finds out why nobody leads a cluster, and what an operator can do about it.
+//! Diagnoses why a cluster has no leader, and what an operator can do about it.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tokio::time::timeout;
 use crate::{Hello, NodeStatus, question};
 
 /// The longest wait for the nodes' answers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of nodes that are asked.
 const ASKED_MAX: usize = 8;
 
-/// Asks the nodes that may lead why none of them does. `None` if no answer names a reason, as in a cluster without
+/// Asks the nodes that can lead why there is no leader. `None` if none reports a reason, as in a cluster without
 /// voters.
 pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
     let hello = Hello::Status;
@@ -30,11 +30,11 @@ pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
         }
         None
     };
-    timeout(ANSWER_TIMEOUT, first_reason).await.ok().flatten()
+    timeout(RESPONSE_TIMEOUT, first_reason).await.ok().flatten()
 }
 
-/// The reason that a node's status shows: missing voters with the remedy, or else the node's own problem. `None` if
-/// somebody leads.
+/// The diagnosis from a node's status: the missing voters and the remedy, or else the node's own problem. `None` if
+/// there is a leader.
 fn reason_of(status: &NodeStatus) -> Option<String> {
     let quorum = status.quorum.as_ref().filter(|quorum| status.leader.is_none() && !quorum.voters.is_empty())?;
     let is_away = |voter: &&NodeId| {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_voters_that_have_to_come_back_are_counted_and_named() {
+    fn missing_voters_are_counted_and_named() {
         let start = |voters: &[&str]| {
             let reason = reason_of(&status(voters, Some("no quorum"))).unwrap();
             reason.strip_prefix("nobody can lead the cluster while only ").unwrap().to_owned()
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_nobody_remembers_is_named_by_its_id() {
+    fn an_unknown_voter_is_named_by_its_id() {
         let mut status = status(&["a", "b-"], None);
         status.quorum.as_mut().unwrap().away.clear();
         assert!(reason_of(&status).unwrap().ends_with("start 020202020202 again"));

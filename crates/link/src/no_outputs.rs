@@ -1,4 +1,4 @@
-//! The store of a client, for its peers.
+//! The empty block store that a client exposes to its peers.
 
 use starling_core::ids::TaskId;
 use starling_runtime::mesh::BlockStore;

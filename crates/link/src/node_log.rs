@@ -1,6 +1,6 @@
-//! The last warnings and errors of a node, and the question for them.
+//! A ring buffer of a node's recent warnings and errors, and the RPC that fetches them.
 //!
-//! A process has one log, so nodes that share a process give the same lines.
+//! A process has one log, so nodes that share a process return the same lines.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,22 +18,22 @@ use crate::Hello;
 
 /// The number of lines that a process keeps.
 const LINES_MAX: usize = 100;
-/// The length in bytes at which a line is cut.
+/// The length in bytes at which a line is truncated.
 const TEXT_BYTES_MAX: usize = 1_000;
 /// The largest number of nodes that are asked at the same time.
 const ASKED_MAX: usize = 64;
 /// The longest wait for one node.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last lines of this process, oldest first.
-static KEPT: Mutex<VecDeque<LogLine>> = Mutex::new(VecDeque::new());
+static RECENT_LINES: Mutex<VecDeque<LogLine>> = Mutex::new(VecDeque::new());
 
-/// A node's answer to the question for its log.
+/// A node's response to a log request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLog {
     /// The node.
     pub node: NodeId,
-    /// The time from the question to the answer, on a link that was open.
+    /// The round-trip time of the request, on an open link.
     pub round_trip: Duration,
     /// The last warnings and errors, oldest first.
     pub lines: Vec<LogLine>,
@@ -51,11 +51,11 @@ pub struct LogLine {
 }
 
 impl NodeLog {
-    /// Keeps a line for those who ask the nodes of this process. The last 100 are kept, with 1,000 bytes of each.
+    /// Appends a line to this process's log. The last 100 lines are kept, each truncated to 1,000 bytes.
     pub fn keep(is_error: bool, text: &str) {
         let at_ms = unix_time::now_ms();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        let mut kept = KEPT.lock();
+        let mut kept = RECENT_LINES.lock();
         if kept.len() == LINES_MAX {
             kept.pop_front();
         }
@@ -65,23 +65,23 @@ impl NodeLog {
     /// The last lines of this process, oldest first.
     #[doc(hidden)]
     pub fn last_lines(lines_max: u32) -> Vec<LogLine> {
-        let kept = KEPT.lock();
+        let kept = RECENT_LINES.lock();
         kept.iter().skip(kept.len().saturating_sub(lines_max as usize)).cloned().collect()
     }
 
-    /// Asks nodes for their last lines. Those that do not answer in time are left out.
+    /// Fetches the recent lines of these nodes. Nodes that time out are omitted.
     #[doc(hidden)]
     pub fn ask_all<'a>(mesh: &'a Mesh, nodes: &[NodeId], lines_max: u32) -> BoxFuture<'a, Vec<NodeLog>> {
-        let asking = |node: &NodeId| in_time(ask(mesh, *node, lines_max)).boxed();
+        let asking = |node: &NodeId| with_timeout(ask(mesh, *node, lines_max)).boxed();
         let questions: Vec<BoxFuture<'a, Option<NodeLog>>> = nodes.iter().map(asking).collect();
         let answers = stream::iter(questions).buffer_unordered(ASKED_MAX).collect::<Vec<_>>();
         answers.map(|answers| answers.into_iter().flatten().collect()).boxed()
     }
 }
 
-/// The answer, if it comes in time. The time begins with the question's turn.
-async fn in_time(question: impl Future<Output = Option<NodeLog>>) -> Option<NodeLog> {
-    timeout(ANSWER_TIMEOUT, question).await.ok()?
+/// Applies the timeout, which starts when the request is first polled.
+async fn with_timeout(question: impl Future<Output = Option<NodeLog>>) -> Option<NodeLog> {
+    timeout(RESPONSE_TIMEOUT, question).await.ok()?
 }
 
 async fn ask(mesh: &Mesh, node: NodeId, lines_max: u32) -> Option<NodeLog> {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_beginnings_of_the_last_lines_are_kept() {
+    fn recent_lines_are_kept_and_truncated() {
         (0..LINES_MAX).for_each(|number| NodeLog::keep(false, &number.to_string()));
         NodeLog::keep(true, &"€".repeat(TEXT_BYTES_MAX));
         let texts = |lines_max| NodeLog::last_lines(lines_max).into_iter().map(|line| line.text).collect::<Vec<_>>();

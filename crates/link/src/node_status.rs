@@ -1,4 +1,4 @@
-//! The state of a cluster as one of its nodes sees it. The nodes that may hold the scheduler know most.
+//! The cluster status as one node sees it. Nodes that can lead have the most complete view.
 
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{NodeId, Term};
@@ -7,15 +7,15 @@ use starling_runtime::mesh::Role;
 /// The state of a cluster as one of its nodes sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The node that gives this status.
+    /// The reporting node.
     pub node: NodeId,
     /// The node's name.
     pub name: String,
-    /// The latest term that the node has heard of.
+    /// The latest term that the node knows of.
     pub term: Option<Term>,
     /// The leader of that term.
     pub leader: Option<NodeId>,
-    /// The state of the quorum, if the node takes part in it.
+    /// The state of the quorum, if the node is a member.
     pub quorum: Option<QuorumStatus>,
     /// The live members of the mesh.
     pub members: Vec<MemberStatus>,
@@ -45,7 +45,7 @@ pub struct MemberStatus {
     pub name: String,
     /// The member's role.
     pub role: Role,
-    /// True if the node has a data directory, so that it comes back as the same node with its part of the quorum's log.
+    /// True if the node has a data directory, so that it keeps its identity and Raft log across restarts.
     pub keeps: bool,
     /// The addresses at which the member can be dialled.
     pub addrs: Vec<String>,

@@ -1,4 +1,4 @@
-//! Sends messages over a control link. They are gathered in frames, and each frame begins with their term.
+//! The send queue of a control link. Messages are batched into frames, each prefixed with the term.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use crate::Encoding;
 use crate::background::spawn;
 
-/// The size in bytes at which a frame is full, unless one message is larger. It is small against the caches, so that a
-/// frame is decoded while it is still there.
+/// The target size of a frame in bytes, unless one message is larger. It is small enough for a frame to be decoded
+/// while it is still in the CPU cache.
 const FRAME_BYTES: usize = 64 * 1024;
 
 /// The typical size of a message in bytes.
@@ -23,7 +23,7 @@ const MESSAGE_BYTES: usize = 64;
 /// The number of unread messages at which the link is closed.
 const OUTBOX_MESSAGES_MAX: usize = 4_000_000;
 
-/// Messages on their way to a peer. Those that come while a frame is written go into the next frame.
+/// The messages queued for a peer. Messages that are added during a write go into the next frame.
 pub struct Outbox<M> {
     shared: Arc<OutboxShared<M>>,
 }
@@ -34,7 +34,7 @@ struct OutboxShared<M> {
 }
 
 struct OutboxState<M> {
-    gathered: Vec<M>,
+    pending: Vec<M>,
     open: bool,
 }
 
@@ -50,9 +50,9 @@ impl<M: Serialize + Send + 'static> Default for Outbox<M> {
 }
 
 impl<M: Serialize + Send + 'static> Outbox<M> {
-    /// Creates an outbox that gathers messages until it is started.
+    /// Creates an outbox, which buffers messages until it is started.
     pub fn new() -> Outbox<M> {
-        let state = OutboxState { gathered: Vec::new(), open: true };
+        let state = OutboxState { pending: Vec::new(), open: true };
         Outbox { shared: Arc::new(OutboxShared { state: Mutex::new(state), changed: Notify::new() }) }
     }
 
@@ -78,12 +78,12 @@ impl<M: Serialize + Send + 'static> Outbox<M> {
         if !state.open {
             return Err(OutboxClosed);
         }
-        let was_empty = state.gathered.is_empty();
-        state.gathered.extend(messages);
-        let overfull = state.gathered.len() > OUTBOX_MESSAGES_MAX;
+        let was_empty = state.pending.is_empty();
+        state.pending.extend(messages);
+        let overfull = state.pending.len() > OUTBOX_MESSAGES_MAX;
         drop(state);
         if overfull {
-            tracing::warn!("a peer does not read: its link is closed");
+            tracing::warn!("closing the link to a peer that is not reading its messages");
             self.shared.close();
             return Err(OutboxClosed);
         }
@@ -113,7 +113,7 @@ impl<M> OutboxShared<M> {
     fn close(&self) {
         let mut state = self.lock();
         state.open = false;
-        state.gathered = Vec::new();
+        state.pending = Vec::new();
         drop(state);
         self.changed.notify_one();
     }
@@ -140,7 +140,7 @@ async fn write<M>(
             if !state.open {
                 return Ok(());
             }
-            std::mem::swap(&mut state.gathered, &mut batch);
+            std::mem::swap(&mut state.pending, &mut batch);
         }
         if batch.is_empty() {
             shared.changed.notified().await;
@@ -161,7 +161,7 @@ async fn write<M>(
     }
 }
 
-/// Creates the beginning of a frame, which is the term of its messages.
+/// Creates a frame buffer that starts with the term.
 fn frame_of(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
     let mut frame = Vec::with_capacity(capacity);
     append(&term, &mut frame).map(|()| frame)

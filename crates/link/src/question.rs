@@ -1,5 +1,5 @@
-//! Questions that any node answers, also without a scheduler. The first message of a link is the question, and one
-//! message is the answer.
+//! One-shot RPCs ("questions") that any node serves, even without a scheduler. The first message of a link is the
+//! request, and a single message is the response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use tokio::time::timeout;
 
 use crate::{Hello, encode_one};
 
-/// The longest wait for an answer that the node has at hand.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a request that needs no computation.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest number of nodes that are asked for their protocol at a time.
 const ASKED_MAX: usize = 32;
-/// The largest piece of a long message, in bytes.
-const PIECE_BYTES: usize = 4 * 1024 * 1024;
-/// The largest long message, in bytes: as much as a block.
+/// The chunk size of a long message, in bytes.
+const CHUNK_BYTES: usize = 4 * 1024 * 1024;
+/// The maximum size of a long message in bytes, the same as for a block.
 const LONG_BYTES_MAX: u64 = 16 << 30;
-/// The number of bytes of an answer that cost as much as its question.
+/// The number of response bytes that count as one request for rate limiting.
 const ANSWER_BYTES_PER_UNIT: usize = 16 * 1024;
 
-/// Sends the answer to the question that has opened this link. It is computed when the asking node has its turn, and
-/// not at all if that node closes the link or sends more.
+/// Responds to the request that opened this link. `answer` is polled once the peer's rate limit allows it, and never if
+/// the peer closes the link or sends more data first.
 pub async fn answer<A: Serialize>(link: Link, answer: impl Future<Output = A>) {
     let Link { tx, mut rx, .. } = link;
     let account = rx.account().clone();
@@ -48,11 +48,11 @@ pub async fn answer<A: Serialize>(link: Link, answer: impl Future<Output = A>) {
     }
 }
 
-/// Sends a long message: a frame with its length, and then its pieces.
+/// Sends a long message: a frame with its length, and then its chunks.
 pub async fn send_long(link: &LinkSender, mut message: Bytes) -> Result<(), LinkError> {
     link.send(Bytes::copy_from_slice(&(message.len() as u64).to_le_bytes())).await?;
     while !message.is_empty() {
-        link.send(message.split_to(PIECE_BYTES.min(message.len()))).await?;
+        link.send(message.split_to(CHUNK_BYTES.min(message.len()))).await?;
     }
     Ok(())
 }
@@ -72,19 +72,19 @@ pub async fn receive_long(link: &mut LinkReceiver) -> Option<Bytes> {
     Some(message.into())
 }
 
-/// Asks a node a question that it can answer without a scheduler.
+/// Sends a request that the node can answer without a scheduler.
 pub async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<T, MeshError> {
-    ask_within(ANSWER_TIMEOUT, mesh, node, hello).await
+    ask_within(RESPONSE_TIMEOUT, mesh, node, hello).await
 }
 
-/// As [`ask`], for an answer that may take as long as `time_limit`.
+/// As [`ask`], with this timeout.
 pub async fn ask_within<T: DeserializeOwned>(
     time_limit: Duration,
     mesh: &Mesh,
     node: NodeId,
     hello: &Hello,
 ) -> Result<T, MeshError> {
-    let frame = asking(time_limit, mesh, node, hello).await?;
+    let frame = ask_boxed(time_limit, mesh, node, hello).await?;
     postcard::from_bytes(&frame).map_err(|error| MeshError::Protocol { node, why: error.to_string() })
 }
 
@@ -93,7 +93,7 @@ pub async fn protocol_of(mesh: &Mesh, node: NodeId) -> Result<u32, MeshError> {
     Ok(ask::<AccessReport>(mesh, node, &Hello::Access).await?.protocol)
 }
 
-/// A node that may not be able to read what a later protocol writes.
+/// The error that a node does not, or may not, support the required protocol.
 #[derive(Debug, thiserror::Error)]
 pub enum NotSpoken {
     /// The node is not upgraded yet.
@@ -125,7 +125,7 @@ pub async fn check_every_node_speaks(mesh: &Mesh, others: Vec<NodeId>, protocol:
 }
 
 #[inline(never)]
-fn asking<'a>(
+fn ask_boxed<'a>(
     time_limit: Duration,
     mesh: &'a Mesh,
     node: NodeId,
@@ -140,7 +140,8 @@ async fn answer_of(time_limit: Duration, mesh: &Mesh, node: NodeId, hello: &Hell
     first_frame(&mut link, time_limit).await
 }
 
-/// The answer to the first message of a link. A node that gives none is overloaded or gone, and may be asked again.
+/// Receives the response to a link's first message. A timeout means that the node is overloaded or gone; it may be
+/// retried.
 pub(crate) async fn first_frame(link: &mut Link, time_limit: Duration) -> Result<Bytes, MeshError> {
     let node = link.peer;
     match timeout(time_limit, link.rx.recv()).await {

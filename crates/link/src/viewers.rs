@@ -1,10 +1,10 @@
-//! What the holder of a viewer ticket may send to the scheduler. A viewer has no job, and only asks questions.
+//! Authorization of viewer tickets. A viewer has no job, and may send only read-only requests to the scheduler.
 
 use starling_core::protocol::ClientMessage;
 use starling_core::wire::FromClient;
 
-/// The action of a message that a viewer may not send, for errors. `None` for one that changes no task and reveals no
-/// result.
+/// Describes the action of a message that viewers may not send, for errors. `None` if the message is allowed, because
+/// it changes no task and reveals no result.
 pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     match message {
         ClientMessage::Released(message) => released_action(message),

@@ -1,4 +1,4 @@
-//! One node's part in remote actors: the actors that it hosts, and its links to those of other nodes.
+//! A node's remote actor system: the actors that it hosts, and its links to actors on other nodes.
 
 use std::any::{Any, type_name};
 use std::cell::RefCell;
@@ -23,18 +23,18 @@ use tokio::time::timeout;
 use crate::addr::RemoteAddr;
 use crate::error::{RegisterError, RemoteError};
 use crate::group::Group;
-use crate::hosted::{ActorTable, Hosted, NameTaken};
+use crate::hosted::{ActorTable, HostedActor, NameTaken};
 use crate::peer::{LinkLost, RemotePeer, RemoteTarget};
 use crate::serve;
 use crate::spawned::Snapshots;
 use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, ToHost};
 
-/// The time limit for a node's answer to a question.
+/// The timeout of a request to another node.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two checks for hosted actors that have ended. actix does not report an actor's end.
+/// The time between two checks for hosted actors that have stopped. actix does not report an actor's end.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of nodes that are asked at the same time.
-const ASKED_AT_ONCE: usize = 32;
+/// The number of nodes that are queried concurrently.
+const CONCURRENT_QUERIES: usize = 32;
 
 /// Remote actors as one node or client sees them. Clones share their state.
 #[derive(Clone)]
@@ -58,8 +58,8 @@ pub trait Directory: Send + Sync + 'static {
     /// Returns whether the mesh has nodes that may lead. If not, names are looked up by asking every node.
     fn is_there(&self) -> bool;
 
-    /// Sends a question to the leader. `Err` if no leader is found in time or no answer comes. The leader may have
-    /// received the question even then.
+    /// Sends a request to the leader. `Err` if no leader is found in time or no answer comes. The leader may have
+    /// received the request even then.
     fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>>;
 
     /// Reports that an actor of this node no longer holds its name.
@@ -91,8 +91,8 @@ impl Actors {
     /// Who may send messages to actors, and who may answer them.
     pub const TERMS: LinkTerms = LinkTerms::new("sending messages to actors", Access::Client, Access::Client);
 
-    /// Makes a node's remote actors, on the current tokio runtime. Links that are opened with `hello` must be passed to
-    /// [`Actors::serve`] on the other side.
+    /// Creates a node's remote actors, on the current tokio runtime. Links that are opened with `hello` must be passed
+    /// to [`Actors::serve`] on the other side.
     pub fn new(mesh: Mesh, hello: Bytes) -> Actors {
         let shared = ActorsShared {
             mesh,
@@ -108,7 +108,7 @@ impl Actors {
 
     /// Sets the directory that names are looked up and claimed in. Only the first call counts.
     pub fn set_directory(&self, directory: Arc<dyn Directory>) {
-        // Later calls change nothing.
+        // Later calls have no effect.
         let _ = self.shared.directory.set(directory);
     }
 
@@ -137,21 +137,21 @@ impl Actors {
 
     /// Serves a link that another node has opened with `hello`, until it ends.
     pub async fn serve(&self, link: Link) {
-        self.serving(link).await;
+        self.serve_boxed(link).await;
     }
 
-    /// Does the work of [`Actors::serve`], so that the crate that awaits it need not compile it. Other methods of this
-    /// crate are split for the same reason.
+    /// Boxes the future of [`Actors::serve`], so that it is compiled in this crate and not in the caller's. The other
+    /// `_boxed` methods of this crate exist for the same reason.
     #[inline(never)]
-    fn serving(&self, link: Link) -> BoxFuture<'static, ()> {
+    fn serve_boxed(&self, link: Link) -> BoxFuture<'static, ()> {
         Box::pin(serve::serve(link, self.clone()))
     }
 
-    /// Removes hosted actors that have ended, until the mesh ends.
+    /// Periodically removes hosted actors that have stopped, until the mesh shuts down.
     pub async fn look_after(&self) {
         while !self.shared.mesh.is_closed() {
             // An idle node seldom wakes, but has to notice the end of the mesh.
-            drop(tokio::time::timeout(20 * SWEEP_INTERVAL, self.shared.table.filled()).await);
+            drop(tokio::time::timeout(20 * SWEEP_INTERVAL, self.shared.table.wait_until_nonempty()).await);
             tokio::time::sleep(SWEEP_INTERVAL).await;
             self.release(self.shared.table.sweep());
         }
@@ -170,7 +170,7 @@ impl Actors {
     }
 
     /// Registers an actor under a name in the whole cluster. The name is free again when it is
-    /// [unregistered](Actors::unregister), when the actor ends, or when this node leaves. While it is registered, the
+    /// [unregistered](Actors::unregister), when the actor stops, or when this node leaves. While it is registered, the
     /// node keeps the actor alive.
     ///
     /// # Errors
@@ -200,10 +200,10 @@ impl Actors {
         self.shared.directory.get().filter(|directory| directory.is_there())
     }
 
-    /// Sends a question to the leader.
+    /// Sends a request to the leader.
     ///
     /// # Errors
-    /// The reason why there is no answer. The leader may have received the question even then.
+    /// The reason why there is no answer. The leader may have received the request even then.
     pub async fn ask_directory(&self, question: Ask) -> Result<Answer, String> {
         match self.directory() {
             Some(directory) => directory.ask(self, question).await,
@@ -212,11 +212,11 @@ impl Actors {
     }
 
     #[inline(never)]
-    fn claim<'a>(&'a self, name: &'a str, hosted: &'a Hosted) -> BoxFuture<'a, Result<(), RegisterError>> {
+    fn claim<'a>(&'a self, name: &'a str, hosted: &'a HostedActor) -> BoxFuture<'a, Result<(), RegisterError>> {
         Box::pin(self.claim_name(name, hosted))
     }
 
-    async fn claim_name(&self, name: &str, hosted: &Hosted) -> Result<(), RegisterError> {
+    async fn claim_name(&self, name: &str, hosted: &HostedActor) -> Result<(), RegisterError> {
         let taken_by = |node| Err(RegisterError::NameTaken { name: name.to_owned(), node });
         let not_known = |problem| Err(RegisterError::NotKnown { name: name.to_owned(), problem });
         if let Some(directory) = self.directory() {
@@ -236,7 +236,7 @@ impl Actors {
         }
     }
 
-    /// Frees a name that an actor of this node holds. Says whether there was one.
+    /// Releases a name that an actor of this node holds. Returns whether the name was registered.
     pub fn unregister(&self, name: &str) -> bool {
         let Some(hosted) = self.shared.table.holder(name) else { return false };
         self.shared.table.remove(hosted.id);
@@ -248,7 +248,7 @@ impl Actors {
     /// node.
     ///
     /// # Errors
-    /// The group's name is too long or empty, the actor has ended, or it accepts no messages from other nodes.
+    /// The group's name is too long or empty, the actor has stopped, or it accepts no messages from other nodes.
     pub fn join_group<A: Actor<Context = Context<A>>>(
         &self,
         group: impl Into<String>,
@@ -319,7 +319,7 @@ impl Actors {
     async fn ask_nodes_for(&self, name: &str) -> Result<Holder, RemoteError> {
         let ask = |node| self.ask_node::<Option<ActorInfo>>(node, move |ask| ToHost::WhoIs { ask, name });
         let mut problem = None;
-        let mut answers = futures::stream::iter(self.others()).map(ask).buffer_unordered(ASKED_AT_ONCE);
+        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some(info)) => return Ok(self.holder(info, node)),
@@ -340,7 +340,7 @@ impl Actors {
         let here = self.shared.table.group(group).into_iter().map(|hosted| self.holder(hosted.info(), self.node()));
         let mut members: Vec<Holder> = here.collect();
         let ask = |node| self.ask_node::<Vec<ActorInfo>>(node, move |ask| ToHost::Group { ask, name: group });
-        let mut answers = futures::stream::iter(self.others()).map(ask).buffer_unordered(ASKED_AT_ONCE);
+        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(infos) => members.extend(infos.into_iter().take(MEMBERS_MAX).map(|info| self.holder(info, node))),
@@ -351,7 +351,7 @@ impl Actors {
         members
     }
 
-    /// Sends a question to a node and waits for the answer.
+    /// Sends a request to a node and waits for the answer.
     pub(crate) async fn ask_node<'a, T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -374,21 +374,21 @@ impl Actors {
     }
 
     /// The other nodes that may host actors.
-    pub(crate) fn others(&self) -> Vec<NodeId> {
+    pub(crate) fn other_hosts(&self) -> Vec<NodeId> {
         let members = self.shared.mesh.members();
         let others = members.iter().filter(|member| member.info.role != Role::Client && member.node != self.node());
         others.map(|member| member.node).collect()
     }
 
-    pub(crate) fn hosted(&self, actor: ActorId) -> Option<Arc<Hosted>> {
+    pub(crate) fn hosted(&self, actor: ActorId) -> Option<Arc<HostedActor>> {
         self.shared.table.get(actor)
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<Arc<Hosted>> {
+    pub(crate) fn named(&self, name: &str) -> Option<Arc<HostedActor>> {
         self.shared.table.named(name)
     }
 
-    pub(crate) fn group_here(&self, group: &str) -> Vec<Arc<Hosted>> {
+    pub(crate) fn local_members(&self, group: &str) -> Vec<Arc<HostedActor>> {
         self.shared.table.group(group)
     }
 

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::actors::Actors;
 use crate::error::{Refused, RemoteError};
-use crate::hosted::Hosted;
+use crate::hosted::HostedActor;
 use crate::message::{Accepts, Delivered, RemoteMessage};
 use crate::peer::{LinkLost, RemoteTarget, ReplyResult};
 use crate::receipt::Receipt;
@@ -77,26 +77,26 @@ struct AddrInner {
     location: Mutex<ActorLocation>,
 }
 
-/// The actor's node and id, and the way to it.
+/// The actor's node and id, and the route to it.
 struct ActorLocation {
     node: NodeId,
     actor: ActorId,
     route: ActorRoute,
 }
 
-/// The way to an actor.
+/// How messages reach an actor.
 #[derive(Clone)]
 enum ActorRoute {
     Unknown,
-    Local(Weak<Hosted>),
+    Local(Weak<HostedActor>),
     Remote(Arc<RemoteTarget>),
 }
 
-/// The reason why an actor ended, as far as those who watch it can know.
+/// The reason why an actor stopped, as seen by a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ended {
-    /// The actor has ended or was unregistered.
+    /// The actor has stopped or was unregistered.
     Stopped,
     /// The actor's node has left the mesh or does not answer.
     NodeLost,
@@ -114,7 +114,7 @@ impl<A: Actor> RemoteAddr<A> {
         RemoteAddr::of(Some(actors), name, location)
     }
 
-    pub(crate) fn local(actors: &Actors, name: Option<String>, hosted: &Arc<Hosted>) -> RemoteAddr<A> {
+    pub(crate) fn local(actors: &Actors, name: Option<String>, hosted: &Arc<HostedActor>) -> RemoteAddr<A> {
         let location =
             ActorLocation { node: actors.node(), actor: hosted.id, route: ActorRoute::Local(Arc::downgrade(hosted)) };
         RemoteAddr::of(Some(actors), name, location)
@@ -145,7 +145,7 @@ impl<A: Actor> RemoteAddr<A> {
     }
 
     /// Sends a message and waits for the answer: `addr.send(message).await`. The wait ends after 30 s, or after the
-    /// given [`deadline`](Asking::deadline), and includes the wait for room in the actor's window. Nothing is sent
+    /// given [`deadline`](Asking::deadline), and includes the wait for capacity in the actor's window. Nothing is sent
     /// before the first poll. If the address has a name that no actor holds at the moment, the message goes to the next
     /// holder.
     ///
@@ -193,7 +193,7 @@ impl<A: Actor> RemoteAddr<A> {
                 let hosted =
                     hosted.upgrade().filter(|hosted| hosted.is_reachable()).ok_or_else(|| self.inner.stopped())?;
                 hosted.local.acquire().await;
-                self.deliver_here(&hosted, message);
+                self.deliver_locally(&hosted, message);
                 Ok(())
             }
             ActorRoute::Remote(target) => {
@@ -204,7 +204,7 @@ impl<A: Actor> RemoteAddr<A> {
                     Ok(permit) => permit,
                     Err(_) => return Err(self.inner.lost(target)),
                 };
-                let queued = encoded(&message, |payload| target.tell(&M::DEF, payload))?;
+                let queued = with_encoded(&message, |payload| target.tell(&M::DEF, payload))?;
                 queued.map_err(|lost| self.inner.node_lost(lost))?;
                 permit.forget();
                 Ok(())
@@ -217,8 +217,8 @@ impl<A: Actor> RemoteAddr<A> {
     ///
     /// # Errors
     /// Each error returns the message. [`RemoteError::Full`] means that the actor's window is full,
-    /// [`RemoteError::Undelivered`] that earlier messages were lost, [`RemoteError::Stopped`] that the actor has ended.
-    /// Any other error says why the message cannot be queued.
+    /// [`RemoteError::Undelivered`] that earlier messages were lost, [`RemoteError::Stopped`] that the actor has
+    /// stopped. Any other error says why the message cannot be queued.
     pub fn do_send<M: RemoteMessage>(&self, message: M) -> Result<(), Refused<M>>
     where
         A: Accepts<M>,
@@ -235,13 +235,13 @@ impl<A: Actor> RemoteAddr<A> {
                 if !hosted.local.try_acquire() {
                     return Err(Refused { message, error: self.inner.full() });
                 }
-                self.deliver_here(&hosted, message);
+                self.deliver_locally(&hosted, message);
                 Ok(())
             }
             ActorRoute::Remote(target) => {
                 let queued = match target.window.try_acquire() {
                     Ok(_) if target.is_congested() => Err(self.inner.full()),
-                    Ok(permit) => encoded(&message, |payload| target.tell(&M::DEF, payload))
+                    Ok(permit) => with_encoded(&message, |payload| target.tell(&M::DEF, payload))
                         .and_then(|queued| queued.map_err(|lost| self.inner.node_lost(lost)))
                         .map(|()| permit.forget()),
                     Err(tokio::sync::TryAcquireError::NoPermits) => Err(self.inner.full()),
@@ -270,7 +270,7 @@ impl<A: Actor> RemoteAddr<A> {
                     && let Ok(marked) = target.mark()
                 {
                     permit.forget();
-                    // If the actor has ended or the link is lost, `check_lost` reports the lost messages.
+                    // If the actor has stopped or the link is lost, `check_lost` reports the lost messages.
                     let _ = marked.await;
                 }
             }
@@ -279,7 +279,7 @@ impl<A: Actor> RemoteAddr<A> {
         self.inner.check_lost(&route)
     }
 
-    /// Waits until the actor has ended or its node is gone. This watches the actor that the address leads to at the
+    /// Waits until the actor has stopped or its node is gone. This watches the actor that the address leads to at the
     /// time of the call, not later holders of its name. The end is noticed within about 100 ms, since actix does not
     /// report it.
     ///
@@ -329,8 +329,8 @@ impl<A: Actor> RemoteAddr<A> {
         }
     }
 
-    /// Delivers a message to an actor of this node. The caller has acquired a place in the actor's window.
-    fn deliver_here<M: RemoteMessage>(&self, hosted: &Hosted, message: M)
+    /// Delivers a message to a local actor. The caller has acquired a permit of the actor's window.
+    fn deliver_locally<M: RemoteMessage>(&self, hosted: &HostedActor, message: M)
     where
         A: Accepts<M>,
     {
@@ -341,7 +341,7 @@ impl<A: Actor> RemoteAddr<A> {
         }
     }
 
-    /// The way to the actor. If the actor has a name and is gone, the way to the name's next holder.
+    /// The route to the actor. If a named actor is gone, the route to the name's next holder.
     async fn route(&self) -> Result<ActorRoute, RemoteError> {
         match self.inner.current_route() {
             Ok(route) => Ok(route),
@@ -399,7 +399,7 @@ impl<A: Actor> RemoteAddr<A> {
             ActorRoute::Remote(target) => {
                 let permit = target.window.acquire().await.map_err(|_| self.inner.lost(target))?;
                 let Some(taken) = message.take() else { return Err(self.inner.stopped()) };
-                let sent = encoded(&taken, |payload| target.ask(&M::DEF, payload))?;
+                let sent = with_encoded(&taken, |payload| target.ask(&M::DEF, payload))?;
                 let waiting = match sent {
                     Ok(waiting) => waiting,
                     Err(lost) => {
@@ -408,7 +408,7 @@ impl<A: Actor> RemoteAddr<A> {
                     }
                 };
                 permit.forget();
-                let Ok(answer) = target.peer().pace.wait(waiting).await else {
+                let Ok(answer) = target.peer().poller.wait(waiting).await else {
                     if !target.peer().was_open() {
                         *message = Some(taken);
                     }
@@ -437,7 +437,7 @@ impl AddrInner {
         Ok(self.actors.get_or_init(|| current))
     }
 
-    /// The way to the actor at its last known location.
+    /// The route to the actor at its last known location.
     fn current_route(&self) -> Result<ActorRoute, RemoteError> {
         let mut location = self.location();
         match &location.route {
@@ -465,8 +465,8 @@ impl AddrInner {
         if node == actors.node() {
             let hosted = actors.hosted(actor);
             location.route = hosted.map_or(ActorRoute::Unknown, |hosted| ActorRoute::Local(Arc::downgrade(&hosted)));
-            let is_there = matches!(location.route, ActorRoute::Local(_));
-            return if is_there { Ok(location.route.clone()) } else { Err(self.stopped()) };
+            let is_local = matches!(location.route, ActorRoute::Local(_));
+            return if is_local { Ok(location.route.clone()) } else { Err(self.stopped()) };
         }
         if !actors.may_be_up(node) {
             let reason = "it has left the mesh, or does not answer".to_owned();
@@ -599,7 +599,7 @@ impl<A: Accepts<M>, M: RemoteMessage> IntoFuture for Asking<A, M> {
 }
 
 /// Encodes a message and passes the bytes to `send`, unless they exceed the limit.
-fn encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
+fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
     thread_local! {
         /// A buffer that all messages of this thread reuse.
         static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };

@@ -8,8 +8,8 @@ use starling_core::ids::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RemoteError {
-    /// The actor's window is full. Nothing was sent. [`tell`](crate::RemoteAddr::tell) waits for room.
-    #[error("the actor {actor} is {window} messages behind: wait, or send less")]
+    /// The actor's flow control window is full. Nothing was sent. [`tell`](crate::RemoteAddr::tell) waits instead.
+    #[error("the actor {actor} has {window} unhandled messages: wait, or send fewer")]
     Full {
         /// The actor.
         actor: String,
@@ -55,7 +55,7 @@ pub enum RemoteError {
         /// The versions of this message that the actor accepts.
         known: Vec<u32>,
     },
-    /// The actor has ended, panicked or dropped the request. It may have handled the message.
+    /// The actor has stopped, panicked or dropped the request. It may have handled the message.
     #[error("the actor {actor} ended without an answer")]
     Stopped {
         /// The actor.
@@ -98,7 +98,7 @@ pub enum RemoteError {
         /// The reason why some nodes could not be asked, if any could not.
         problem: Option<String>,
     },
-    /// The cluster no longer restarts the spawned actor of this name. Spawning it again makes a new actor.
+    /// The cluster no longer restarts the spawned actor of this name. Spawning it again creates a new actor.
     #[error("the actor {name} was given up: {problem}")]
     GivenUp {
         /// The name.

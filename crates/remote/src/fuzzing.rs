@@ -1,4 +1,4 @@
-//! The frames between senders and hosts of actors, with any content.
+//! Fuzz target for the frames of the remote actor protocol.
 
 use starling_fuzzing::{decoder, encode_all, sequence};
 

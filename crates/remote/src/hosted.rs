@@ -1,4 +1,4 @@
-//! The actors of this node that other nodes can send to.
+//! The table of local actors that other nodes can send to, and flow control for local senders.
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::{BTreeMap, HashMap};
@@ -11,17 +11,17 @@ use starling_core::directory::{HeldName, Incarnation};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::error::RegisterError;
-use crate::message::Handlings;
-use crate::receipt::Flow;
+use crate::message::DispatchTable;
+use crate::receipt::FlowControl;
 use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, WINDOW};
 
 /// An actor of this node that other nodes can send to.
-pub(crate) struct Hosted {
+pub(crate) struct HostedActor {
     pub(crate) id: ActorId,
     pub(crate) type_name: &'static str,
     /// The actor's address, an `Addr<A>`.
     pub(crate) addr: Box<dyn Any + Send + Sync>,
-    pub(crate) handlings: &'static Handlings,
+    pub(crate) handlings: &'static DispatchTable,
     pub(crate) local: Arc<LocalFlow>,
     is_connected: Box<dyn Fn() -> bool + Send + Sync>,
     /// True if the actor is no longer hosted.
@@ -31,11 +31,11 @@ pub(crate) struct Hosted {
     name: Option<String>,
     /// The id of the spec and the incarnation, if the cluster has spawned the actor.
     spawned: Option<(u64, Incarnation)>,
-    /// True if the actor answers nobody, because it is in doubt whether it still holds its name.
+    /// True if the actor receives no messages, because it may have lost its name.
     is_suspended: AtomicBool,
 }
 
-/// The messages from this node that the actor has not handled yet.
+/// Flow control for local senders: counts the messages that the actor has not handled yet.
 pub(crate) struct LocalFlow {
     /// The permits for further messages. They have a cache line of their own, since both sides write the reference
     /// count of this struct for each message.
@@ -57,7 +57,7 @@ struct CachePadded<T>(T);
 
 /// The number of settled messages after which their permits are returned together. Returning each alone would make
 /// threads wait for each other.
-const PERMITS_RETURNED_TOGETHER: u64 = 64;
+const PERMIT_BATCH: u64 = 64;
 
 impl LocalFlow {
     fn new() -> LocalFlow {
@@ -71,7 +71,7 @@ impl LocalFlow {
         }
     }
 
-    /// Acquires a place in the window, and waits for it if necessary.
+    /// Acquires a permit of the window, waiting if necessary.
     pub(crate) async fn acquire(&self) {
         // The semaphore is never closed.
         if let Ok(permit) = self.window.0.acquire().await {
@@ -80,7 +80,7 @@ impl LocalFlow {
         }
     }
 
-    /// Acquires a place in the window if one is free.
+    /// Acquires a permit of the window if one is available.
     pub(crate) fn try_acquire(&self) -> bool {
         let Ok(permit) = self.window.0.try_acquire() else { return false };
         permit.forget();
@@ -90,8 +90,8 @@ impl LocalFlow {
 
     fn settle(&self) {
         let settled = self.settled.0.fetch_add(1, Ordering::SeqCst) + 1;
-        if settled.is_multiple_of(PERMITS_RETURNED_TOGETHER) {
-            self.window.0.add_permits(PERMITS_RETURNED_TOGETHER as usize);
+        if settled.is_multiple_of(PERMIT_BATCH) {
+            self.window.0.add_permits(PERMIT_BATCH as usize);
         }
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.all_settled.notify_waiters();
@@ -128,7 +128,7 @@ impl Drop for FlushWaiter<'_> {
     }
 }
 
-impl Flow for LocalFlow {
+impl FlowControl for LocalFlow {
     fn handled(&self) {
         self.settle();
     }
@@ -139,13 +139,13 @@ impl Flow for LocalFlow {
     }
 }
 
-impl Hosted {
+impl HostedActor {
     fn new<A: Actor<Context = Context<A>>>(
         addr: Addr<A>,
         name: Option<&str>,
         spawned: Option<(u64, Incarnation)>,
-    ) -> Result<Hosted, RegisterError> {
-        let handlings = Handlings::of(TypeId::of::<A>());
+    ) -> Result<HostedActor, RegisterError> {
+        let handlings = DispatchTable::of(TypeId::of::<A>());
         if handlings.any().is_none() {
             return Err(RegisterError::TakesNothing(type_name::<A>()));
         }
@@ -153,7 +153,7 @@ impl Hosted {
             return Err(RegisterError::Stopped);
         }
         let weak = addr.downgrade();
-        Ok(Hosted {
+        Ok(HostedActor {
             id: rand::random(),
             type_name: type_name::<A>(),
             addr: Box::new(addr),
@@ -187,7 +187,7 @@ pub(crate) struct ActorTable {
 
 #[derive(Default)]
 struct ActorTableState {
-    by_id: HashMap<ActorId, Arc<Hosted>>,
+    by_id: HashMap<ActorId, Arc<HostedActor>>,
     names: BTreeMap<String, ActorId>,
     /// The members of each group, in the order in which they joined.
     groups: BTreeMap<String, Vec<ActorId>>,
@@ -204,9 +204,9 @@ impl ActorTable {
         name: &str,
         addr: Addr<A>,
         spawned: Option<(u64, Incarnation)>,
-    ) -> Result<Result<Arc<Hosted>, NameTaken>, RegisterError> {
+    ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
         check_name(name)?;
-        let hosted = Arc::new(Hosted::new(addr, Some(name), spawned)?);
+        let hosted = Arc::new(HostedActor::new(addr, Some(name), spawned)?);
         let mut inner = self.lock();
         if inner.names.get(name).is_some_and(|id| inner.by_id.contains_key(id)) {
             return Ok(Err(NameTaken));
@@ -222,9 +222,9 @@ impl ActorTable {
         &self,
         group: &str,
         addr: Addr<A>,
-    ) -> Result<Arc<Hosted>, RegisterError> {
+    ) -> Result<Arc<HostedActor>, RegisterError> {
         check_name(group)?;
-        let hosted = Arc::new(Hosted::new(addr, None, None)?);
+        let hosted = Arc::new(HostedActor::new(addr, None, None)?);
         let mut inner = self.lock();
         inner.groups.entry(group.to_owned()).or_default().push(hosted.id);
         inner.by_id.insert(hosted.id, hosted.clone());
@@ -232,16 +232,16 @@ impl ActorTable {
         Ok(hosted)
     }
 
-    pub(crate) fn get(&self, id: ActorId) -> Option<Arc<Hosted>> {
+    pub(crate) fn get(&self, id: ActorId) -> Option<Arc<HostedActor>> {
         self.lock().by_id.get(&id).cloned()
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<Arc<Hosted>> {
+    pub(crate) fn named(&self, name: &str) -> Option<Arc<HostedActor>> {
         self.holder(name).filter(|hosted| hosted.is_reachable())
     }
 
     /// The actor that holds this name, even if it is suspended.
-    pub(crate) fn holder(&self, name: &str) -> Option<Arc<Hosted>> {
+    pub(crate) fn holder(&self, name: &str) -> Option<Arc<HostedActor>> {
         let inner = self.lock();
         inner.names.get(name).and_then(|id| inner.by_id.get(id)).cloned()
     }
@@ -265,7 +265,7 @@ impl ActorTable {
         }
     }
 
-    pub(crate) fn group(&self, group: &str) -> Vec<Arc<Hosted>> {
+    pub(crate) fn group(&self, group: &str) -> Vec<Arc<HostedActor>> {
         let inner = self.lock();
         let members = inner.groups.get(group).into_iter().flatten();
         members.filter_map(|id| inner.by_id.get(id)).take(MEMBERS_MAX).cloned().collect()
@@ -287,9 +287,9 @@ impl ActorTable {
         }
     }
 
-    /// Removes the actors that have ended, and gives their registered names. actix does not report an actor's end.
+    /// Removes the actors that have stopped, and returns their names. actix does not report that an actor has stopped.
     pub(crate) fn sweep(&self) -> Vec<(String, ActorId)> {
-        let hosted: Vec<Arc<Hosted>> = self.lock().by_id.values().cloned().collect();
+        let hosted: Vec<Arc<HostedActor>> = self.lock().by_id.values().cloned().collect();
         let mut released = Vec::new();
         for ended in hosted.iter().filter(|hosted| !(hosted.is_connected)()) {
             tracing::debug!(actor = ended.type_name, "a hosted actor has ended");
@@ -301,8 +301,8 @@ impl ActorTable {
         released
     }
 
-    /// Returns when some actor is hosted.
-    pub(crate) async fn filled(&self) {
+    /// Waits until at least one actor is hosted.
+    pub(crate) async fn wait_until_nonempty(&self) {
         while self.lock().by_id.is_empty() {
             self.added.notified().await;
         }

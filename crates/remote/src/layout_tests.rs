@@ -1,4 +1,4 @@
-//! The messages about actors against their golden file.
+//! Checks the wire format of the remote actor protocol against its golden file.
 
 use starling_layouts::{assert_layouts, layout_of};
 

@@ -2,8 +2,8 @@
 //!
 //! An actor is an ordinary actix [`Actor`](actix::Actor) with ordinary [`Handler`](actix::Handler)s. A message that may
 //! come from another node is a serde type with `#[derive(RemoteMessage)]`, which lists the actors that accept it.
-//! [`Actors`] is one node's part: it hosts the registered actors, and finds those of other nodes. [`RemoteAddr`] sends
-//! messages.
+//! [`Actors`] is a node's actor system: it hosts the registered actors, and finds actors on other nodes. [`RemoteAddr`]
+//! sends messages, with credit-based flow control.
 //!
 //! ```text
 //! RemoteAddr -> RemoteTarget -> RemotePeer ==link==> serve -> actor's mailbox
@@ -13,11 +13,12 @@
 //!
 //! Each pair of nodes has one link for each direction.
 //!
-//! Every message is in one of four states, and the sender learns which: an error returned it, it is on its way and
-//! counts in the window, it was handled and returned credit, or it was lost, which the next use of the address reports.
+//! Every message is in one of four states, which the sender can observe: rejected with an error, in flight and counted
+//! in the window, handled and credited back, or lost. The next use of the address reports a loss.
 
 mod actors;
 mod addr;
+mod busy_poll;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -27,7 +28,6 @@ mod hosted;
 mod layout_tests;
 mod message;
 mod outgoing;
-mod pace;
 mod peer;
 mod receipt;
 mod serve;

@@ -1,4 +1,4 @@
-//! The message types that an actor accepts from other nodes, and their way into the actor.
+//! Registration and dispatch of the message types that an actor accepts from other nodes.
 //!
 //! An actix actor handles every message type for which it has a [`Handler`]. From other nodes it accepts only listed
 //! types: by `#[remote(Actor)]` on the message, or by [`accept!`](crate::accept). Each pair of an actor and a message
@@ -46,7 +46,7 @@ pub struct MessageDef {
 )]
 pub trait Accepts<M: RemoteMessage>: Actor<Context = Context<Self>> + Handler<M> + Handler<Delivered<M>> {}
 
-/// A message on its way into an actor, together with the way back to its sender.
+/// An envelope: a message for an actor, with the reply channel to its sender.
 pub struct Delivered<M: RemoteMessage>(Delivery<M>);
 
 enum Delivery<M: RemoteMessage> {
@@ -56,7 +56,7 @@ enum Delivery<M: RemoteMessage> {
     Ask(M, Reply),
     /// A message whose sender waits on this node.
     Here(M, oneshot::Sender<M::Result>, Receipt),
-    /// Not a message: it is answered when all messages before it have been handled.
+    /// A flush marker, which is acknowledged once all earlier messages have been handled.
     Mark(Reply),
 }
 
@@ -105,13 +105,13 @@ impl<M: RemoteMessage> Delivered<M> {
     }
 }
 
-/// The way back to the sender of a message that came over a link.
-pub(crate) enum Arrival {
+/// The reply channel of a message that arrived over a link.
+pub(crate) enum ReplyChannel {
     Tell(Receipt),
     Ask(Reply),
 }
 
-type Deliver = fn(&(dyn Any + Send + Sync), &[u8], Arrival) -> Result<(), (postcard::Error, Arrival)>;
+type Deliver = fn(&(dyn Any + Send + Sync), &[u8], ReplyChannel) -> Result<(), (postcard::Error, ReplyChannel)>;
 type Mark = fn(&(dyn Any + Send + Sync), Reply);
 
 /// A registration: the actor accepts the message from other nodes.
@@ -137,8 +137,8 @@ impl Handling {
         &self,
         addr: &(dyn Any + Send + Sync),
         payload: &[u8],
-        arrival: Arrival,
-    ) -> Result<(), (postcard::Error, Arrival)> {
+        arrival: ReplyChannel,
+    ) -> Result<(), (postcard::Error, ReplyChannel)> {
         (self.deliver)(addr, payload, arrival)
     }
 
@@ -151,8 +151,8 @@ impl Handling {
 fn deliver<A: Accepts<M>, M: RemoteMessage>(
     addr: &(dyn Any + Send + Sync),
     payload: &[u8],
-    arrival: Arrival,
-) -> Result<(), (postcard::Error, Arrival)> {
+    arrival: ReplyChannel,
+) -> Result<(), (postcard::Error, ReplyChannel)> {
     // Actors of type `A` are registered with an `Addr<A>`. If the type differs, the dropped receipt reports the message
     // as not handled.
     let Some(addr) = addr.downcast_ref::<Addr<A>>() else { return Ok(()) };
@@ -162,8 +162,8 @@ fn deliver<A: Accepts<M>, M: RemoteMessage>(
     };
     // `do_send` ignores the mailbox's bound. The sender's window is the bound instead.
     addr.do_send(Delivered(match arrival {
-        Arrival::Tell(receipt) => Delivery::Tell(message, receipt),
-        Arrival::Ask(reply) => Delivery::Ask(message, reply),
+        ReplyChannel::Tell(receipt) => Delivery::Tell(message, receipt),
+        ReplyChannel::Ask(reply) => Delivery::Ask(message, reply),
     }));
     Ok(())
 }
@@ -174,29 +174,29 @@ fn mark<A: Accepts<M>, M: RemoteMessage>(addr: &(dyn Any + Send + Sync), reply: 
     }
 }
 
-/// The messages that the actors of one type accept.
+/// The dispatch table of one actor type.
 #[derive(Default)]
-pub(crate) struct Handlings {
+pub(crate) struct DispatchTable {
     by_name: HashMap<&'static str, Vec<Handling>>,
 }
 
-impl Handlings {
+impl DispatchTable {
     /// The messages that this program has registered for the actor type.
-    pub(crate) fn of(actor: TypeId) -> &'static Handlings {
-        static LINKED: OnceLock<HashMap<TypeId, Handlings>> = OnceLock::new();
-        static NONE: OnceLock<Handlings> = OnceLock::new();
+    pub(crate) fn of(actor: TypeId) -> &'static DispatchTable {
+        static LINKED: OnceLock<HashMap<TypeId, DispatchTable>> = OnceLock::new();
+        static NONE: OnceLock<DispatchTable> = OnceLock::new();
         let linked = LINKED.get_or_init(|| {
-            let mut linked: HashMap<TypeId, Handlings> = HashMap::new();
+            let mut linked: HashMap<TypeId, DispatchTable> = HashMap::new();
             for handling in inventory::iter::<Handling> {
                 let of_actor = linked.entry((handling.actor)()).or_default();
                 of_actor.by_name.entry(handling.message.name).or_default().push(*handling);
             }
             linked
         });
-        linked.get(&actor).unwrap_or_else(|| NONE.get_or_init(Handlings::default))
+        linked.get(&actor).unwrap_or_else(|| NONE.get_or_init(DispatchTable::default))
     }
 
-    /// The handling of a message. `Err` has the known versions of a message of this name.
+    /// The handler registration for a message. `Err` has the known versions of the message with this name.
     pub(crate) fn find(&self, name: &str, version: u32, schema: u64) -> Result<&Handling, Vec<u32>> {
         let named = self.by_name.get(name).map_or(&[][..], Vec::as_slice);
         named
@@ -205,7 +205,7 @@ impl Handlings {
             .ok_or_else(|| named.iter().map(|handling| handling.message.version).collect())
     }
 
-    /// The handling of any message, if the actor accepts one.
+    /// Any one registration, if the actor accepts a message at all.
     pub(crate) fn any(&self) -> Option<&Handling> {
         self.by_name.values().flatten().next()
     }

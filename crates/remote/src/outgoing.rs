@@ -1,5 +1,5 @@
-//! The queue of items for a link. Items are encoded into one buffer, which is sent as one frame. Items that are queued
-//! meanwhile go into the next frame.
+//! The send queue of a link. Items are batched into one buffer, which is sent as one frame. Items that are queued
+//! during a write go into the next frame.
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -7,18 +7,18 @@ use serde::Serialize;
 use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
 
-/// The number of queued bytes above which senders that can wait do so.
+/// The number of queued bytes above which asynchronous senders wait (backpressure).
 const BUFFER_FULL: usize = 8 * 1024 * 1024;
 /// The number of queued bytes above which the link is closed, since the receiver does not read. The sender's requests
 /// limit the size of answers.
 const BUFFER_MAX: usize = 256 * 1024 * 1024;
 
 /// The writing side of a link.
-pub(crate) struct Outgoing {
+pub(crate) struct SendQueue {
     state: Mutex<OutgoingState>,
     /// Wakes the writing task: there are items in the buffer, or the queue is closed.
     written_to: Notify,
-    /// Wakes senders that wait for room.
+    /// Wakes senders that wait for capacity.
     drained: Notify,
 }
 
@@ -35,10 +35,10 @@ struct OutgoingState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Closed;
 
-impl Outgoing {
-    pub(crate) fn new() -> Outgoing {
+impl SendQueue {
+    pub(crate) fn new() -> SendQueue {
         let state = OutgoingState { buffer: Vec::new(), link: None, is_writing: false, is_closed: false };
-        Outgoing { state: Mutex::new(state), written_to: Notify::new(), drained: Notify::new() }
+        SendQueue { state: Mutex::new(state), written_to: Notify::new(), drained: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, OutgoingState> {
@@ -50,7 +50,7 @@ impl Outgoing {
         self.add(false, |buffer| encode(item, buffer))
     }
 
-    /// Queues an item that somebody waits for. If the link has room it is sent at once, which saves a wake-up of the
+    /// Queues a latency-sensitive item. If the link has capacity it is sent immediately, which saves a wake-up of the
     /// writing task.
     pub(crate) fn queue_now<T: Serialize>(&self, item: &T) -> Result<(), Closed> {
         self.add(true, |buffer| encode(item, buffer))
@@ -84,13 +84,13 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Returns whether senders that can wait should do so.
+    /// Returns whether asynchronous senders should wait.
     pub(crate) fn is_full(&self) -> bool {
         self.lock().buffer.len() > BUFFER_FULL
     }
 
-    /// Waits until the queue has room or is closed.
-    pub(crate) async fn wait_for_room(&self) {
+    /// Waits until the queue has capacity or is closed.
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let drained = self.drained.notified();
             {

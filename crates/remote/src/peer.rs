@@ -14,9 +14,9 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::sync::{Semaphore, oneshot, watch};
 
+use crate::busy_poll::ReplyPoller;
 use crate::message::MessageDef;
-use crate::outgoing::{Closed, Outgoing};
-use crate::pace::AnswerPace;
+use crate::outgoing::{Closed, SendQueue};
 use crate::wire::{ActorId, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
 
 /// The outcome of a request: the encoded answer, or the reason why there is none.
@@ -26,10 +26,10 @@ pub(crate) type ReplyResult = Result<Bytes, NoReply>;
 pub(crate) struct RemotePeer {
     pub(crate) node: NodeId,
     /// The recent response time of the node's actors.
-    pub(crate) pace: AnswerPace,
+    pub(crate) poller: ReplyPoller,
     /// True if the link was ever open. If not, no message has left this node.
     was_open: AtomicBool,
-    out: Arc<Outgoing>,
+    out: Arc<SendQueue>,
     state: Mutex<RemotePeerState>,
 }
 
@@ -43,7 +43,7 @@ struct RemotePeerState {
     lost: Option<Arc<str>>,
 }
 
-/// A request that waits for its answer.
+/// An in-flight request.
 struct PendingAsk {
     answer: oneshot::Sender<ReplyResult>,
     /// The actor whose window the request counts in. `None` if the request is for the node itself.
@@ -54,14 +54,14 @@ struct PendingAsk {
 pub(crate) struct RemoteTarget {
     peer: Arc<RemotePeer>,
     number: u32,
-    /// One permit for each further message that may be on its way.
+    /// The flow control window: one permit for each further message that may be in flight.
     pub(crate) window: Semaphore,
     /// The number of tells that the other side has not reported as handled.
     unconfirmed: AtomicU64,
     /// The number of lost tells, and the reason. Each is reported once.
     lost_tells: Mutex<Option<(u64, NoReply)>>,
     is_watched: AtomicBool,
-    /// True if the actor has ended.
+    /// True if the actor has stopped.
     pub(crate) is_gone: watch::Sender<bool>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct RemoteTarget {
 pub(crate) struct LinkLost(pub(crate) Arc<str>);
 
 impl RemotePeer {
-    /// Makes a peer. A new task on the current runtime opens its link.
+    /// Creates a peer. A new task on the current runtime opens its link.
     pub(crate) fn open(mesh: Mesh, node: NodeId, hello: Bytes) -> Arc<RemotePeer> {
         let state = RemotePeerState {
             defined: Vec::new(),
@@ -81,9 +81,9 @@ impl RemotePeer {
         };
         let peer = Arc::new(RemotePeer {
             node,
-            pace: AnswerPace::default(),
+            poller: ReplyPoller::default(),
             was_open: AtomicBool::new(false),
-            out: Arc::new(Outgoing::new()),
+            out: Arc::new(SendQueue::new()),
             state: Mutex::new(state),
         });
         let (weak, out) = (Arc::downgrade(&peer), peer.out.clone());
@@ -157,7 +157,7 @@ impl RemotePeer {
             return Err(LinkLost(reason.clone()));
         }
         let known = state.by_actor.get(&actor).and_then(Weak::upgrade);
-        // An actor that was gone may be back: it is suspended while its name is in doubt.
+        // An actor that was reported as gone may have been only suspended, while its name was in doubt.
         if let Some(target) = known.filter(|target| !*target.is_gone.borrow()) {
             return Ok(target);
         }
@@ -177,9 +177,9 @@ impl RemotePeer {
         Ok(target)
     }
 
-    /// Waits until the link has room for more messages.
-    pub(crate) async fn wait_for_room(&self) {
-        self.out.wait_for_room().await;
+    /// Waits until the link has capacity for more messages.
+    pub(crate) async fn wait_for_capacity(&self) {
+        self.out.wait_for_capacity().await;
     }
 
     /// Sends a request to the node itself.
@@ -229,8 +229,8 @@ impl RemotePeer {
             let (item, after) = postcard::take_from_bytes::<ToSender<'_>>(rest)?;
             rest = after;
             match item {
-                ToSender::Reply { ask, payload } => self.answered(ask, Ok(frame.slice_ref(payload))),
-                ToSender::NoReply { ask, why } => self.answered(ask, Err(why)),
+                ToSender::Reply { ask, payload } => self.complete_request(ask, Ok(frame.slice_ref(payload))),
+                ToSender::NoReply { ask, why } => self.complete_request(ask, Err(why)),
                 ToSender::Credit { target, messages } => {
                     if let Some(target) = self.target_of(target) {
                         target.settle(messages);
@@ -256,7 +256,7 @@ impl RemotePeer {
         self.lock().targets.get(number as usize)?.upgrade()
     }
 
-    fn answered(&self, ask: u32, answer: ReplyResult) {
+    fn complete_request(&self, ask: u32, answer: ReplyResult) {
         // An answer without a request is ignored.
         let Some(ask) = self.lock().asks.try_remove(ask as usize) else { return };
         if let Some(target) = ask.target.as_ref().and_then(Weak::upgrade) {
@@ -296,7 +296,7 @@ impl RemoteTarget {
         !*self.is_gone.borrow() && self.peer.lost().is_none()
     }
 
-    /// Sends a message without an answer. The caller has acquired a place in the window.
+    /// Sends a one-way message. The caller has acquired a permit of the window.
     pub(crate) fn tell(&self, def: &MessageDef, payload: &[u8]) -> Result<(), LinkLost> {
         let mut state = self.peer.lock();
         if let Some(reason) = &state.lost {
@@ -304,15 +304,15 @@ impl RemoteTarget {
         }
         let message = self.peer.number_of(&mut state, def);
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
-        let said = self.peer.out.queue(&ToHost::Tell { target: self.number, message, payload });
-        if said.is_err() {
+        let queued = self.peer.out.queue(&ToHost::Tell { target: self.number, message, payload });
+        if queued.is_err() {
             self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
             return Err(LinkLost("the link to it is closed".into()));
         }
         Ok(())
     }
 
-    /// Sends a message with an answer. The caller has acquired a place in the window, which the answer returns.
+    /// Sends a request. The caller has acquired a permit of the window, which the reply releases.
     pub(crate) fn ask(
         self: &Arc<RemoteTarget>,
         def: &MessageDef,
@@ -325,7 +325,7 @@ impl RemoteTarget {
         self.peer.ask_with(&mut state, weak, |ask| ToHost::Ask { target, message, ask, payload })
     }
 
-    /// Requests an answer for the moment when all earlier messages are handled. It takes a place in the window.
+    /// Sends a flush marker, which is acknowledged once all earlier messages are handled. It consumes a permit.
     pub(crate) fn mark(self: &Arc<RemoteTarget>) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let mut state = self.peer.lock();
         let target = self.number;
@@ -347,10 +347,10 @@ impl RemoteTarget {
     }
 
     pub(crate) async fn wait_until_uncongested(&self) {
-        self.peer.out.wait_for_room().await;
+        self.peer.out.wait_for_capacity().await;
     }
 
-    /// Frees the places of so many tells in the window. Gives the number of tells that were really unconfirmed.
+    /// Releases the permits of up to `messages` one-way messages. Returns how many were actually unconfirmed.
     fn settle(&self, messages: u32) -> u64 {
         let messages = u64::from(messages);
         let before = self
@@ -371,7 +371,7 @@ impl RemoteTarget {
         *lost = Some((before + messages, why));
     }
 
-    /// The number of tells that were lost since the last call, at most, and the reason.
+    /// An upper bound on the one-way messages lost since the last call, and the reason.
     pub(crate) fn take_lost_tells(&self) -> Option<(u64, NoReply)> {
         self.lost_tells.lock().take()
     }

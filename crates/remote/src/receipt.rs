@@ -1,25 +1,25 @@
-//! Reports on the fate of messages. Dropping a message reports it too, so that none disappears from a mailbox
+//! Delivery receipts and reply handles. Both report a loss when dropped, so no message disappears from a mailbox
 //! unnoticed.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::outgoing::Outgoing;
+use crate::outgoing::SendQueue;
 use crate::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender};
 
-/// Learns whether a message was handled or was dropped without that.
-pub(crate) trait Flow: Send + Sync {
+/// Flow control callbacks: notified when a message is handled, or dropped unhandled.
+pub(crate) trait FlowControl: Send + Sync {
     fn handled(&self);
     fn dropped(&self);
 }
 
-/// A message's place in an actor's mailbox. Dropping it reports that the actor ended or panicked before it had handled
-/// the message.
-pub(crate) struct Receipt(Option<Arc<dyn Flow>>);
+/// The receipt of a message in an actor's mailbox. Dropping it reports that the actor stopped or panicked before it
+/// handled the message.
+pub(crate) struct Receipt(Option<Arc<dyn FlowControl>>);
 
 impl Receipt {
-    pub(crate) fn new(flow: Arc<dyn Flow>) -> Receipt {
+    pub(crate) fn new(flow: Arc<dyn FlowControl>) -> Receipt {
         Receipt(Some(flow))
     }
 
@@ -43,15 +43,15 @@ impl Drop for Receipt {
     }
 }
 
-/// The way back to a sender on another node that waits for an answer. Dropping it reports that there is none.
+/// The reply handle of a remote request. Dropping it reports that there will be no reply.
 pub(crate) struct Reply {
     ask: u32,
-    out: Option<Arc<Outgoing>>,
+    out: Option<Arc<SendQueue>>,
     receipt: Option<Receipt>,
 }
 
 impl Reply {
-    pub(crate) fn new(ask: u32, out: Arc<Outgoing>, receipt: Option<Receipt>) -> Reply {
+    pub(crate) fn new(ask: u32, out: Arc<SendQueue>, receipt: Option<Receipt>) -> Reply {
         Reply { ask, out: Some(out), receipt }
     }
 

@@ -14,23 +14,23 @@ use starling_runtime::mesh::{Link, Offence};
 use tokio::sync::watch;
 
 use crate::actors::{Actors, scope};
-use crate::hosted::Hosted;
-use crate::message::{Arrival, Handling};
-use crate::outgoing::Outgoing;
-use crate::receipt::{Flow, Receipt, Reply};
-use crate::wire::{CREDIT_EVERY, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
+use crate::hosted::HostedActor;
+use crate::message::{Handling, ReplyChannel};
+use crate::outgoing::SendQueue;
+use crate::receipt::{FlowControl, Receipt, Reply};
+use crate::wire::{CREDIT_BATCH, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
 
 /// The reason why this side closes a link.
 #[derive(Debug, thiserror::Error)]
 enum ProtocolError {
     #[error("malformed frame: {0}")]
-    NoMessage(#[from] postcard::Error),
+    Malformed(#[from] postcard::Error),
     #[error("unknown number of an actor or message type")]
     UnknownNumber,
     #[error("too many actors or message types for one link")]
     TooMany,
     #[error("more unhandled messages to one actor than the window allows")]
-    Overfull,
+    WindowExceeded,
     #[error("name too long")]
     LongName,
 }
@@ -45,7 +45,7 @@ struct MessageType {
 /// An actor that the other side sends to.
 struct ServedTarget {
     /// The reference is weak, so that senders do not keep the actor alive.
-    hosted: Weak<Hosted>,
+    hosted: Weak<HostedActor>,
     flow: Arc<LinkFlow>,
     /// For each message type, its handling by this actor, or the versions that the actor knows instead. `None` until it
     /// is looked up.
@@ -56,16 +56,16 @@ struct ServedTarget {
 /// The messages of this link that the actor has not handled yet.
 struct LinkFlow {
     target: u32,
-    out: Arc<Outgoing>,
+    out: Arc<SendQueue>,
     waiting: AtomicU32,
-    /// The number of handled messages that the sender has not been told of.
+    /// The number of handled messages not yet credited to the sender.
     unreported: AtomicU32,
 }
 
-impl Flow for LinkFlow {
+impl FlowControl for LinkFlow {
     fn handled(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
-        if self.unreported.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_EVERY {
+        if self.unreported.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_BATCH {
             let messages = self.unreported.swap(0, Ordering::Relaxed);
             // After the link is closed no sender waits for credit.
             let _ = self.out.queue(&ToSender::Credit { target: self.target, messages });
@@ -92,10 +92,10 @@ impl LinkFlow {
     }
 }
 
-/// The flow of a request. It counts in the window, and its reply tells the sender the outcome.
+/// Flow control for a request. It counts in the window, and its reply reports the outcome.
 struct AskFlow(Arc<LinkFlow>);
 
-impl Flow for AskFlow {
+impl FlowControl for AskFlow {
     fn handled(&self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }
@@ -108,7 +108,7 @@ impl Flow for AskFlow {
 /// Serves a link until it ends.
 pub(crate) async fn serve(link: Link, actors: Actors) {
     let Link { peer, tx, mut rx } = link;
-    let out = Arc::new(Outgoing::new());
+    let out = Arc::new(SendQueue::new());
     let mut served =
         ServedLink { actors, out: out.clone(), message_types: Vec::new(), targets: Vec::new(), watched: Vec::new() };
     let mut watches = FuturesUnordered::new();
@@ -147,7 +147,7 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
 
 struct ServedLink {
     actors: Actors,
-    out: Arc<Outgoing>,
+    out: Arc<SendQueue>,
     message_types: Vec<MessageType>,
     targets: Vec<ServedTarget>,
     /// Targets whose end [`serve`] is to watch from now on. The receiver is `None` if the actor is gone already.
@@ -197,11 +197,11 @@ impl ServedLink {
             }
             ToHost::Tell { target, message, payload } => {
                 let (target, found) = self.find(target, message)?;
-                target.arrived()?;
+                target.count_arrival()?;
                 let receipt = Receipt::new(target.flow.clone());
                 match found {
                     Ok((hosted, handling)) => {
-                        if let Err((error, _)) = handling.deliver(&*hosted.addr, payload, Arrival::Tell(receipt)) {
+                        if let Err((error, _)) = handling.deliver(&*hosted.addr, payload, ReplyChannel::Tell(receipt)) {
                             tracing::warn!(%peer, actor = hosted.type_name, %error, "a message cannot be decoded");
                         }
                     }
@@ -211,13 +211,13 @@ impl ServedLink {
             ToHost::Ask { target, message, ask, payload } => {
                 let out = self.out.clone();
                 let (target, found) = self.find(target, message)?;
-                target.arrived()?;
+                target.count_arrival()?;
                 let receipt = Receipt::new(Arc::new(AskFlow(target.flow.clone())));
                 let reply = Reply::new(ask, out, Some(receipt));
                 match found {
                     Ok((hosted, handling)) => {
-                        if let Err((error, Arrival::Ask(reply))) =
-                            handling.deliver(&*hosted.addr, payload, Arrival::Ask(reply))
+                        if let Err((error, ReplyChannel::Ask(reply))) =
+                            handling.deliver(&*hosted.addr, payload, ReplyChannel::Ask(reply))
                         {
                             reply.refuse(NoReply::Decode(error.to_string()));
                         }
@@ -228,7 +228,7 @@ impl ServedLink {
             ToHost::Mark { target, ask } => {
                 let out = self.out.clone();
                 let target = self.targets.get(target as usize).ok_or(ProtocolError::UnknownNumber)?;
-                target.arrived()?;
+                target.count_arrival()?;
                 let receipt = Receipt::new(Arc::new(AskFlow(target.flow.clone())));
                 let reply = Reply::new(ask, out, Some(receipt));
                 let hosted = target.hosted();
@@ -252,7 +252,7 @@ impl ServedLink {
             }
             ToHost::Group { ask, name } => {
                 check_name(name)?;
-                let members: Vec<_> = self.actors.group_here(name).iter().map(|hosted| hosted.info()).collect();
+                let members: Vec<_> = self.actors.local_members(name).iter().map(|hosted| hosted.info()).collect();
                 Reply::new(ask, self.out.clone(), None).send(&members);
             }
             ToHost::StoreSnapshot { ask, name, version, state } => {
@@ -279,7 +279,7 @@ impl ServedLink {
         &mut self,
         target: u32,
         message: u32,
-    ) -> Result<(&ServedTarget, Result<(Arc<Hosted>, &'static Handling), NoReply>), ProtocolError> {
+    ) -> Result<(&ServedTarget, Result<(Arc<HostedActor>, &'static Handling), NoReply>), ProtocolError> {
         let number = message as usize;
         let message_type = self.message_types.get(number).ok_or(ProtocolError::UnknownNumber)?;
         let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownNumber)?;
@@ -299,15 +299,15 @@ impl ServedLink {
 }
 
 impl ServedTarget {
-    fn hosted(&self) -> Option<Arc<Hosted>> {
+    fn hosted(&self) -> Option<Arc<HostedActor>> {
         self.hosted.upgrade().filter(|hosted| hosted.is_reachable())
     }
 
-    fn arrived(&self) -> Result<(), ProtocolError> {
+    fn count_arrival(&self) -> Result<(), ProtocolError> {
         let waiting = self.flow.waiting.fetch_add(1, Ordering::Relaxed);
         // The sender also counts handled messages that were not reported to it, so a correct one stays within the
         // limit.
-        if waiting > WINDOW { Err(ProtocolError::Overfull) } else { Ok(()) }
+        if waiting > WINDOW { Err(ProtocolError::WindowExceeded) } else { Ok(()) }
     }
 }
 

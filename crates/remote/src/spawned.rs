@@ -1,4 +1,4 @@
-//! The part of a node in spawned actors: it hosts them, and stores snapshots for those of other nodes.
+//! Hosting of spawned actors, and replication of their snapshots between nodes.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,14 +21,14 @@ use crate::wire::{ActorId, ToHost, Version};
 
 /// The largest size of an encoded snapshot, in bytes.
 pub const SNAPSHOT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The largest total size of the snapshots that a node stores, in bytes. The oldest ones make room for new ones.
+/// The largest total size of the snapshots that a node stores, in bytes. The oldest are evicted first.
 pub const SNAPSHOTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The number of other nodes that store a snapshot.
-const KEEPERS: usize = 2;
-/// The number of nodes that are asked for a snapshot at the same time.
-const ASKED_AT_ONCE: usize = 8;
+const SNAPSHOT_REPLICAS: usize = 2;
+/// The number of nodes that are queried for a snapshot concurrently.
+const CONCURRENT_QUERIES: usize = 8;
 /// The time limit for a slow node to accept more data.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a spawned actor at some moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +68,8 @@ impl Snapshots {
             return false;
         }
         let mut stored = self.inner.lock();
-        let making = |version: &Version| (version.incarnation, version.number);
-        if stored.by_name.get(name).is_some_and(|(_, there)| making(&there.version) >= making(&version)) {
+        let sort_key = |version: &Version| (version.incarnation, version.number);
+        if stored.by_name.get(name).is_some_and(|(_, there)| sort_key(&there.version) >= sort_key(&version)) {
             return true;
         }
         stored.remove(name);
@@ -78,7 +78,7 @@ impl Snapshots {
             let Some(oldest) = oldest else { break };
             tracing::warn!(
                 actor = oldest,
-                "dropping a snapshot of a spawned actor: this node's snapshots are too large together"
+                "dropping a snapshot of a spawned actor: this node's snapshot storage is full"
             );
             stored.remove(&oldest);
         }
@@ -105,7 +105,7 @@ impl Snapshots {
 
 /// The functions for the node that runs spawned actors.
 impl Actors {
-    /// Hosts a spawned actor under its name, as the directory has ordered. Gives the id under which it is hosted.
+    /// Hosts a spawned actor under its name, at the directory's request. Returns the actor's id.
     ///
     /// # Errors
     /// An actor of this node holds the name, or the actor cannot be hosted.
@@ -132,8 +132,8 @@ impl Actors {
         self.table().holders()
     }
 
-    /// Suspends all actors that hold names, because it is in doubt whether they still do, or resumes them. A suspended
-    /// actor answers nobody.
+    /// Suspends or resumes all named actors. They are suspended while they may have lost their names, and receive no
+    /// messages meanwhile.
     pub fn suspend(&self, is_suspended: bool) {
         self.table().suspend(is_suspended);
     }
@@ -145,19 +145,19 @@ impl Actors {
             (name, node).hash(&mut hasher);
             hasher.finish()
         };
-        let mut nodes = self.others();
+        let mut nodes = self.other_hosts();
         nodes.sort_by_key(|node| std::cmp::Reverse(weight(node)));
-        nodes.truncate(KEEPERS);
+        nodes.truncate(SNAPSHOT_REPLICAS);
         nodes
     }
 
-    /// Stores a snapshot of an actor of this node, here and on other nodes. Gives the other nodes that have it.
+    /// Stores a local actor's snapshot here, and replicates it. Returns the other nodes that stored it.
     pub async fn keep_snapshot(&self, name: &str, version: Version, state: Bytes) -> Vec<NodeId> {
-        self.keeping(name, version, state).await
+        self.keep_snapshot_boxed(name, version, state).await
     }
 
     #[inline(never)]
-    fn keeping<'a>(&'a self, name: &'a str, version: Version, state: Bytes) -> BoxFuture<'a, Vec<NodeId>> {
+    fn keep_snapshot_boxed<'a>(&'a self, name: &'a str, version: Version, state: Bytes) -> BoxFuture<'a, Vec<NodeId>> {
         Box::pin(self.store_snapshot(name, version, state))
     }
 
@@ -167,8 +167,8 @@ impl Actors {
         for node in self.keepers(name) {
             // The link lives only as long as this value.
             let peer = self.peer(node);
-            if timeout(ROOM_TIMEOUT, peer.wait_for_room()).await.is_err() {
-                tracing::warn!(actor = name, %node, "a node reads too slowly to take a snapshot");
+            if timeout(BACKPRESSURE_TIMEOUT, peer.wait_for_capacity()).await.is_err() {
+                tracing::warn!(actor = name, %node, "a node reads too slowly to receive a snapshot");
                 continue;
             }
             let (_, answer) =
@@ -186,18 +186,18 @@ impl Actors {
 
     /// The latest snapshot of an actor that any node stores.
     pub async fn latest_snapshot(&self, name: &str, spec: u64) -> Option<Snapshot> {
-        self.latest_of(name, Some(spec)).await
+        self.latest_snapshot_boxed(name, Some(spec)).await
     }
 
     #[inline(never)]
-    fn latest_of<'a>(&'a self, name: &'a str, spec: Option<u64>) -> BoxFuture<'a, Option<Snapshot>> {
+    fn latest_snapshot_boxed<'a>(&'a self, name: &'a str, spec: Option<u64>) -> BoxFuture<'a, Option<Snapshot>> {
         Box::pin(self.find_latest(name, spec))
     }
 
     async fn find_latest(&self, name: &str, spec: Option<u64>) -> Option<Snapshot> {
         let mut latest = self.snapshots().get(name, spec);
         let ask = |node| self.ask_node::<Option<Snapshot>>(node, move |ask| ToHost::LatestSnapshot { ask, name, spec });
-        let mut answers = futures::stream::iter(self.others()).map(ask).buffer_unordered(ASKED_AT_ONCE);
+        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some(found)) if spec.is_none_or(|spec| found.version.spec == spec) => {
@@ -206,7 +206,7 @@ impl Actors {
                     }
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%node, error, "a node did not say which snapshot it stores"),
+                Err(error) => tracing::debug!(%node, error, "could not query a node for its snapshot"),
             }
         }
         latest
@@ -214,14 +214,14 @@ impl Actors {
 
     /// The latest snapshot of an actor with this name, whatever its spec. Meant for tools that inspect a cluster.
     pub async fn latest_snapshot_of(&self, name: &str) -> Option<Snapshot> {
-        self.latest_of(name, None).await
+        self.latest_snapshot_boxed(name, None).await
     }
 
     /// Deletes the snapshots of an actor that will not be restarted.
     pub async fn drop_snapshots(&self, name: &str, spec: u64) {
         self.snapshots().remove(name, spec);
         for node in self.keepers(name) {
-            // An unreachable node drops the snapshot when it needs the room.
+            // An unreachable node evicts the snapshot when it needs the memory.
             let _ = self.ask_node::<()>(node, |ask| ToHost::DropSnapshot { ask, name, spec }).await;
         }
     }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_state_of_each_actor_is_kept_and_no_other_ones() {
+    fn only_the_latest_snapshot_of_each_actor_is_kept() {
         let snapshots = Snapshots::default();
         assert!(snapshots.put("a", version(1, 1, 2), bytes(3)));
         assert!(snapshots.put("a", version(1, 1, 1), bytes(4)), "older");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn states_that_are_too_large_together_go_in_the_order_in_which_they_came() {
+    fn the_oldest_snapshots_are_evicted_first() {
         let snapshots = Snapshots::default();
         assert!(!snapshots.put("large", version(1, 1, 1), bytes(SNAPSHOT_BYTES_MAX + 1)));
         let names: Vec<String> = (0..9).map(|number| format!("actor-{number}")).collect();

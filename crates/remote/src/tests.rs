@@ -20,7 +20,7 @@ use crate::error::RemoteError;
 use crate::message::MessageDef;
 use crate::wire::{NoReply, ToHost, WINDOW};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "u64")]
@@ -66,7 +66,7 @@ async fn start_mesh() -> (Mesh, mpsc::Receiver<MeshEvent>) {
 
 async fn next_link(events: &mut mpsc::Receiver<MeshEvent>) -> Link {
     loop {
-        if let MeshEvent::Link { link, .. } = timeout(PATIENCE, events.recv()).await.unwrap().unwrap() {
+        if let MeshEvent::Link { link, .. } = timeout(TEST_TIMEOUT, events.recv()).await.unwrap().unwrap() {
             return link;
         }
     }
@@ -118,7 +118,7 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
 }
 
 #[actix::test]
-async fn a_peer_that_ignores_the_window_or_sends_what_is_no_message_is_cut() {
+async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnected() {
     let (mesh, here) = node(None).await;
     let (other, _there) = node(Some(&mesh)).await;
     let addr = here.register("echo", Echo.start()).await.unwrap();
@@ -143,7 +143,7 @@ async fn a_peer_that_ignores_the_window_or_sends_what_is_no_message_is_cut() {
         let mut link = other.open_link(addr.node(), Bytes::from_static(b"actors")).await.unwrap();
         link.tx.send([begin.clone(), bad].concat().into()).await.unwrap();
         let closed = async { while link.rx.recv().await.is_some() {} };
-        timeout(PATIENCE, closed).await.expect("the link is closed");
+        timeout(TEST_TIMEOUT, closed).await.expect("the link is closed");
     }
     assert_eq!(addr.send(Say(7)).await, Ok(7));
 }

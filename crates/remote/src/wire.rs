@@ -1,5 +1,5 @@
-//! The messages between nodes about actors. On a link one side sends to actors and the other side hosts them. A frame
-//! is a sequence of items.
+//! The wire protocol of remote actors. On a link, one side sends to actors and the other side hosts them. A frame is a
+//! sequence of items.
 
 use serde::{Deserialize, Serialize};
 use starling_core::directory::Incarnation;
@@ -10,9 +10,9 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const NAME_BYTES_MAX: usize = 256;
 /// The largest number of unhandled messages from one node to one actor on another. The sender then waits.
 pub(crate) const WINDOW: u32 = 4096;
-/// The number of handled messages after which the sender is told. It is a fraction of the window, so that a sender
-/// whose window is full does not wait for messages that are already handled.
-pub(crate) const CREDIT_EVERY: u32 = 512;
+/// The number of handled messages after which credit is returned. It is a fraction of the window, so that a sender
+/// with a full window does not wait for messages that are already handled.
+pub(crate) const CREDIT_BATCH: u32 = 512;
 /// The largest number of actors that one link leads to.
 pub(crate) const TARGETS_MAX: usize = 65_536;
 /// The largest number of message types on one link.
@@ -20,7 +20,7 @@ pub(crate) const MESSAGES_MAX: usize = 4_096;
 /// The largest number of members of a group that one node reports.
 pub(crate) const MEMBERS_MAX: usize = 10_000;
 
-/// A random id for one hosting of an actor. A message with the id of an earlier hosting reaches nobody.
+/// A random id for one registration of an actor. A message with a stale id is not delivered.
 pub(crate) type ActorId = u64;
 
 /// An item from the sending side.
@@ -100,7 +100,7 @@ pub(crate) enum ToSender<'a> {
 /// The reason why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum NoReply {
-    /// The actor has ended or has dropped the request.
+    /// The actor has stopped or has dropped the request.
     Stopped,
     /// This node hosts no actor with this id.
     NoActor,

@@ -1,4 +1,4 @@
-//! The messages on links against their golden file.
+//! Checks the wire format of link messages against its golden file.
 
 use starling_core::{coordination, directory, ledger, protocol, registry};
 use starling_layouts::{assert_layouts, layout_of};

@@ -1,4 +1,4 @@
-//! The wait for answers, which polls for a short time before it sleeps.
+//! Adaptive busy polling: a caller spins briefly for a reply before it sleeps.
 //!
 //! If both sides sleep until a message comes, each request costs two wake-ups of a core, and each of them takes longer
 //! than the message itself (about 20 us). So a caller that expects a fast answer polls for it for a short time, and
@@ -19,14 +19,14 @@ const FAST_US: u32 = 100;
 
 /// The recent response time of one link.
 #[derive(Debug, Default)]
-pub(crate) struct AnswerPace {
+pub(crate) struct ReplyPoller {
     /// A moving average of the response time, in microseconds.
     recent_us: AtomicU32,
     /// True if a caller is polling. One at a time is enough.
     is_polled: AtomicBool,
 }
 
-impl AnswerPace {
+impl ReplyPoller {
     /// Waits for the answer to a request that was sent just now.
     pub(crate) async fn wait<T>(&self, answer: oneshot::Receiver<T>) -> Result<T, oneshot::error::RecvError> {
         let asked = Instant::now();
@@ -69,30 +69,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_that_take_long_are_not_looked_for_until_they_are_soon_again() {
-        let pace = AnswerPace::default();
-        pace.record(Duration::from_secs(3));
-        assert!(pace.begin_polling().is_none());
+    async fn polling_stops_for_slow_replies_and_resumes_for_fast_ones() {
+        let poller = ReplyPoller::default();
+        poller.record(Duration::from_secs(3));
+        assert!(poller.begin_polling().is_none());
         let (tx, rx) = oneshot::channel();
         tx.send(7).unwrap();
-        assert_eq!(pace.wait(rx).await, Ok(7));
+        assert_eq!(poller.wait(rx).await, Ok(7));
         for _ in 0..200 {
-            pace.record(Duration::from_micros(20));
+            poller.record(Duration::from_micros(20));
         }
-        assert!(pace.begin_polling().is_some());
+        assert!(poller.begin_polling().is_some());
         let (tx, rx) = oneshot::channel::<()>();
         drop(tx);
-        assert!(pace.wait(rx).await.is_err());
-        assert!(!pace.is_polled.load(Ordering::Relaxed));
+        assert!(poller.wait(rx).await.is_err());
+        assert!(!poller.is_polled.load(Ordering::Relaxed));
     }
 
     #[test]
-    fn one_looks_at_a_time() {
-        let pace = AnswerPace::default();
-        let first = pace.begin_polling();
+    fn only_one_caller_polls_at_a_time() {
+        let poller = ReplyPoller::default();
+        let first = poller.begin_polling();
         assert!(first.is_some());
-        assert!(pace.begin_polling().is_none());
+        assert!(poller.begin_polling().is_none());
         drop(first);
-        assert!(pace.begin_polling().is_some());
+        assert!(poller.begin_polling().is_some());
     }
 }
