@@ -1,8 +1,8 @@
-//! The addresses by which Python knows nodes.
+//! Dask-style addresses of the scheduler and the workers.
 //!
-//! A scheduler's is `tcp://HOST:PORT`, which a client can join. A worker's is `tcp://HOST:PORT/ID`, with the beginning
-//! of its node's id. Libraries take the host from it. The id alone decides which worker is meant, because workers behind
-//! different NATs may share a host and port, and so may a worker and the one that replaces it.
+//! The scheduler's address is `tcp://HOST:PORT`, which a client can join. A worker's is `tcp://HOST:PORT/ID`, where
+//! `ID` is a prefix of its node id. Libraries parse the host from it. Only the id identifies the worker, because
+//! workers behind different NATs may share a host and port, and so may a worker and its replacement.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -20,14 +20,14 @@ const ID_DIGITS: usize = 16;
 /// The longest wait for gossip about a node that the scheduler has named.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of addresses above which a client forgets those of the nodes that have left.
+/// The cache size above which the addresses of departed nodes are evicted.
 const KNOWN_MAX: usize = 10_000;
 
-/// The addresses that a client has given out. A worker keeps its own while gossip has lost it.
+/// A cache of the addresses returned so far, which keeps a worker's address stable while gossip has lost the node.
 #[derive(Default)]
 struct KnownAddresses(Mutex<HashMap<NodeId, String>>);
 
-/// The addresses of these workers. The map has all of them.
+/// The addresses of these workers. The map has an entry for each.
 pub(crate) async fn of_workers(cluster: &Cluster, mut nodes: Vec<NodeId>) -> HashMap<NodeId, String> {
     nodes.sort_unstable();
     nodes.dedup();
@@ -52,7 +52,7 @@ pub(crate) async fn of_workers(cluster: &Cluster, mut nodes: Vec<NodeId>) -> Has
     nodes.into_iter().map(|node| (node, address_of(node))).collect()
 }
 
-/// The address of the scheduler that leads. `None` if it cannot be dialed.
+/// The address of the leading scheduler. `None` if it cannot be dialed.
 pub(crate) async fn of_scheduler(cluster: &Cluster) -> Option<String> {
     let leader = cluster.leader()?;
     await_gossip(cluster.mesh(), &[leader]).await;
@@ -85,12 +85,12 @@ pub(crate) fn addrs_of(mesh: &Mesh, node: NodeId) -> Vec<Multiaddr> {
     mesh.member(node).map(|member| member.addrs).unwrap_or_default()
 }
 
-/// The address of a worker. One that cannot be dialed has the name of its machine, and no port.
+/// The address of a worker. If it cannot be dialed, the address has its hostname and no port.
 pub(crate) fn of_worker(node: NodeId, host: &str, addrs: &[Multiaddr]) -> String {
     format!("tcp://{}/{}", preferred_endpoint(addrs).as_deref().unwrap_or(host), &node.hex()[..ID_DIGITS])
 }
 
-/// The `HOST:PORT` that other machines most likely reach. All nodes choose the same.
+/// The `HOST:PORT` that other machines can most likely reach. The choice is the same on all nodes.
 fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
     preferred(addrs).and_then(endpoint)
 }
@@ -116,15 +116,15 @@ pub(crate) fn endpoint(addr: &Multiaddr) -> Option<String> {
     }
 }
 
-/// The id in a worker's address. Any other name of a worker stays as it is.
+/// Extracts the id from a worker's address. Any other worker name is returned unchanged.
 pub(crate) fn id_or_name(name: &str) -> &str {
     let path = name.strip_prefix("tcp://").and_then(|rest| rest.split_once('/')).map(|(_, path)| path);
     path.filter(|id| id.len() == ID_DIGITS).unwrap_or(name)
 }
 
-/// Names of workers as the scheduler understands them: addresses, `HOST:PORT` and IP addresses become the ids of the
-/// workers that are there now.
-pub(crate) fn for_scheduler(cluster: &Cluster, names: &[String]) -> Vec<String> {
+/// Resolves worker names for the scheduler: addresses, `HOST:PORT` and IP addresses become the ids of the workers that
+/// currently match.
+pub(crate) fn resolve_worker_names(cluster: &Cluster, names: &[String]) -> Vec<String> {
     let resolve = |name: &str| listening_at(cluster, name).unwrap_or_else(|| vec![name.to_owned()]);
     names.iter().flat_map(|name| resolve(id_or_name(name))).collect()
 }
@@ -139,11 +139,12 @@ fn listening_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
     };
     let workers = cluster.worker_infos();
     let mut members = cluster.mesh().members();
-    members
-        .retain(|member| member.addrs.iter().any(|addr| addr.iter().zip(wanted.iter()).all(|(its, ours)| its == ours)));
+    members.retain(|member| {
+        member.addrs.iter().any(|addr| addr.iter().zip(wanted.iter()).all(|(theirs, ours)| theirs == ours))
+    });
     members.retain(|member| workers.iter().any(|worker| worker.node == member.node));
-    let is_meant = !members.is_empty() && workers.iter().all(|worker| worker.name != name);
-    is_meant.then(|| members.iter().map(|member| member.node.hex()).collect())
+    let is_address = !members.is_empty() && workers.iter().all(|worker| worker.name != name);
+    is_address.then(|| members.iter().map(|member| member.node.hex()).collect())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The process beside a user's Python program: a client of the cluster that carries out the program's requests.
+//! The companion: a subprocess of the user's Python program that acts as its cluster client.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -15,17 +15,17 @@ use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::frame::{Kind, PROTOCOL};
-use crate::session::{Session, Whereabouts, no_sql_reason, watch_for_suspensions};
-use crate::slot::Outlet;
+use crate::session::{ClientLocation, Session, no_sql_reason, watch_for_suspensions};
+use crate::slot::SharedFrameWriter;
 use crate::socket::{FrameReader, FrameWriter, Received};
 
-/// The socket to the program that has started this one.
+/// The connection to the parent Python program.
 pub struct Companion {
     socket: UnixStream,
-    outlet: Outlet,
+    frame_writer: SharedFrameWriter,
 }
 
-/// What the program learns of a cluster whose scheduler is in its companion.
+/// Describes to the program a cluster whose scheduler runs in the companion.
 #[derive(Debug, Serialize)]
 pub struct HostedInfo {
     /// A file on this machine with the cluster's secret.
@@ -39,37 +39,37 @@ pub struct HostedInfo {
 }
 
 impl Companion {
-    /// Takes the open socket with this number.
+    /// Opens the inherited socket with this file descriptor.
     ///
     /// # Errors
-    /// No file with this number is open.
+    /// The file descriptor is not open.
     pub fn open(descriptor: u16) -> io::Result<Companion> {
         let socket = UnixStream::from(inherited(descriptor)?);
-        let outlet = Arc::new(Mutex::new(FrameWriter::new(socket.try_clone()?)));
-        Ok(Companion { socket, outlet })
+        let frame_writer = Arc::new(Mutex::new(FrameWriter::new(socket.try_clone()?)));
+        Ok(Companion { socket, frame_writer })
     }
 
-    /// Tells the program why there is no cluster for it.
+    /// Reports to the program why it cannot get a cluster.
     pub fn refuse(&self, error: &str) {
-        // The program may have ended.
-        let _ = self.greet(&json!({"protocol": PROTOCOL, "error": error}));
+        // The program may have exited.
+        let _ = self.handshake(&json!({"protocol": PROTOCOL, "error": error}));
     }
 
-    /// Carries out the program's requests until it ends or closes the socket.
+    /// Serves the program's requests until it exits or closes the socket.
     ///
     /// # Errors
-    /// The program does not keep to the protocol, or the socket fails.
+    /// The program violates the protocol, or the socket fails.
     pub fn serve(self, cluster: Cluster, hosted: Option<HostedInfo>, runtime: Handle) -> Result<(), HostError> {
         let is_viewer = cluster.mesh().access() == Access::Viewer;
-        self.greet(&json!({
+        self.handshake(&json!({
             "protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer, "no_sql_reason": no_sql_reason(),
         }))?;
         let is_local = hosted.is_some_and(|hosted| hosted.is_local);
-        let whereabouts = if is_local { Whereabouts::WithWorkers } else { Whereabouts::Apart };
-        if whereabouts == Whereabouts::Apart {
+        let location = if is_local { ClientLocation::WithWorkers } else { ClientLocation::OwnProcess };
+        if location == ClientLocation::OwnProcess {
             runtime.spawn(watch_for_suspensions());
         }
-        let session = Session::new(cluster, self.outlet, runtime, whereabouts)?;
+        let session = Session::new(cluster, self.frame_writer, runtime, location)?;
         let mut reader = FrameReader::new(self.socket);
         loop {
             match reader.next()? {
@@ -80,14 +80,14 @@ impl Companion {
         }
     }
 
-    fn greet(&self, hello: &serde_json::Value) -> io::Result<()> {
-        let mut writer = self.outlet.lock();
+    fn handshake(&self, hello: &serde_json::Value) -> io::Result<()> {
+        let mut writer = self.frame_writer.lock();
         writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
         writer.flush()
     }
 }
 
-/// A copy of the open file with this number, which this process was started with.
+/// Duplicates a file descriptor that this process has inherited.
 #[allow(unsafe_code)]
 pub(crate) fn inherited(descriptor: u16) -> std::io::Result<OwnedFd> {
     // SAFETY: the number is used only to duplicate the file, which fails if nothing is open under it.

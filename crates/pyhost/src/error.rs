@@ -1,4 +1,4 @@
-//! Errors of the processes and of the protocol.
+//! Errors of Python processes and of the protocol with them.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::memory::OverLimit;
 /// Errors of talking to a Python process.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The node was not told to run Python.
+    /// The node was started without a Python interpreter.
     #[error("this node runs no Python: start it with `--python PATH`, where PATH is an interpreter that has starling")]
     NoPython,
     /// The interpreter could not be started.
@@ -23,7 +23,7 @@ pub enum HostError {
         /// The system's error.
         source: io::Error,
     },
-    /// The interpreter ended before it was ready.
+    /// The interpreter exited before it was ready.
     #[error(
         "{} ended before it ran a task ({status}): install this release of starling for it; its own message is in \
          the node's log",
@@ -41,7 +41,7 @@ pub enum HostError {
         /// The number of tasks.
         count: usize,
     },
-    /// The task's process has ended.
+    /// The task's process has exited.
     #[error("the task's process ended ({status}): it called os._exit, crashed, or was killed for lack of memory")]
     Ended {
         /// The exit code or signal.
@@ -50,10 +50,10 @@ pub enum HostError {
     /// The task's process was killed, so that its worker stays within the memory limit.
     #[error("{0}")]
     OverLimit(OverLimit),
-    /// The node is ending, and starts no process.
+    /// The node is shutting down, and starts no more processes.
     #[error("the task's node has ended its Python processes")]
     Closed,
-    /// The process with an input that cannot be pickled has ended.
+    /// The process that held an unpicklable input has exited.
     #[error("the process that held an input of the task has ended")]
     InputLost,
     /// An actor, or a result that cannot be pickled, cannot be kept on this worker.
@@ -62,7 +62,7 @@ pub enum HostError {
     /// The task was cancelled, or ran out of time.
     #[error("the task was cancelled")]
     Cancelled,
-    /// The other process does not keep to the protocol.
+    /// The other process violated the protocol.
     #[error("the Python process broke the protocol, and sent {0}")]
     Protocol(String),
     /// The socket or shared memory failed.
@@ -92,7 +92,7 @@ impl HostError {
     }
 }
 
-/// The reasons of failures, as Python's `errors.py` numbers them.
+/// The failure codes, which match those in Python's `errors.py`.
 pub(crate) mod reason {
     pub(crate) const RAISED: u8 = 1;
     pub(crate) const CANCELLED: u8 = 2;

@@ -21,12 +21,12 @@ use tokio::net::UnixDatagram;
 
 use crate::worker::PythonWorker;
 
-/// The largest size of the messages that are read before they are logged.
+/// The maximum size of a batch of messages that is logged at once.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The largest size of the messages in one event of a topic, which leaves room for the JSON around them.
 const EVENT_BYTES_MAX: usize = TEXT_BYTES_MAX - 64;
 const LOG_LINES_MAX: usize = 1_000;
-/// The interval at which a silent process is polled, where its socket does not report its end.
+/// The interval for polling whether a process has exited, on platforms where its socket does not report that.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
@@ -35,7 +35,7 @@ pub(crate) enum Message {
     /// A topic, and a message in base64.
     Event(String, String),
     Log(LogLine),
-    /// Asks for this number back once all earlier messages are logged.
+    /// Requests an acknowledgement with this number once all earlier messages are logged.
     Flush(u64),
 }
 
@@ -71,11 +71,11 @@ impl WorkerLog {
     }
 }
 
-/// A socket for a process of this node, which is read until the process closes it.
+/// Creates the event socket for a process, and reads it until the process closes it.
 pub(crate) fn open(node: &CurrentNode, process: u32) -> io::Result<OwnedFd> {
-    let (own, its) = os::sockets::packet_pair()?;
+    let (own, child_end) = os::sockets::packet_pair()?;
     tokio::spawn(serve(UnixDatagram::from_std(own.into())?, node.clone(), process));
-    Ok(its)
+    Ok(child_end)
 }
 
 /// Waits for a packet, and returns its length; 0 after the last one.
@@ -109,11 +109,11 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
         }
         for (topic, messages) in events {
             if let Err(error) = log_for(node.clone(), &topic, &messages).await {
-                tracing::warn!(topic, count = messages.len(), %error, "events of tasks are dropped");
+                tracing::warn!(topic, count = messages.len(), %error, "dropped events from tasks");
             }
         }
         if let Some(number) = flush {
-            // The process may have ended.
+            // The process may have exited.
             let _ = socket.send(&number.to_le_bytes()).await;
         }
     }
@@ -128,7 +128,7 @@ async fn log_for(
     Ok(log(&cluster, topic, messages).await?)
 }
 
-/// Logs Python's messages, in as few events as possible: each event costs a round of the voters.
+/// Logs Python's messages in as few events as possible, because each event costs a Raft round trip.
 pub(crate) async fn log(cluster: &Cluster, topic: &str, mut messages: &[String]) -> Result<(), CoordinationError> {
     while !messages.is_empty() {
         let mut nbytes = 0;

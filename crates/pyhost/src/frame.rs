@@ -1,4 +1,4 @@
-//! Frames, the messages between this process and a Python process. `python/starling/_protocol/wire.py` is the other side.
+//! The frame format of the protocol with Python processes. `python/starling/_protocol/wire.py` is the other side.
 
 use std::os::fd::OwnedFd;
 
@@ -12,24 +12,24 @@ pub(crate) const PROTOCOL: u32 = 4;
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The largest body in bytes.
 pub(crate) const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// In place of the number of descriptors: the body is longer, since `ulimit -f` has kept its value out of shared memory.
+/// A special descriptor count: the body may exceed the limit, because `ulimit -f` prevented using shared memory.
 const LONG_BODY: u8 = 2;
-/// The flag of a `Submit` of whose end the client need not hear.
+/// On `Submit`: the client needs no notification when the task finishes.
 pub(crate) const SILENT: u16 = 1;
 
-/// The flag of a `Return` whose value has several parts, for different tasks.
+/// On `Return`: the value has several parts, for different dependents.
 pub(crate) const PARTS: u16 = 2;
 
-/// The flag of a task's first frame in the prefetch buffer, if the process may leave the task's output there.
+/// On a prefetched task's first frame: the process may write the result to the prefetch buffer.
 pub(crate) const QUIET: u16 = 4;
 
-/// The flag of a `Waits` for something else than tasks, such as a lock.
+/// On `Waits`: the task waits for something other than tasks, such as a lock.
 pub(crate) const NOT_FOR_TASKS: u16 = 8;
 
-/// The flag of a `Waits` during which no other task may begin in the process.
+/// On `Waits`: no other task may start in the process during the wait.
 pub(crate) const KEEPS_PROCESS: u16 = 16;
 
-/// The flag of a `Waits` after which the task goes on working, and of its `GoesOn`.
+/// On `Waits` and its `GoesOn`: the task has seceded, and keeps working.
 pub(crate) const SECEDES: u16 = 32;
 
 /// The kind of a frame.
@@ -47,7 +47,7 @@ pub(crate) enum Kind {
     Failed = 10,
     Answer = 11,
     Query = 12,
-    /// Several small calls that differ only in their ends.
+    /// A batch of small calls that share a common prefix.
     SubmitAll = 13,
     /// The outputs of several tasks.
     Values = 14,
@@ -55,35 +55,35 @@ pub(crate) enum Kind {
     RunOn = 15,
     Input = 16,
     Run = 17,
-    /// Brings a slot the pipe with the tickets for its next tasks.
+    /// Passes a process the ticket pipe of its prefetch buffer.
     Ahead = 18,
     Return = 19,
     Raised = 20,
     Waits = 21,
     GoesOn = 22,
-    /// Brings a slot the socket for profiles. On that one, a question or its answer.
+    /// Passes a process the profiling socket. On that socket: a profile request or its response.
     Profile = 23,
-    /// Brings a slot the memory with its next tasks.
+    /// Passes a process the shared memory of its prefetch buffer.
     Prefetch = 24,
     /// Several inputs.
     Inputs = 25,
-    /// Brings a slot the pipe whose end kills it, with the processes that its tasks have started.
+    /// Passes a process the pipe whose closing kills it and its subprocesses.
     Lifeline = 26,
-    /// Asks for the order of a graph.
+    /// Requests the execution order of a graph.
     Order = 27,
-    /// Brings a slot the shared library with NumPy's allocator.
+    /// Passes a process the shared library with the NumPy allocator.
     Allocator = 28,
-    /// Brings a slot the socket on which it borrows shared memory.
+    /// Passes a process the socket on which it borrows shared memory.
     Loans = 29,
-    /// Brings a slot the socket for events and log lines.
+    /// Passes a process the socket for events and log lines.
     Events = 32,
-    /// A call of an actor: from a client, and to the actor's process.
+    /// An actor method call, both from a client and to the actor's process.
     Invoke = 40,
-    /// Has a slot drop results that cannot be pickled.
+    /// Makes a process release unpicklable results.
     Unpin = 41,
-    /// A text that the client shows to its user.
+    /// A warning that the client shows to its user.
     Warning = 48,
-    /// Tells a thread the priority of the tasks that its next task submits.
+    /// Sets the priority of the tasks that a thread's next task submits.
     Priority = 49,
 }
 
@@ -129,8 +129,8 @@ impl Kind {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 
-    /// True for the frames with which a slot reports its task. All others come from clients.
-    pub(crate) fn is_of_slot(self) -> bool {
+    /// True for the frames in which a process reports on its task. All other frames come from clients.
+    pub(crate) fn is_task_report(self) -> bool {
         matches!(self, Kind::Return | Kind::Raised | Kind::Waits | Kind::GoesOn)
     }
 }
@@ -140,7 +140,7 @@ impl Kind {
 pub(crate) struct Frame {
     pub(crate) kind: Kind,
     pub(crate) flags: u16,
-    /// The number of a task or question.
+    /// The id of a task or request.
     pub(crate) number: u64,
     pub(crate) body: Bytes,
     /// The shared memory of the value in this frame, or a socket.
@@ -175,7 +175,7 @@ impl Header {
         bytes[6..8].copy_from_slice(&flags.to_le_bytes());
     }
 
-    /// Reads the header at the beginning of `bytes`; `None` if they are too few.
+    /// Decodes the header at the start of `bytes`; `None` if it is incomplete.
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Option<Header>, HostError> {
         if bytes.len() < HEADER_BYTES {
             return Ok(None);
@@ -191,23 +191,23 @@ impl Header {
     }
 }
 
-/// Takes a number of 4 bytes from the front of a body.
+/// Consumes a `u32` from the front of a body.
 pub(crate) fn take_u32(body: &mut Bytes) -> Result<u32, HostError> {
     body.try_get_u32_le().map_err(|_| too_short())
 }
 
-/// Takes a number of 8 bytes from the front of a body.
+/// Consumes a `u64` from the front of a body.
 pub(crate) fn take_u64(body: &mut Bytes) -> Result<u64, HostError> {
     body.try_get_u64_le().map_err(|_| too_short())
 }
 
-/// The numbers of 8 bytes of which these bytes consist.
+/// Decodes the bytes as an array of `u64`.
 pub(crate) fn numbers(bytes: &[u8]) -> Result<Vec<u64>, HostError> {
     let (numbers, []) = bytes.as_chunks() else { return Err(too_short()) };
     Ok(numbers.iter().copied().map(u64::from_le_bytes).collect())
 }
 
-/// Takes bytes from the front of a body.
+/// Consumes `length` bytes from the front of a body.
 pub(crate) fn take(body: &mut Bytes, length: usize) -> Result<Bytes, HostError> {
     if length > body.len() { Err(too_short()) } else { Ok(body.split_to(length)) }
 }
@@ -221,14 +221,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_is_read_as_it_was_written() {
+    fn a_header_round_trips() {
         let header =
             Header { length: 70_000, kind: Kind::Submit, has_descriptor: true, flags: SILENT, number: 1 << 40 };
         assert_eq!(Header::decode(&header.encode()).unwrap(), Some(header));
     }
 
     #[test]
-    fn part_of_a_header_is_none_yet() {
+    fn an_incomplete_header_decodes_to_none() {
         assert_eq!(Header::decode(&[1; HEADER_BYTES - 1]).unwrap(), None);
     }
 
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn more_bytes_than_there_are_cannot_be_taken() {
+    fn reading_past_the_end_is_an_error() {
         assert!(take(&mut Bytes::from_static(b"abc"), 4).is_err());
     }
 }

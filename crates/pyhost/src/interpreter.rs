@@ -13,21 +13,20 @@ use crate::error::HostError;
 use crate::frame::PROTOCOL;
 use crate::threads::ThreadHost;
 
-/// The longest time that an interpreter takes to start.
-pub(crate) const START_MAX: Duration = Duration::from_secs(120);
+/// The startup timeout of an interpreter.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The beginning of the capability of a worker that runs Python. The major and the minor version follow.
+/// The prefix of a Python worker's capability, which is followed by the major and minor version.
 const CAPABILITY: &str = "python";
 
-/// The program of a process. Unlike `python -m`, it puts the working directory behind the standard library, so that a
-/// `random.py` there does not end the process. A local cluster names the folders of its own packages instead.
+/// The bootstrap script. Unlike `python -m`, it puts the working directory after the standard library in `sys.path`, so
+/// that a local `random.py` cannot break the process. A local cluster passes the folders of its own packages instead.
 const PROGRAM: &str = "import os,sys;p=sys.path;p[:]=filter(None,p);\
     i=next((i for i,d in enumerate(p) if d.endswith('-packages')),len(p));\
     p[i:i]=os.environ.pop('STARLING_PACKAGES','').split('\\n');\
     import starling.worker;starling.worker.main()";
 
-/// Dask's defaults for tasks. Sets are iterated in the same order in all processes, and since each core has a process,
-/// libraries need no threads.
+/// Dask's default environment: a fixed hash seed, and single-threaded libraries, since each core has a process.
 const ENVIRONMENT: [(&str, &str); 4] =
     [("PYTHONHASHSEED", "6640"), ("OMP_NUM_THREADS", "1"), ("MKL_NUM_THREADS", "1"), ("OPENBLAS_NUM_THREADS", "1")];
 
@@ -39,11 +38,11 @@ pub struct Interpreter {
     pub(crate) version: String,
     /// The scripts and modules that each process runs at its start.
     preload: Vec<String>,
-    /// The running program whose threads take the place of processes.
+    /// The program whose threads run the tasks instead of processes.
     pub(crate) threads: Option<Arc<ThreadHost>>,
 }
 
-/// The interpreter beside this program, if a wheel has installed both.
+/// The interpreter in the same directory as this program, if a wheel has installed both.
 pub fn beside_program() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     let python = program.with_file_name("python3");
@@ -65,31 +64,31 @@ impl Interpreter {
         let mut command = interpreter.command();
         let started = command.arg("--describe").stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let mut child = started.map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
-        let (mut output, (sender, said)) = (child.stdout.take(), mpsc::sync_channel(1));
+        let (mut output, (sender, receiver)) = (child.stdout.take(), mpsc::sync_channel(1));
         std::thread::Builder::new().name("python-probe".to_owned()).spawn(move || {
             let mut text = String::new();
-            // What cannot be read is not a description.
+            // Unreadable output is rejected below.
             let _ = output.as_mut().map(|output| output.read_to_string(&mut text));
             sender.send(text)
         })?;
-        let text = said.recv_timeout(START_MAX).inspect_err(|_| drop(child.kill())).unwrap_or_default();
+        let text = receiver.recv_timeout(START_TIMEOUT).inspect_err(|_| drop(child.kill())).unwrap_or_default();
         let status = child.wait()?;
-        // The hooks of an environment may print lines of their own.
-        let described = text.lines().rev().find_map(|line| version_in(line.as_bytes()).transpose());
+        // Startup hooks of the environment may print other lines.
+        let described = text.lines().rev().find_map(|line| parse_handshake_version(line.as_bytes()).transpose());
         let version = described.ok_or_else(|| HostError::NotReady { python: interpreter.path.clone(), status })??;
         Ok(Interpreter { version, ..interpreter })
     }
 
-    /// Has each process run these scripts or modules at its start.
+    /// Sets the scripts or modules that each process runs at startup.
     #[must_use]
     pub fn with_preload(self, preload: Vec<String>) -> Interpreter {
         Interpreter { preload, ..self }
     }
 
-    /// Runs tasks in threads of the program that has started this process, which listens on the socket with this number.
+    /// Runs tasks in threads of the parent program, which listens on the socket with this file descriptor.
     ///
     /// # Errors
-    /// No file with this number is open.
+    /// The file descriptor is not open.
     pub fn in_threads(self, descriptor: u16) -> io::Result<Interpreter> {
         Ok(Interpreter { threads: Some(Arc::new(ThreadHost::new(inherited(descriptor)?.into()))), ..self })
     }
@@ -115,13 +114,13 @@ impl Interpreter {
     }
 }
 
-/// The version of Python in the greeting of a process. `None` if this is not a greeting.
+/// Parses the Python version from a process's handshake. `None` if the bytes are not a handshake.
 ///
 /// # Errors
 /// The process speaks another protocol.
-pub(crate) fn version_in(greeting: &[u8]) -> Result<Option<String>, HostError> {
-    let told: serde_json::Value = serde_json::from_slice(greeting).unwrap_or_default();
-    match (&told["protocol"], told["python"].as_str()) {
+pub(crate) fn parse_handshake_version(greeting: &[u8]) -> Result<Option<String>, HostError> {
+    let handshake: serde_json::Value = serde_json::from_slice(greeting).unwrap_or_default();
+    match (&handshake["protocol"], handshake["python"].as_str()) {
         (_, None) => Ok(None),
         (protocol, Some(version)) if protocol == PROTOCOL => Ok(Some(version.to_owned())),
         (protocol, _) => Err(HostError::Protocol(format!(
@@ -134,7 +133,7 @@ fn capability_of(version: &str) -> String {
     format!("{CAPABILITY}{}", version.split('.').take(2).collect::<Vec<_>>().join("."))
 }
 
-/// The requirements of the tasks of a client with this version of Python. Pickles of code fit only their minor version.
+/// The worker requirements for a client with this Python version. Pickled code needs the same minor version.
 pub(crate) fn requirements_of(version: &str) -> Arc<Requirements> {
     Arc::new(Requirements { resources: [(capability_of(version), Amount(0))].into(), ..Requirements::default() })
 }
@@ -162,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_no_python_is_refused() {
+    fn a_program_that_is_not_python_is_refused() {
         assert!(matches!(Interpreter::probe("true".into()), Err(HostError::NotReady { .. })));
         assert!(matches!(Interpreter::probe("/nowhere/python".into()), Err(HostError::Start { .. })));
     }
 
     #[test]
     fn a_package_of_another_release_is_named() {
-        let error = version_in(br#"{"protocol": 3, "python": "3.11.7"}"#).unwrap_err();
+        let error = parse_handshake_version(br#"{"protocol": 3, "python": "3.11.7"}"#).unwrap_err();
         assert!(error.to_string().contains("install the same release"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The messages between the Python hosts of different nodes against their golden file.
+//! Checks the wire format of messages between the Python hosts of different nodes against its golden file.
 
 use starling_layouts::{assert_layouts, layout_of};
 

@@ -1,13 +1,11 @@
-//! Python processes beside a node and beside a client.
+//! Python support: the worker's pool of Python processes, and the backend of the Python client.
 //!
-//! A worker runs Python tasks in processes of their own ([`host`]). A user's Python program has a companion, which is a
-//! client of the cluster and speaks for it ([`companion`]). Both ends speak the protocol that
+//! A worker runs Python tasks in subprocesses ([`host`]). A user's Python program starts a [`companion`] subprocess,
+//! which acts as its cluster client. Both use the protocol that
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
 mod address;
-mod ahead;
 pub mod companion;
-mod ending;
 mod error;
 mod events;
 mod frame;
@@ -20,6 +18,7 @@ mod outcome;
 mod plugins;
 mod pool;
 mod prefetch;
+mod prefetch_queue;
 mod process;
 mod profile;
 mod requests;
@@ -27,6 +26,7 @@ mod router;
 mod seceded;
 mod session;
 mod setup;
+mod shutdown;
 mod slot;
 mod socket;
 mod stalls;

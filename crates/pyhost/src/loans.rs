@@ -1,7 +1,7 @@
 //! Lends segments of shared memory to a Python process, which computes its results in them.
 //!
-//! On a socket of its own, the process sends a size in 8 bytes. The answer is one byte, with a descriptor unless the
-//! request is refused. A loan ends when the descriptor returns with a result, or when the process has let go of it.
+//! The process sends an 8-byte size on a dedicated socket. The reply is one byte, with a file descriptor unless the
+//! request is refused. A loan ends when the descriptor comes back with a result, or when the process releases it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,19 +19,19 @@ use starling_runtime::value::shared::{self, Segment, SegmentPool, SharedWriter};
 
 use crate::frame::Kind;
 
-/// The largest segment. It gets all pages at once, which the memory guard cannot interrupt.
+/// The maximum segment size. All pages are allocated at once, which the memory guard cannot interrupt.
 const SEGMENT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// The largest number of loans to a process and its forked children.
 const LOANS_MAX: usize = 64;
 /// The interval at which loans are polled while there are any.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The segments that one process has, by their inodes.
+/// The segments lent to one process, by inode.
 #[derive(Default)]
 pub(crate) struct Loans(Mutex<BTreeMap<u64, Segment>>);
 
 impl Loans {
-    /// Starts a thread that lends segments of up to `nbytes_max` bytes. Returns the files that the process has to get.
+    /// Starts a thread that lends segments of up to `nbytes_max` bytes. Returns the files to send to the process.
     pub(crate) fn start(
         self: &Arc<Loans>,
         pool: Arc<SegmentPool>,
@@ -39,12 +39,12 @@ impl Loans {
     ) -> io::Result<[(Kind, OwnedFd); 2]> {
         let mut library = SharedWriter::create()?;
         library.write_all(starling_allocator::SHARED_LIBRARY)?;
-        let (own, its) = UnixStream::pair()?;
+        let (own, child_end) = UnixStream::pair()?;
         let loans = Arc::clone(self);
         // After an error the socket is closed, and the process uses memory of its own.
         let serve = move || loans.serve(&own, &pool, nbytes_max.min(SEGMENT_BYTES_MAX));
         std::thread::Builder::new().name("python-loans".to_owned()).spawn(serve)?;
-        Ok([(Kind::Allocator, library.seal()?.into()), (Kind::Loans, its.into())])
+        Ok([(Kind::Allocator, library.seal()?.into()), (Kind::Loans, child_end.into())])
     }
 
     fn serve(&self, mut socket: &UnixStream, pool: &Arc<SegmentPool>, nbytes_max: u64) -> io::Result<()> {
@@ -75,18 +75,18 @@ impl Loans {
         Ok(file)
     }
 
-    /// Returns the segments to their pool that the process has let go of.
+    /// Returns the segments that the process has released to their pool.
     fn reclaim(&self) {
         self.0.lock().retain(|_, segment| segment.is_lent());
     }
 
-    /// The bytes that the process has now.
+    /// The total size of the current loans, in bytes.
     pub(crate) fn nbytes(&self) -> u64 {
         self.reclaim();
         self.0.lock().values().map(Segment::nbytes).sum()
     }
 
-    /// The bytes of the shared memory that has come with a result: a segment, whose loan ends, or a sealed memory.
+    /// Maps the shared memory that came with a result: either a lent segment, whose loan ends, or a sealed memory file.
     pub(crate) fn open(&self, descriptor: OwnedFd) -> io::Result<Bytes> {
         let file = File::from(descriptor);
         let segment = self.0.lock().remove(&file.metadata()?.ino());

@@ -1,4 +1,4 @@
-//! The end of a Python task, as its process tells it.
+//! Decodes the outcome of a Python task from its process's frames.
 
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
@@ -8,22 +8,22 @@ use crate::frame::{Frame, PARTS, take, take_u32};
 use crate::loans::Loans;
 use crate::value::PyValue;
 
-/// The end of a Python task.
+/// The outcome of a Python task.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Returned(PyValue),
-    /// The output has parts, for different tasks.
+    /// The output has several parts, for different dependents.
     Split(Vec<PyValue>),
     Raised {
-        /// The exception's type and text.
+        /// The exception's type and message.
         message: String,
-        /// A reason of [`reason`], and the pickled exception.
+        /// A [`reason`] code, followed by the pickled exception.
         data: Bytes,
     },
 }
 
 impl Outcome {
-    /// Reads a `Return` of the process with these loans.
+    /// Decodes a `Return` frame from the process that holds these loans.
     pub(crate) fn returned(frame: Frame, loans: &Loans) -> Result<Outcome, HostError> {
         let memory = frame.descriptor.map(|descriptor| loans.open(descriptor)).transpose()?;
         let value = PyValue::read_from(frame.body, memory)?;
@@ -37,7 +37,7 @@ impl Outcome {
             Outcome::Returned(value) => Ok(value),
             Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
             Outcome::Split(_) => {
-                Err(HostError::Protocol("parts of a result that has no users".to_owned()).into_cause())
+                Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()).into_cause())
             }
         }
     }
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_has_its_pickle_behind_the_reason() {
+    fn the_pickled_exception_follows_the_reason() {
         let Ok(Outcome::Raised { data, .. }) = Outcome::raised(Bytes::from_static(b"\x02\0\0\0no\x80pickle")) else {
             panic!("it is no exception")
         };
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_that_ends_too_early_is_refused() {
+    fn a_truncated_exception_is_refused() {
         assert!(Outcome::raised(Bytes::from_static(b"\x09\0\0\0no")).is_err());
     }
 }

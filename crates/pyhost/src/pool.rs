@@ -1,4 +1,4 @@
-//! The Python processes of this process's nodes.
+//! The pool of Python processes, shared by all nodes in this process.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -11,27 +11,27 @@ use starling_runtime::executor::preparing;
 
 use crate::error::HostError;
 use crate::interpreter::Interpreter;
-use crate::plugins::sync::catch_up;
+use crate::plugins::sync::sync_blocking;
 use crate::process::Process;
 use crate::slot::Slot;
 use crate::threads::ThreadHost;
 use crate::worker::PythonWorker;
-use crate::{ending, memory};
+use crate::{memory, shutdown};
 
-/// The largest number of tasks, unless twice the number that run at the same time is larger. Each that waits for others
-/// keeps a thread of its process.
+/// The limit on running and suspended tasks, unless twice the number of slots is larger. Each suspended task occupies a
+/// thread in its process.
 const TASKS_MAX: usize = 256;
-/// The largest number of a worker's processes whose task waits for a lock and has given its slot up.
+/// The maximum number of a worker's processes whose task waits for a lock and has released its slot.
 const RESERVED_MAX: usize = 8;
 
 static HOST: OnceLock<PythonHost> = OnceLock::new();
 
-/// Lets the nodes of this process run Python tasks, by this interpreter, until the result is dropped. `slots` is the
-/// number of tasks that they run at the same time. Later calls have no effect.
+/// Enables Python tasks on the nodes of this process, until the returned guard is dropped. `slots` is the number of
+/// tasks that they run concurrently. Later calls have no effect.
 pub fn host(interpreter: Interpreter, slots: usize) -> Hosting {
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
     if HOST.set(PythonHost { interpreter, slots: slots.into(), processes, is_closed }).is_err() {
-        tracing::warn!("this process runs Python already, and keeps its interpreter");
+        tracing::warn!("Python is already set up in this process; keeping the first interpreter");
     } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(guard_memory) {
         tracing::warn!(%error, "Python processes do not count toward the memory limit");
     }
@@ -42,7 +42,7 @@ fn guard_memory() {
     HOST.get().into_iter().for_each(memory::guard);
 }
 
-/// Dropping this ends all Python processes in order, and waits for that.
+/// Dropping this shuts down all Python processes gracefully, and waits for them to exit.
 #[must_use = "dropping it ends the Python processes"]
 #[derive(Debug)]
 pub struct Hosting(());
@@ -66,7 +66,7 @@ impl AddedSlots {
         AddedSlots(slots)
     }
 
-    /// Lets the processes of the worker end, since it has stopped.
+    /// Shuts down the processes of a worker that has stopped.
     pub fn end_processes_of(self, node: NodeId) {
         let Some(host) = HOST.get() else { return };
         host.of_node(node).iter().for_each(|process| process.retire());
@@ -95,23 +95,23 @@ pub(crate) struct PythonHost {
 #[derive(Default)]
 struct Processes {
     idle: Vec<Slot>,
-    /// All processes that were started and have not ended, and some that have.
+    /// All live processes, and possibly some that have exited.
     started: Vec<Weak<Process>>,
     /// The number of tasks that run or wait.
     busy: usize,
 }
 
-/// The process that a task needs.
+/// The kind of process that a task requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum ProcessRequirement {
     Any,
-    /// A new one that no other task shares. Another task may have ended the last process of this one. Alone, it fails
-    /// only by its own fault.
+    /// A new, unshared process. Another task may have crashed this task's previous process; in isolation, the task can
+    /// only fail by its own fault.
     Own,
-    /// A new one, with room for this many bytes. The last one was killed when others had the rest of the memory.
+    /// A new process with this many bytes available. The previous one was killed because of other processes' memory.
     Room(u64),
-    /// Any, without waiting for room.
-    AtOnce,
+    /// Any process, without waiting for free memory.
+    Immediate,
 }
 
 impl PythonHost {
@@ -119,7 +119,7 @@ impl PythonHost {
         HOST.get().ok_or(HostError::NoPython)
     }
 
-    /// The program whose threads run the tasks, if these have no processes.
+    /// The program whose threads run the tasks, if threads are used instead of processes.
     pub(crate) fn threads() -> Option<&'static ThreadHost> {
         HOST.get()?.interpreter.threads.as_deref()
     }
@@ -137,15 +137,15 @@ impl PythonHost {
         TASKS_MAX.max(self.idle_max().saturating_mul(2))
     }
 
-    /// True if the limit of tasks leaves room for no more than one in each slot.
-    pub(crate) fn is_crowded(&self) -> bool {
+    /// True if the task limit allows at most one more task per slot.
+    pub(crate) fn is_near_task_limit(&self) -> bool {
         self.processes().busy + self.idle_max() >= self.tasks_max()
     }
 
     /// True if the worker can afford another process while one more waits for a lock.
     pub(crate) fn may_reserve(&self, worker: &PythonWorker) -> bool {
         let reserved = self.of_node(worker.node).iter().filter(|process| process.is_reserved()).count();
-        reserved < RESERVED_MAX && !worker.memory.as_ref().is_some_and(|memory| memory.is_short())
+        reserved < RESERVED_MAX && !worker.memory.as_ref().is_some_and(|memory| memory.is_under_pressure())
     }
 
     /// Counts one more task, until the returned value is dropped.
@@ -158,14 +158,18 @@ impl PythonHost {
         Ok(TaskPermit(self))
     }
 
-    /// A process for a task of this node: the one that was used last, which has warm caches, or a new one. The wait for
-    /// that does not count toward the task's time limit: a limit that ends the process would leave the next task with
-    /// the same start.
-    pub(crate) fn take(&self, node: &CurrentNode, need: Need) -> Result<Slot, HostError> {
+    /// Acquires a process for a task: the most recently used one, which has warm caches, or a new one. The wait does
+    /// not count toward the task's timeout, since killing a starting process would only make the next task start
+    /// another.
+    pub(crate) fn take(&self, node: &CurrentNode, need: ProcessRequirement) -> Result<Slot, HostError> {
         let worker = PythonWorker::of(node);
-        catch_up(self, node, &worker)?;
-        let memory = worker.memory.as_ref().filter(|_| need != Need::AtOnce);
-        let take_idle = || matches!(need, Need::Any | Need::AtOnce).then(|| self.take_idle(worker.node)).flatten();
+        sync_blocking(self, node, &worker)?;
+        let memory = worker.memory.as_ref().filter(|_| need != ProcessRequirement::Immediate);
+        let take_idle = || {
+            matches!(need, ProcessRequirement::Any | ProcessRequirement::Immediate)
+                .then(|| self.take_idle(worker.node))
+                .flatten()
+        };
         if !memory.is_some_and(|memory| memory.has_queue())
             && let Some(slot) = take_idle()
         {
@@ -174,34 +178,35 @@ impl PythonHost {
         preparing(|| {
             let mut slot = match memory {
                 None => self.spawn(&worker, 0)?,
-                Some(memory) => memory.in_turn(|| {
-                    let nbytes = if let Need::Room(nbytes) = need { nbytes } else { memory.usual_bytes() };
-                    let has_room = || memory.has_room(&self.of_node(worker.node), nbytes);
-                    take_idle().map(Ok).or_else(|| has_room().then(|| self.spawn(&worker, nbytes)))
+                Some(memory) => memory.wait_in_queue(|| {
+                    let nbytes =
+                        if let ProcessRequirement::Room(nbytes) = need { nbytes } else { memory.typical_bytes() };
+                    let has_capacity = || memory.has_capacity(&self.of_node(worker.node), nbytes);
+                    take_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, nbytes)))
                 })??,
             };
-            if let Need::Room(_) = need {
+            if let ProcessRequirement::Room(_) = need {
                 slot.process().memory.protect();
             }
-            slot.greet(&self.interpreter, node)?;
+            slot.handshake(&self.interpreter, node)?;
             Ok(slot)
         })
     }
 
-    /// The idle processes that have set-up calls to run, and as many new ones as the worker's `slots` lack and its
-    /// memory allows. The new ones have to be greeted.
+    /// Acquires the idle processes with pending setup calls, and spawns new ones up to the worker's `slots`, as far as
+    /// memory allows. The new ones still need the handshake.
     pub(crate) fn take_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
         let worker = PythonWorker::of(node);
-        catch_up(self, node, &worker)?;
+        sync_blocking(self, node, &worker)?;
         let mut present = self.of_node(worker.node);
         present.retain(|process| !process.is_retired());
-        let room = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.room_for_processes(&present));
-        let new = (present.len()..slots).take(room).map(|_| self.spawn(&worker, 0));
+        let capacity = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.spare_process_capacity(&present));
+        let new = (present.len()..slots).take(capacity).map(|_| self.spawn(&worker, 0));
         let mut taken = new.collect::<Result<Vec<Slot>, HostError>>()?;
         let is_behind = |slot: &mut Slot| {
             let process = slot.process();
-            let is_fit = process.worker.node == worker.node && !slot.has_tasks_ahead() && slot.is_free();
-            is_fit && !worker.setup.is_seen(&process.setup)
+            let is_eligible = process.worker.node == worker.node && !slot.has_prefetched_tasks() && slot.is_free();
+            is_eligible && !worker.setup.is_seen(&process.setup)
         };
         taken.extend(self.processes().idle.extract_if(.., is_behind));
         Ok(taken)
@@ -221,7 +226,7 @@ impl PythonHost {
         Ok(slot)
     }
 
-    /// The processes that have not ended, also those that run tasks.
+    /// All live processes, including busy ones.
     pub(crate) fn all(&self) -> Vec<Arc<Process>> {
         let mut started: Vec<Arc<Process>> = self.processes().started.iter().filter_map(Weak::upgrade).collect();
         started.retain(|process| process.is_alive());
@@ -238,11 +243,11 @@ impl PythonHost {
         self.processes().idle.iter().any(|slot| Arc::ptr_eq(slot.process(), process) && slot.is_alone_in_process())
     }
 
-    /// The process that was given this task before its turn, and the task's number there.
-    pub(crate) fn take_given(&self, task: TaskId, attempt: Attempt) -> Option<(Slot, u64)> {
+    /// The process in which this task was prefetched, and the task's number there.
+    pub(crate) fn take_prefetched(&self, task: TaskId, attempt: Attempt) -> Option<(Slot, u64)> {
         let mut processes = self.processes();
         let mut idle = processes.idle.iter().enumerate().rev();
-        let (at, number) = idle.find_map(|(at, slot)| Some((at, slot.come_to(task, attempt)?)))?;
+        let (at, number) = idle.find_map(|(at, slot)| Some((at, slot.make_current(task, attempt)?)))?;
         Some((processes.idle.remove(at), number))
     }
 
@@ -250,12 +255,12 @@ impl PythonHost {
         self.take_idle_if(|process| process.worker.node == node && !process.results.is_awaited())
     }
 
-    /// Of the free processes that are wanted, the one that was used last.
+    /// Acquires the most recently used free process that matches the predicate.
     pub(crate) fn take_idle_if(&self, is_wanted: impl Fn(&Process) -> bool) -> Option<Slot> {
         loop {
             let mut processes = self.processes();
-            let is_fit = |slot: &Slot| is_wanted(slot.process()) && !slot.has_tasks_ahead();
-            let at = processes.idle.iter().rposition(is_fit)?;
+            let is_eligible = |slot: &Slot| is_wanted(slot.process()) && !slot.has_prefetched_tasks();
+            let at = processes.idle.iter().rposition(is_eligible)?;
             let slot = processes.idle.remove(at);
             drop(processes);
             if slot.is_free() {
@@ -264,7 +269,7 @@ impl PythonHost {
         }
     }
 
-    /// As [`PythonHost::put_back`], for a slot whose task has ended.
+    /// As [`PythonHost::put_back`], for a slot whose task has finished.
     pub(crate) fn after_task(&self, slot: Slot) {
         if let Some(memory) = &slot.process().worker.memory {
             memory.after_task(slot.process());
@@ -272,12 +277,12 @@ impl PythonHost {
         self.put_back(slot);
     }
 
-    /// Keeps the slot for a later task, unless its process has another one. If there are too many, the one that was used
-    /// longest ago goes, unless it holds results.
+    /// Returns the slot to the pool, unless its process already has an idle slot. If the pool is full, evicts the least
+    /// recently used process that holds no results.
     pub(crate) fn put_back(&self, slot: Slot) {
         let worker = Arc::clone(&slot.process().worker);
         let mut processes = self.processes();
-        let is_only = !processes.idle.iter().any(|other| other.is_beside(&slot));
+        let is_only = !processes.idle.iter().any(|other| other.shares_process_with(&slot));
         let mut dropped = None;
         if !is_only || !slot.process().is_free() || is_done(&slot) {
             dropped = Some(slot);
@@ -286,51 +291,52 @@ impl PythonHost {
             let is_stateless = |slot: &Slot| slot.process().results.is_empty();
             if processes.idle.len() > self.idle_max()
                 && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max()
-                && let Some(at) = processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_tasks_ahead())
+                && let Some(at) =
+                    processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_prefetched_tasks())
             {
                 dropped = Some(processes.idle.remove(at));
             }
         }
-        // The lock is released first, so that other threads need not wait for the end of the slot.
+        // Release the lock first, so that other threads do not wait while the slot is dropped.
         drop(processes);
         drop(dropped);
         worker.memory.iter().for_each(|memory| memory.wake_queue());
     }
 
-    /// Lets no other task begin in the process of this one, which has waited and goes on.
-    pub(crate) fn take_back(&self, slot: &Slot) {
+    /// Removes the idle slots of this slot's process from the pool, because its suspended task has resumed.
+    pub(crate) fn remove_idle_siblings(&self, slot: &Slot) {
         let mut processes = self.processes();
-        let at = processes.idle.iter().position(|other| other.is_beside(slot));
+        let at = processes.idle.iter().position(|other| other.shares_process_with(slot));
         let taken = at.map(|at| processes.idle.remove(at));
         drop(processes);
         drop(taken);
     }
 
-    /// Ends the idle processes that are retired.
+    /// Shuts down the idle processes that are retired.
     pub(crate) fn drop_retired(&self) {
         let retired: Vec<Slot> = self.processes().idle.extract_if(.., |slot| is_done(slot)).collect();
         drop(retired);
     }
 
-    /// Gives all later tasks of this worker new processes.
+    /// Retires the worker's processes, so that all later tasks get new ones.
     pub(crate) fn retire_all(&self, worker: &PythonWorker) {
         self.of_node(worker.node).iter().for_each(|process| process.retire());
         self.drop_retired();
     }
 
-    /// Gives all later tasks of this worker new processes, without the set-up calls of `client.run`. Ends those calls
-    /// that still run, and waits until the idle processes have ended.
+    /// Retires the worker's processes and clears the setup calls of `client.run`. Kills such calls that are still
+    /// running, and waits until the idle processes have exited.
     pub(crate) fn restart(&self, worker: &PythonWorker) {
         worker.setup.restart();
         for process in self.of_node(worker.node) {
             process.retire();
-            if process.is_called() {
-                // If this fails, the process has ended.
+            if process.is_running_call() {
+                // If this fails, the process has exited.
                 let _ = process.end();
             }
         }
         self.drop_retired();
-        ending::wait_for_all();
+        shutdown::wait_for_all();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -339,26 +345,26 @@ impl PythonHost {
 
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        let (processes, deadline) = (self.all(), Instant::now() + ending::END_MAX);
+        let (processes, deadline) = (self.all(), Instant::now() + shutdown::GRACE_PERIOD);
         processes.iter().for_each(|process| process.retire());
-        // The guard may stop a process once more.
+        // The memory guard may pause a process again.
         while Instant::now() < deadline && processes.iter().any(|process| process.is_alive()) {
             processes.iter().for_each(|process| process.close());
-            std::thread::sleep(ending::POLL_INTERVAL);
+            std::thread::sleep(shutdown::POLL_INTERVAL);
         }
-        // If this fails, the process has ended.
+        // If this fails, the process has exited.
         processes.iter().for_each(|process| drop(process.end()));
         self.drop_retired();
-        ending::wait_for_all();
+        shutdown::wait_for_all();
     }
 }
 
 /// True if the slot's process is retired, and has no task left for it.
 fn is_done(slot: &Slot) -> bool {
-    slot.process().is_retired() && !slot.has_tasks_ahead()
+    slot.process().is_retired() && !slot.has_prefetched_tasks()
 }
 
-/// The place of a task among those of this process.
+/// Counts one task against the task limit, until it is dropped.
 pub(crate) struct TaskPermit<'a>(&'a PythonHost);
 
 impl Drop for TaskPermit<'_> {

@@ -1,12 +1,11 @@
-//! A prefetch buffer with messages, each of which is taken either by a Python process or by this one.
+//! A shared-memory ring buffer of task messages, each either claimed by a Python process or recalled by the node.
 //!
-//! The messages lie in a memory that both have. For each there is a ticket in a pipe, with its place. Both read from the
-//! same end of the pipe, and the system gives a ticket to one of them. Any number of messages is put in by two system
-//! calls.
+//! Each message has a ticket, its position in the buffer, in a pipe. Both sides read from the same end of the pipe, so
+//! the kernel gives each ticket to exactly one of them. Publishing any number of messages takes two system calls.
 //!
-//! The process may answer a message in its place, without a system call. Since this side may read the place at any
-//! moment, an answer begins with its length and its checksum. The bits of the length are inverted, so that the length
-//! with which a message begins is far too large for an answer.
+//! The process may overwrite a message with its answer, without a system call. The node may read concurrently, so an
+//! answer starts with its length and a checksum. The length is bit-inverted, so that the length field of an unanswered
+//! message is far too large for an answer.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -25,10 +24,10 @@ const TICKET_BYTES: usize = 8;
 /// The largest number of tickets that are read at once.
 const TICKETS_MAX: usize = 4096 / TICKET_BYTES;
 
-/// The number of bytes that are looked through for answers at a time, unless one message has more.
-const LOOKED_AT_BYTES: u32 = 16 * 1024;
+/// The number of bytes scanned for answers at a time, unless a single message is larger.
+const SCAN_BYTES: u32 = 16 * 1024;
 
-/// The place of a message in the memory.
+/// The byte range of a message in the buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     start: u32,
@@ -54,22 +53,22 @@ pub(crate) fn decode_answer(bytes: &[u8]) -> Option<Bytes> {
     (crc32fast::hash(answer) == (head >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
 }
 
-/// The files by which the process takes messages.
+/// The Python process's side of a prefetch buffer.
 pub(crate) struct PrefetchFiles {
     pub(crate) memory: OwnedFd,
     pub(crate) tickets: OwnedFd,
 }
 
-/// This process's side of a prefetch buffer.
+/// The node's side of a prefetch buffer.
 pub(crate) struct PrefetchBuffer {
     memory: File,
     writer: PipeWriter,
     reader: PipeReader,
-    /// The beginning of the oldest message that may be needed, and the end of the newest one, which may lie before it.
+    /// The range in use, from the oldest live message to the end of the newest. It may wrap around.
     used: Option<Ticket>,
-    /// The newest messages, which the process does not have yet, and their tickets.
-    gathered: Vec<u8>,
-    gathered_tickets: Vec<Ticket>,
+    /// The messages that are not published yet, and their tickets.
+    pending: Vec<u8>,
+    pending_tickets: Vec<Ticket>,
 }
 
 impl PrefetchBuffer {
@@ -78,30 +77,29 @@ impl PrefetchBuffer {
         memory.set_len(MEMORY_BYTES.into())?;
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&writer, true)?;
-        // The process has this setting, too, since it belongs to the end of the pipe.
+        // This also affects the process, which shares the open file description.
         ioctl_fionbio(&reader, true)?;
         let files = PrefetchFiles { memory: memory.try_clone()?.into(), tickets: reader.try_clone()?.into() };
         Ok((
-            PrefetchBuffer { memory, writer, reader, used: None, gathered: Vec::new(), gathered_tickets: Vec::new() },
+            PrefetchBuffer { memory, writer, reader, used: None, pending: Vec::new(), pending_tickets: Vec::new() },
             files,
         ))
     }
 
-    /// Adds a message, which the process gets with the next [`hand_over`](PrefetchBuffer::hand_over). `None` if there
-    /// is no room.
+    /// Adds a message, which the next [`hand_over`](PrefetchBuffer::hand_over) publishes. `None` if the buffer is full.
     pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
         let length = u32::try_from(message.len()).ok().filter(|length| (1..=MEMORY_BYTES).contains(length))?;
-        // The pipe has to take the gathered tickets whole or not at all.
-        let has_room = self.gathered_tickets.len() < atomic_pipe_bytes() / TICKET_BYTES;
-        let start = self.place_for(length).filter(|_| has_room)?;
+        // The pending tickets must fit in one atomic write to the pipe.
+        let has_capacity = self.pending_tickets.len() < atomic_pipe_bytes() / TICKET_BYTES;
+        let start = self.offset_for(length).filter(|_| has_capacity)?;
         let ticket = Ticket { start, end: start + length };
         self.used = Some(Ticket { start: self.used.map_or(start, |used| used.start), end: ticket.end });
-        self.gathered.extend_from_slice(message);
-        self.gathered_tickets.push(ticket);
+        self.pending.extend_from_slice(message);
+        self.pending_tickets.push(ticket);
         Some(ticket)
     }
 
-    fn place_for(&self, length: u32) -> Option<u32> {
+    fn offset_for(&self, length: u32) -> Option<u32> {
         let Some(Ticket { start, end }) = self.used else { return Some(0) };
         if end < start {
             return (end + length < start).then_some(end);
@@ -109,55 +107,55 @@ impl PrefetchBuffer {
         if end + length <= MEMORY_BYTES {
             return Some(end);
         }
-        // The gathered messages are written in one piece.
-        (length < start && self.gathered.is_empty()).then_some(0)
+        // The pending messages are written contiguously.
+        (length < start && self.pending.is_empty()).then_some(0)
     }
 
-    /// Gives the process the messages that were put in. After an error it has none of them, and they can be taken back.
+    /// Publishes the pending messages. After an error the process has none of them, and they can be recalled.
     pub(crate) fn hand_over(&mut self) -> io::Result<()> {
-        let Some(first) = self.gathered_tickets.first() else { return Ok(()) };
-        self.memory.write_all_at(&self.gathered, first.start.into())?;
-        self.write_tickets(&self.gathered_tickets)?;
-        self.gathered.clear();
-        self.gathered_tickets.clear();
+        let Some(first) = self.pending_tickets.first() else { return Ok(()) };
+        self.memory.write_all_at(&self.pending, first.start.into())?;
+        self.write_tickets(&self.pending_tickets)?;
+        self.pending.clear();
+        self.pending_tickets.clear();
         Ok(())
     }
 
-    /// Gives the process messages again that it had before they were taken back.
+    /// Republishes recalled messages.
     pub(crate) fn write_tickets(&self, tickets: &[Ticket]) -> io::Result<()> {
         let bytes: Vec<u8> = tickets.iter().flat_map(|ticket| ticket.encode()).collect();
         (&self.writer).write_all(&bytes)
     }
 
-    /// Takes the messages back that the process has not taken. It may take one between two of these.
-    pub(crate) fn take_back(&mut self) -> Vec<Ticket> {
+    /// Recalls the unclaimed messages. The process may concurrently claim one from the middle.
+    pub(crate) fn recall(&mut self) -> Vec<Ticket> {
         let mut bytes = [0; TICKETS_MAX * TICKET_BYTES];
         let mut tickets = Vec::new();
         while let Ok(length @ 1..) = self.reader.read(&mut bytes) {
             tickets.extend(bytes[..length].as_chunks().0.iter().copied().map(Ticket::decode));
         }
-        self.gathered.clear();
-        tickets.append(&mut self.gathered_tickets);
+        self.pending.clear();
+        tickets.append(&mut self.pending_tickets);
         tickets
     }
 
-    /// A message that the process had before it was taken back.
+    /// Reads a recalled message.
     pub(crate) fn message(&self, ticket: Ticket) -> io::Result<Vec<u8>> {
         let mut message = vec![0; (ticket.end - ticket.start) as usize];
         self.memory.read_exact_at(&mut message, ticket.start.into())?;
         Ok(message)
     }
 
-    /// The answers to the first of these messages, up to one that has none.
+    /// The answers to these messages, stopping at the first unanswered one.
     pub(crate) fn answers(&self, tickets: impl Iterator<Item = Ticket>) -> io::Result<Vec<Bytes>> {
         let mut tickets = tickets.peekable();
         let Some(&Ticket { start, end }) = tickets.peek() else { return Ok(Vec::new()) };
-        let read = self.message(Ticket { start, end: (start + LOOKED_AT_BYTES).clamp(end, MEMORY_BYTES) })?;
+        let read = self.message(Ticket { start, end: (start + SCAN_BYTES).clamp(end, MEMORY_BYTES) })?;
         let answer = |ticket: Ticket| decode_answer(read.get(ticket.start.checked_sub(start)? as usize..)?);
         Ok(tickets.map_while(answer).collect())
     }
 
-    /// Uses the room of the messages before this one again, or that of all. Nobody needs them any more.
+    /// Frees the messages before `oldest`, or all messages if it is `None`.
     pub(crate) fn free_before(&mut self, oldest: Option<Ticket>) {
         self.used = self.used.zip(oldest).map(|(used, oldest)| Ticket { start: oldest.start, end: used.end });
     }
@@ -165,7 +163,7 @@ impl PrefetchBuffer {
 
 #[cfg(test)]
 impl PrefetchFiles {
-    /// Takes the next message, as the process does.
+    /// Claims the next message, as the process does.
     pub(crate) fn take(&self) -> Option<Vec<u8>> {
         let mut bytes = [0; TICKET_BYTES];
         rustix::io::read(&self.tickets, &mut bytes).ok()?;
@@ -189,42 +187,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_there_once_it_is_handed_over() {
-        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+    fn a_message_is_visible_once_it_is_published() {
+        let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         prefetch.put(b"one").unwrap();
-        let before = its.take();
+        let before = child_files.take();
         prefetch.hand_over().unwrap();
-        assert_eq!((before, its.take()), (None, Some(b"one".to_vec())));
+        assert_eq!((before, child_files.take()), (None, Some(b"one".to_vec())));
     }
 
     #[test]
-    fn what_the_process_has_not_taken_is_taken_back() {
-        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+    fn unclaimed_messages_are_recalled() {
+        let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         let [_, second] = [b"one", b"two"].map(|message| prefetch.put(message).unwrap());
         prefetch.hand_over().unwrap();
         let third = prefetch.put(b"three").unwrap();
-        its.take().unwrap();
-        assert_eq!(prefetch.take_back(), [second, third]);
+        child_files.take().unwrap();
+        assert_eq!(prefetch.recall(), [second, third]);
         prefetch.hand_over().unwrap();
-        assert_eq!(its.take(), None);
+        assert_eq!(child_files.take(), None);
     }
 
     #[test]
     fn answers_are_found_up_to_one_that_is_half_written() {
-        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+        let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         let tickets = [0; 4].map(|_| prefetch.put(&[0; 40]).unwrap());
         prefetch.hand_over().unwrap();
         let before = prefetch.answers(tickets.into_iter()).unwrap();
         for (ticket, (answer, written)) in tickets.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)])
         {
-            its.answer(ticket, answer, written);
+            child_files.answer(ticket, answer, written);
         }
         assert!(before.is_empty());
         assert_eq!(prefetch.answers(tickets.into_iter()).unwrap(), ["one", "two"]);
     }
 
     #[test]
-    fn a_full_tray_takes_no_message() {
+    fn a_full_buffer_rejects_messages() {
         let (mut prefetch, _its) = PrefetchBuffer::new().unwrap();
         prefetch.put(&vec![0; MEMORY_BYTES as usize - 2]).unwrap();
         prefetch.hand_over().unwrap();
@@ -233,7 +231,7 @@ mod tests {
 
     #[test]
     fn no_message_is_overwritten_before_it_is_taken() {
-        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+        let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         let mut waiting: VecDeque<(Ticket, Vec<u8>)> = VecDeque::new();
         let (mut seed, mut refused) = (7_u64, 0);
         for step in 0..5_000 {
@@ -247,7 +245,7 @@ mod tests {
                 }
             } else if let Some((_, message)) = waiting.pop_front() {
                 prefetch.hand_over().unwrap();
-                assert!(its.take() == Some(message), "in step {step}");
+                assert!(child_files.take() == Some(message), "in step {step}");
                 prefetch.free_before(waiting.front().map(|(ticket, _)| *ticket));
             }
         }

@@ -12,15 +12,15 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 use starling_runtime::processes::tree_bytes;
 
-use crate::ending;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
-use crate::setup::SetUpProgress;
+use crate::setup::SetupProgress;
+use crate::shutdown;
 use crate::state::results::HeldResults;
 use crate::worker::PythonWorker;
 
-/// A process, which ends in order when this is dropped.
+/// A Python process. Dropping it shuts it down gracefully.
 pub(crate) struct Process {
     /// `None` for a [thread](crate::threads), and while this is dropped.
     child: Mutex<Option<Child>>,
@@ -33,26 +33,26 @@ pub(crate) struct Process {
     pub(crate) worker: Arc<PythonWorker>,
     /// The number of the last task.
     last_task: AtomicU64,
-    /// The number of tasks that run and do not wait.
-    awake: AtomicUsize,
-    /// The number of tasks that wait, and let no other one begin here meanwhile.
-    alone: AtomicUsize,
-    /// True once a task was given up that may still run. Then no other one begins.
-    is_left: AtomicBool,
-    /// True if it runs only the tasks that it has already.
+    /// The number of running tasks, excluding suspended ones.
+    running: AtomicUsize,
+    /// The number of suspended tasks that keep other tasks from starting here.
+    exclusive_waits: AtomicUsize,
+    /// True once a task was abandoned that may still be running. No other task starts here afterwards.
+    has_abandoned_task: AtomicBool,
+    /// True if the process accepts no new tasks.
     is_retired: AtomicBool,
-    /// True while it runs a call of `client.run`, which may never end.
-    is_called: AtomicBool,
-    pub(crate) setup: Arc<SetUpProgress>,
+    /// True while it runs a call of `client.run`, which may never return.
+    is_running_call: AtomicBool,
+    pub(crate) setup: Arc<SetupProgress>,
     pub(crate) memory: ProcessMemory,
     pub(crate) loans: Arc<Loans>,
-    /// The results that cannot be pickled, and end with this process.
+    /// The unpicklable results, which are lost when this process exits.
     pub(crate) results: Arc<HeldResults>,
     profiles: Option<Mutex<ProfileSocket>>,
     lifeline: Mutex<Option<Lifeline>>,
 }
 
-/// The current task of a slot.
+/// The state of a slot's current task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TaskState {
     None,
@@ -63,30 +63,30 @@ pub(crate) enum TaskState {
     WaitsAlone,
 }
 
-/// A pipe into which nothing is written. Python has the system kill its process group once the writing end is closed.
-/// That needs no thread of the process, and also happens if this process is killed.
+/// A pipe that is never written. Python arranges for the kernel to kill its process group when the write end closes.
+/// That needs no Python thread, and also works if the node is killed.
 pub(crate) struct Lifeline {
-    // Fields are dropped in this order. This reading end keeps the arrangement in force after Python has crashed.
+    // Fields are dropped in this order. Holding the read end keeps the signal armed after Python has crashed.
     _writer: PipeWriter,
     _reader: PipeReader,
 }
 
 impl Lifeline {
-    /// A new one, and the end that the process has to get.
+    /// Creates a lifeline, and the descriptor to send to the process.
     pub(crate) fn pair() -> io::Result<(Lifeline, OwnedFd)> {
         let (reader, writer) = io::pipe()?;
-        let its = reader.try_clone()?.into();
-        Ok((Lifeline { _writer: writer, _reader: reader }, its))
+        let child_end = reader.try_clone()?.into();
+        Ok((Lifeline { _writer: writer, _reader: reader }, child_end))
     }
 }
 
 impl Process {
-    /// The process of `child`, which leads a process group and ends with `socket`.
+    /// Wraps `child`, which leads a process group and exits when `socket` closes.
     pub(crate) fn new(child: Child, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process::of(child.id(), Some(child), socket, worker)
     }
 
-    /// The thread that serves the other end of `socket`, in the program that has started this process.
+    /// Wraps the thread of the parent program that serves the other end of `socket`.
     pub(crate) fn of_thread(socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process::of(std::os::unix::process::parent_id(), None, socket, worker)
     }
@@ -100,11 +100,11 @@ impl Process {
             socket,
             worker,
             last_task: AtomicU64::new(0),
-            awake: AtomicUsize::new(0),
-            alone: AtomicUsize::new(0),
-            is_left: AtomicBool::new(false),
+            running: AtomicUsize::new(0),
+            exclusive_waits: AtomicUsize::new(0),
+            has_abandoned_task: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
-            is_called: AtomicBool::new(false),
+            is_running_call: AtomicBool::new(false),
             memory: ProcessMemory::default(),
             loans: Arc::default(),
             results: Arc::default(),
@@ -113,24 +113,24 @@ impl Process {
         }
     }
 
-    /// A process of a worker without a memory limit, which ends when its socket does.
+    /// A `cat` process for tests, on a worker without a memory limit. It exits when its socket closes.
     #[cfg(test)]
-    pub(crate) fn of_cat() -> Process {
-        let (own, its) = UnixStream::pair().unwrap();
-        let child = std::process::Command::new("cat").stdin(OwnedFd::from(its)).spawn().unwrap();
+    pub(crate) fn spawn_cat() -> Process {
+        let (own, child_end) = UnixStream::pair().unwrap();
+        let child = std::process::Command::new("cat").stdin(OwnedFd::from(child_end)).spawn().unwrap();
         let worker = PythonWorker::new(Default::default(), None);
         worker.plugins.set_synced(0);
         Process::new(child, own, Arc::new(worker))
     }
 
-    /// The process with a socket by which it is asked for profiles.
-    pub(crate) fn profiled_by(mut self, socket: ProfileSocket) -> Process {
+    /// Sets the socket for profile requests.
+    pub(crate) fn with_profile_socket(mut self, socket: ProfileSocket) -> Process {
         self.profiles = Some(Mutex::new(socket));
         self
     }
 
-    /// The process with the pipe that ends its group.
-    pub(crate) fn held_by(mut self, lifeline: Lifeline) -> Process {
+    /// Sets the lifeline that kills the process group.
+    pub(crate) fn with_lifeline(mut self, lifeline: Lifeline) -> Process {
         self.lifeline = Mutex::new(Some(lifeline));
         self
     }
@@ -149,16 +149,16 @@ impl Process {
         self.thread_is_open.is_some()
     }
 
-    /// The number for a new task.
-    pub(crate) fn number_task(&self) -> u64 {
+    /// Allocates the number of a new task.
+    pub(crate) fn next_task_number(&self) -> u64 {
         self.last_task.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Counts a task whose state changes.
+    /// Updates the counters for a task's state transition.
     pub(crate) fn count(&self, before: TaskState, after: TaskState) {
         let counter = |state| match state {
-            TaskState::Runs => Some(&self.awake),
-            TaskState::WaitsAlone => Some(&self.alone),
+            TaskState::Runs => Some(&self.running),
+            TaskState::WaitsAlone => Some(&self.exclusive_waits),
             TaskState::None | TaskState::Waits => None,
         };
         // In this order, the process never seems free in between.
@@ -166,32 +166,32 @@ impl Process {
         counter(before).map(|count| count.fetch_sub(1, Ordering::Relaxed));
     }
 
-    /// True if a task runs here and does not wait.
+    /// True if a task is running here and is not suspended.
     pub(crate) fn is_running(&self) -> bool {
-        self.awake.load(Ordering::Relaxed) > 0
+        self.running.load(Ordering::Relaxed) > 0
     }
 
-    /// True if a task waits here that lets no other one begin.
+    /// True if a suspended task keeps other tasks from starting here.
     pub(crate) fn is_reserved(&self) -> bool {
-        self.alone.load(Ordering::Relaxed) > 0
+        self.exclusive_waits.load(Ordering::Relaxed) > 0
     }
 
-    /// True if all tasks there wait, so that another one may begin.
+    /// True if all tasks here are suspended, so that another one may start.
     pub(crate) fn is_free(&self) -> bool {
-        !self.is_running() && !self.is_reserved() && !self.is_left()
+        !self.is_running() && !self.is_reserved() && !self.has_abandoned_task()
     }
 
-    /// True if the process may still run a task that was given up.
-    pub(crate) fn is_left(&self) -> bool {
-        self.is_left.load(Ordering::Relaxed)
+    /// True if the process may still be running an abandoned task.
+    pub(crate) fn has_abandoned_task(&self) -> bool {
+        self.has_abandoned_task.load(Ordering::Relaxed)
     }
 
-    /// Begins no other task there, because one was given up. The process ends with those that it has.
-    pub(crate) fn leave(&self) {
-        self.is_left.store(true, Ordering::Relaxed);
+    /// Records that a task was abandoned. The process starts no new task, and exits after its current ones.
+    pub(crate) fn mark_task_abandoned(&self) {
+        self.has_abandoned_task.store(true, Ordering::Relaxed);
     }
 
-    /// Gives the process no further tasks. It ends after those that it has, also those that it has ahead.
+    /// Stops assigning tasks to the process. It exits after its current and prefetched tasks.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Release);
     }
@@ -200,16 +200,16 @@ impl Process {
         self.is_retired.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_called(&self, is_called: bool) {
-        self.is_called.store(is_called, Ordering::Release);
+    pub(crate) fn set_running_call(&self, is_running_call: bool) {
+        self.is_running_call.store(is_running_call, Ordering::Release);
     }
 
-    pub(crate) fn is_called(&self) -> bool {
-        self.is_called.load(Ordering::Acquire)
+    pub(crate) fn is_running_call(&self) -> bool {
+        self.is_running_call.load(Ordering::Acquire)
     }
 
-    /// True if the process may get tasks before their turn. Otherwise the pool has to see it between two tasks.
-    pub(crate) fn takes_tasks_ahead(&self) -> bool {
+    /// True if tasks may be prefetched. Otherwise the process must return to the pool between tasks.
+    pub(crate) fn allows_prefetch(&self) -> bool {
         if self.results.is_awaited() {
             return false;
         }
@@ -217,7 +217,7 @@ impl Process {
         !self.is_retired() && !has_queue && self.worker.plugins.is_current() && self.worker.setup.is_seen(&self.setup)
     }
 
-    /// False if the process has ended.
+    /// False if the process has exited.
     pub(crate) fn is_alive(&self) -> bool {
         if let Some(is_open) = &self.thread_is_open {
             return is_open.load(Ordering::Acquire);
@@ -225,18 +225,18 @@ impl Process {
         self.child.lock().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Sends a signal to the process and to those that its tasks have started.
+    /// Sends a signal to the process and its subprocesses.
     pub(crate) fn signal(&self, signal: Signal) {
-        // As long as the child is locked and has not been waited for, its id is nobody else's.
+        // The pid cannot be reused while the child is locked and not yet reaped.
         if let Some(child) = self.child.lock().as_mut()
             && matches!(child.try_wait(), Ok(None))
         {
-            // It may end in this moment.
+            // It may be exiting right now.
             let _ = kill_process_group(Pid::from_child(child), signal);
         }
     }
 
-    /// Tells the process to end in order, even if it runs a task.
+    /// Asks the process to exit gracefully, even if it is running a task.
     pub(crate) fn close(&self) {
         self.thread_is_open.iter().for_each(|is_open| is_open.store(false, Ordering::Release));
         // Nobody waits for a thread. If this fails, the process has closed the socket.
@@ -244,7 +244,7 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// Kills the process and all of its tasks, with the processes that these have started. A thread is only cut off.
+    /// Kills the process with all its tasks and subprocesses. A thread is only disconnected.
     pub(crate) fn end(&self) -> io::Result<ExitStatus> {
         if self.is_thread() {
             self.close();
@@ -253,7 +253,7 @@ impl Process {
         self.lifeline.lock().take();
         let mut child = self.child.lock();
         let child = child.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        // It may have ended already.
+        // It may have exited already.
         let _ = child.kill();
         child.wait()
     }
@@ -261,14 +261,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.is_left() || !self.is_alive() {
-            // If this fails, there is no process to end.
+        if self.has_abandoned_task() || !self.is_alive() {
+            // If this fails, the process is already gone.
             let _ = self.end();
             return;
         }
         self.close();
         if let Some(child) = self.child.lock().take() {
-            ending::reap(child, self.lifeline.lock().take());
+            shutdown::reap(child, self.lifeline.lock().take());
         }
     }
 }
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     fn is_free_after(states: &[TaskState]) -> bool {
-        let process = Process::of_cat();
+        let process = Process::spawn_cat();
         states.windows(2).for_each(|change| process.count(change[0], change[1]));
         process.is_free()
     }
@@ -295,23 +295,23 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_left_is_never_free() {
-        let process = Process::of_cat();
-        process.leave();
+    fn a_process_with_an_abandoned_task_is_never_free() {
+        let process = Process::spawn_cat();
+        process.mark_task_abandoned();
         assert!(!process.is_free());
     }
 
     #[test]
-    fn a_process_that_was_ended_is_not_alive() {
-        let process = Process::of_cat();
+    fn a_killed_process_is_not_alive() {
+        let process = Process::spawn_cat();
         process.end().unwrap();
         assert!(!process.is_alive());
     }
 
     #[test]
-    fn a_process_that_is_dropped_is_waited_for() {
-        let id = Process::of_cat().id;
-        ending::wait_for_all();
+    fn a_dropped_process_is_reaped() {
+        let id = Process::spawn_cat().id;
+        shutdown::wait_for_all();
         assert!(!std::path::Path::new(&format!("/proc/{id}")).exists());
     }
 }

@@ -1,7 +1,7 @@
-//! Profiles of Python tasks. Each process samples itself while it is asked to.
+//! Statistical profiling of Python tasks. Each process samples itself on request.
 //!
-//! The question and its answer have a socket of their own, which the process gets after its greeting. A process reads
-//! the one for its tasks only between two tasks, and this side only during a task.
+//! Requests use a dedicated socket, which the process receives after the handshake. The task socket is unsuitable: the
+//! process reads it only between tasks, and the node only during a task.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,57 +20,57 @@ use crate::process::Process;
 use crate::socket::{FrameReader, FrameWriter, Received};
 use crate::task::PYTHON;
 
-/// The longest wait for an answer after the last sample. A task may keep the interpreter to itself for a while.
-const LATE_MAX: Duration = Duration::from_secs(3);
-/// The time between two checks of whether it is too late.
+/// The response timeout after the last sample. A task may hold the GIL for a while.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between deadline checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 inventory::submit! { ForeignTasks { task: &PYTHON, sample } }
 
-/// Has all processes of a node sample their tasks at the same time.
+/// Samples the tasks of all processes of a node concurrently.
 fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     let Ok(host) = PythonHost::get() else { return Vec::new() };
     let processes = host.of_node(node);
     let ask = |process: &Arc<Process>| process.profiles().is_some_and(|mut socket| socket.ask(duration).is_ok());
     let asked: Vec<&Arc<Process>> = processes.iter().filter(|process| ask(process)).collect();
-    let deadline = Instant::now() + duration + LATE_MAX;
+    let deadline = Instant::now() + duration + RESPONSE_TIMEOUT;
     let answers = asked.into_iter().filter_map(|process| process.profiles()?.answer(deadline));
     answers.flat_map(ProfileTable::into_stacks).collect()
 }
 
-/// The node's end of the socket by which a process is asked.
+/// The node's end of a process's profiling socket.
 pub(crate) struct ProfileSocket {
     writer: FrameWriter,
     reader: FrameReader,
-    /// The number of the last question.
-    question: u64,
+    /// The id of the last request.
+    request_id: u64,
 }
 
 impl ProfileSocket {
     /// The socket, and the end for the process.
     pub(crate) fn pair() -> io::Result<(ProfileSocket, OwnedFd)> {
-        let (own, its) = UnixStream::pair()?;
+        let (own, child_end) = UnixStream::pair()?;
         own.set_read_timeout(Some(POLL_INTERVAL))?;
         let writer = FrameWriter::new(own.try_clone()?);
-        Ok((ProfileSocket { writer, reader: FrameReader::new(own), question: 0 }, its.into()))
+        Ok((ProfileSocket { writer, reader: FrameReader::new(own), request_id: 0 }, child_end.into()))
     }
 
     fn ask(&mut self, duration: Duration) -> io::Result<()> {
-        self.question += 1;
+        self.request_id += 1;
         let ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-        self.writer.frame(Kind::Profile, self.question, &ms.to_le_bytes(), None)?;
+        self.writer.frame(Kind::Profile, self.request_id, &ms.to_le_bytes(), None)?;
         self.writer.flush()
     }
 
-    /// The answer to the last question. `None` if it does not come in time, or the process has ended.
+    /// The response to the last request. `None` on timeout, or if the process has exited.
     fn answer(&mut self, deadline: Instant) -> Option<ProfileTable> {
         loop {
             let received = self.reader.next();
             match received {
-                Ok(Received::Frame(frame)) if frame.number == self.question => {
+                Ok(Received::Frame(frame)) if frame.number == self.request_id => {
                     return parse(&frame.body).inspect_err(|error| tracing::warn!(%error, "no profile")).ok();
                 }
-                // This is a late answer to an earlier question.
+                // This is a late response to an earlier request.
                 Ok(Received::Frame(_)) => {}
                 Ok(Received::Nothing) if Instant::now() < deadline => {}
                 Ok(Received::Nothing | Received::End) | Err(_) => return None,
@@ -87,11 +87,11 @@ fn parse(body: &[u8]) -> Result<ProfileTable, HostError> {
 mod tests {
     use super::*;
 
-    /// Asks once, and gives these answers in the place of a process.
+    /// Sends one request to a mock process that returns these responses.
     fn answered(answers: &[(u64, &str)]) -> Option<ProfileTable> {
-        let (mut socket, its) = ProfileSocket::pair().unwrap();
+        let (mut socket, child_end) = ProfileSocket::pair().unwrap();
         socket.ask(Duration::from_secs(1)).unwrap();
-        let mut writer = FrameWriter::new(its.into());
+        let mut writer = FrameWriter::new(child_end.into());
         for (number, body) in answers {
             writer.frame(Kind::Profile, *number, body.as_bytes(), None).unwrap();
         }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_to_another_question_is_passed_over() {
+    fn a_response_to_an_earlier_request_is_skipped() {
         assert_eq!(answered(&[(0, r#"{"names": ["f"], "stacks": [[0, [], 1]]}"#)]), None);
     }
 

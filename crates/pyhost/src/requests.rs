@@ -1,4 +1,4 @@
-//! Requests that go from a client straight to a worker's Python processes. They need no slot.
+//! Out-of-band requests from a client to a worker's Python processes, such as `client.run`. They need no slot.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use crate::error::HostError;
 use crate::events::LogLine;
 use crate::outcome::Outcome;
 use crate::plugins::sync::call_of;
-use crate::pool::{Need, PythonHost};
+use crate::pool::{ProcessRequirement, PythonHost};
 use crate::setup::SetUpCall;
 use crate::slot::Slot;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
 /// The longest time that a client waits for the processes of a worker to be prepared.
-const PREPARE_MAX: Duration = Duration::from_secs(30);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 inventory::submit! { PythonAnswerer(answer) }
 
@@ -29,18 +29,18 @@ inventory::submit! { PythonAnswerer(answer) }
 pub(crate) enum Request {
     /// Runs a call in one process. If it `sets_up` and returns, all other processes run it before their next task.
     Run { call: SetUpCall, sets_up: bool },
-    /// Starts the processes of so many slots, and has all idle ones run the set-up calls now. A call may clear a folder,
-    /// which must not happen when tasks have begun to fill it.
+    /// Starts processes for this many slots, and runs the pending setup calls in all idle ones now. A call may clear a
+    /// folder, which must not happen after tasks have started to fill it.
     Prepare { slots: usize },
     /// Replaces all processes.
     Restart,
-    /// Replaces all processes after their present tasks, and keeps the set-up calls.
+    /// Replaces all processes after their current tasks, and keeps the setup calls.
     RetireProcesses,
-    /// Has the worker read the registry before its next task.
+    /// Makes the worker read the plugin registry before its next task.
     PluginsChanged,
-    /// Has any node keep the set-up call of a plugin, or drop it.
+    /// Stores or deletes a plugin's setup call on any node.
     HoldPlugin { id: String, call: Option<PyValue> },
-    /// Asks any node for the set-up call of a plugin.
+    /// Asks any node for the setup call of a plugin.
     FetchPlugin { id: String },
     /// Asks any node for its log.
     Log,
@@ -57,7 +57,7 @@ impl Request {
 pub(crate) enum Answer {
     Returned {
         value: PyValue,
-        /// True if the call was to set up other processes, and the list had no room for it.
+        /// True if the call could not be saved for other processes, because the setup list is full.
         is_dropped: bool,
     },
     Failed(FailureCause),
@@ -76,7 +76,7 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
                     Request::Run { .. } => worker.calls.acquire().await.ok(),
                     _ => None,
                 };
-                let answered = tokio::task::spawn_blocking(move || carry_out(&node, request)).await;
+                let answered = tokio::task::spawn_blocking(move || execute(&node, request)).await;
                 let answer = answered.unwrap_or(Err(HostError::Closed));
                 answer.unwrap_or_else(|error| Answer::Failed(error.into_cause()))
             }
@@ -87,14 +87,14 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
     })
 }
 
-fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
+fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
     let (host, worker) = (PythonHost::get(), PythonWorker::of(node));
     match request {
         Request::Run { call, sets_up } => return run(host?, node, call, sets_up),
         Request::Prepare { slots } => prepare(host?, node, slots)?,
         Request::Restart => host?.restart(&worker),
         Request::RetireProcesses => host?.retire_all(&worker),
-        Request::PluginsChanged => worker.plugins.outdate(),
+        Request::PluginsChanged => worker.plugins.invalidate(),
         Request::HoldPlugin { id, call: Some(call) } => drop(worker.plugins.held.lock().insert(id, call)),
         Request::HoldPlugin { id, call: None } => drop(worker.plugins.held.lock().remove(&id)),
         Request::FetchPlugin { id } => {
@@ -107,23 +107,27 @@ fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> 
     Ok(Answer::Done)
 }
 
-/// Prepares the processes of so many slots side by side.
+/// Prepares the processes of this many slots in parallel.
 pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usize) -> Result<(), HostError> {
-    let (at_work, all_done) = mpsc::sync_channel::<()>(0);
+    let (in_progress, all_done) = mpsc::sync_channel::<()>(0);
     for mut slot in host.take_unprepared(node, slots)? {
-        let (node, at_work) = (node.clone(), at_work.clone());
+        let (node, in_progress) = (node.clone(), in_progress.clone());
         tokio::task::spawn_blocking(move || {
             // A process that fails here is dropped. A task that meets the same failure reports it.
-            if slot.greet(&host.interpreter, &node).and_then(|()| slot.outside(&node, Slot::set_up)).is_ok() {
+            if slot
+                .handshake(&host.interpreter, &node)
+                .and_then(|()| slot.outside(&node, Slot::run_setup_calls))
+                .is_ok()
+            {
                 host.put_back(slot);
             }
-            drop(at_work);
+            drop(in_progress);
         });
     }
-    drop(at_work);
-    if all_done.recv_timeout(PREPARE_MAX) == Err(RecvTimeoutError::Timeout) {
+    drop(in_progress);
+    if all_done.recv_timeout(PREPARE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         tracing::warn!(
-            "a Python process is not ready after {PREPARE_MAX:?}: each process imports the script and repeats the \
+            "a Python process is not ready after {PREPARE_TIMEOUT:?}: each process imports the script and repeats the \
              calls of client.run, so give a call that only one process can make to client.run_once"
         );
     }
@@ -133,12 +137,12 @@ pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usiz
 fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
     let worker = PythonWorker::of(node);
     let restarts = worker.setup.restarts();
-    let mut slot = host.take(node, Need::AtOnce)?;
+    let mut slot = host.take(node, ProcessRequirement::Immediate)?;
     // Other threads see the effects of the call without repeating it.
     let sets_up = sets_up && !slot.process().is_thread();
-    let answer = match slot.outside(node, |slot| slot.set_up().and_then(|()| slot.run_call(&call)))? {
+    let answer = match slot.outside(node, |slot| slot.run_setup_calls().and_then(|()| slot.run_call(&call)))? {
         Outcome::Returned(value) => {
-            // Another call has ended meanwhile, which this process would run after this one, and all others before.
+            // Another call has finished meanwhile. This process would run the two in a different order than the others.
             if sets_up && !worker.setup.is_seen(&slot.process().setup) {
                 slot.process().retire();
             }
@@ -146,7 +150,9 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
             Answer::Returned { value, is_dropped }
         }
         Outcome::Raised { message, data } => Answer::Failed(FailureCause::Raised { message, data }),
-        Outcome::Split(_) => return Err(HostError::Protocol("parts of a result that has no users".to_owned())),
+        Outcome::Split(_) => {
+            return Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()));
+        }
     };
     host.put_back(slot);
     Ok(answer)

@@ -1,4 +1,4 @@
-//! The way from the socket of a process that several tasks may share to their threads.
+//! Demultiplexes the frames of a shared Python process to the threads of its tasks.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -15,10 +15,10 @@ use crate::session::Session;
 
 /// The number of frames that may wait for the thread that runs a task.
 const FRAMES_MAX: usize = 16;
-/// The time that a process with several tasks has to answer the cancellation of one.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// The time that a process with several tasks has to acknowledge the cancellation of one.
+const CANCEL_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Passes on what a process says about its tasks, once a thread of its own reads the socket.
+/// Routes a process's frames to their tasks, once a dedicated thread reads the socket.
 pub(crate) struct Router {
     /// The process as a client of the cluster.
     pub(crate) session: Arc<Session>,
@@ -26,8 +26,8 @@ pub(crate) struct Router {
     tasks: Mutex<Option<HashMap<u64, mpsc::Sender<Frame>>>>,
     /// True if the process had several tasks when it closed the socket.
     was_shared: AtomicBool,
-    /// The tasks that were given up, until the process has answered that.
-    unanswered: Mutex<HashSet<u64>>,
+    /// The cancelled tasks that the process has not acknowledged yet.
+    unacknowledged: Mutex<HashSet<u64>>,
 }
 
 impl Router {
@@ -36,16 +36,16 @@ impl Router {
             session,
             tasks: Mutex::new(Some(HashMap::new())),
             was_shared: AtomicBool::new(false),
-            unanswered: Mutex::default(),
+            unacknowledged: Mutex::default(),
         }
     }
 
-    /// The frames about the task with this number. They end when the process does.
-    pub(crate) fn follow(&self, task: u64) -> mpsc::Receiver<Frame> {
+    /// Subscribes to the frames of this task. The channel closes when the process exits.
+    pub(crate) fn subscribe(&self, task: u64) -> mpsc::Receiver<Frame> {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         match &mut *self.tasks.lock() {
             Some(tasks) => drop(tasks.insert(task, sender)),
-            // The task before this one has ended the process.
+            // The previous task has killed the process.
             None => self.was_shared.store(true, Ordering::Relaxed),
         }
         frames
@@ -56,7 +56,7 @@ impl Router {
         self.tasks.lock().as_ref().is_some_and(|tasks| !tasks.is_empty())
     }
 
-    /// Drops what is said about this task from now on. Returns the number of the others.
+    /// Discards further frames of this task. Returns the number of remaining tasks.
     pub(crate) fn forget(&self, task: u64) -> usize {
         self.tasks.lock().as_mut().map_or(0, |tasks| {
             tasks.remove(&task);
@@ -64,40 +64,40 @@ impl Router {
         })
     }
 
-    /// Ends the process unless it soon says something about this task, which is given up. If it cannot, some task does
-    /// not let go of the GIL, and would hold up all others.
-    pub(crate) fn expect_answer(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
-        self.unanswered.lock().insert(task);
+    /// Kills the process unless it soon acknowledges the cancellation of this task. No acknowledgement means that some
+    /// task is holding the GIL, and would block all others.
+    pub(crate) fn expect_cancel_ack(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
+        self.unacknowledged.lock().insert(task);
         let (router, process) = (Arc::downgrade(self), Arc::downgrade(process));
         let watch = move || {
-            std::thread::sleep(ANSWER_MAX);
-            let is_silent = router.upgrade().is_some_and(|router| router.unanswered.lock().remove(&task));
+            std::thread::sleep(CANCEL_ACK_TIMEOUT);
+            let is_silent = router.upgrade().is_some_and(|router| router.unacknowledged.lock().remove(&task));
             if is_silent && let Some(process) = process.upgrade() {
-                // If this fails, the process has ended.
+                // If this fails, the process has exited.
                 let _ = process.end();
             }
         };
         std::thread::Builder::new().name("python-cancel".to_owned()).spawn(watch).map(drop)
     }
 
-    /// Hands a frame to its task. Waits while that has many.
-    pub(crate) fn pass(&self, frame: Frame) {
-        self.unanswered.lock().remove(&frame.number);
+    /// Delivers a frame to its task. Blocks while the task's queue is full.
+    pub(crate) fn deliver(&self, frame: Frame) {
+        self.unacknowledged.lock().remove(&frame.number);
         let sender = self.tasks.lock().as_ref().and_then(|tasks| tasks.get(&frame.number).cloned());
         if let Some(sender) = sender {
-            // The task may have been given up meanwhile.
+            // The task may have been cancelled meanwhile.
             let _ = sender.blocking_send(frame);
         }
     }
 
-    /// Tells all tasks that the process has closed the socket.
+    /// Notifies all tasks that the process has closed the socket.
     pub(crate) fn close(&self) {
         let tasks = self.tasks.lock().take().unwrap_or_default();
         self.was_shared.fetch_or(tasks.len() > 1, Ordering::Relaxed);
         drop(tasks);
     }
 
-    /// True if the process had several tasks when it ended, each of which may have ended it.
+    /// True if the process had several tasks when it exited, any of which may have crashed it.
     pub(crate) fn was_shared(&self) -> bool {
         self.was_shared.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Counts the tasks that work without a slot after `secede()`. To the worker they look like tasks that wait.
+//! Counts the tasks that keep working without a slot after `secede()`. The worker sees them as suspended.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,7 +12,7 @@ pub fn has_seceded_work() -> bool {
     WORKING.load(Ordering::Relaxed) > 0
 }
 
-/// The `Waits` of one task that no `GoesOn` has ended yet.
+/// A task's `Waits` frames that have no matching `GoesOn` yet.
 #[derive(Default)]
 pub(crate) struct OpenWaits {
     seceded: usize,

@@ -1,7 +1,7 @@
-//! The set-up calls of a worker, in order. Each process runs those that it has not seen before its next task.
+//! A worker's ordered log of setup calls. Each process replays the calls that it has missed before its next task.
 //!
-//! A call of `client.run` concerns the workers that are there, and holds until a restart. That of a
-//! [plugin](crate::plugins) holds until the plugin is unregistered. Then the processes that have run it tear it down.
+//! A `client.run` call applies to the current workers, until a restart. A [plugin's](crate::plugins) call applies until
+//! the plugin is unregistered, when the processes that ran it tear it down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::value::PyValue;
 pub(crate) const CALLS_MAX: usize = 1_000;
 /// The largest size of these calls together, in bytes.
 pub(crate) const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The largest number of equal calls in the list. A program that makes more is watching or tidying its workers.
-const EQUAL_MAX: usize = 16;
+/// The maximum number of identical calls in the list. More than that indicates periodic monitoring or cleanup.
+const DUPLICATES_MAX: usize = 16;
 
 /// A call with its inputs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ impl SetUpCall {
     }
 }
 
-struct Listed {
+struct SetupEntry {
     /// The version of the list that has added the call.
     number: u64,
     call: Arc<SetUpCall>,
@@ -47,32 +47,32 @@ struct Listed {
 
 /// The calls of a worker.
 #[derive(Default)]
-pub(crate) struct SetUpList {
-    calls: Mutex<Vec<Listed>>,
-    /// Rises whenever processes get something to run. Like `restarts`, it changes under the lock of the calls.
+pub(crate) struct SetupList {
+    calls: Mutex<Vec<SetupEntry>>,
+    /// Incremented whenever there is something new to run. Like `restarts`, it changes only while `calls` is locked.
     version: AtomicU64,
     restarts: AtomicU64,
 }
 
-/// The part of the list that a process has run.
+/// How much of the list a process has run.
 #[derive(Default)]
-pub(crate) struct SetUpProgress {
-    /// The last version of which it has run all calls.
+pub(crate) struct SetupProgress {
+    /// The latest version of the list that the process has run completely.
     seen: AtomicU64,
-    /// The numbers of the calls that it has run, those of plugins with their teardown calls.
+    /// The numbers of the calls that the process has run, each with its teardown call if it belongs to a plugin.
     done: Mutex<BTreeMap<u64, Option<PyValue>>>,
     /// Held by the thread that runs calls, if several threads share this progress.
     pub(crate) turn: Mutex<()>,
 }
 
-impl SetUpList {
+impl SetupList {
     /// True if the process has run all calls.
-    pub(crate) fn is_seen(&self, progress: &SetUpProgress) -> bool {
+    pub(crate) fn is_seen(&self, progress: &SetupProgress) -> bool {
         progress.seen.load(Ordering::Acquire) == self.version.load(Ordering::Acquire)
     }
 
     /// Takes the next call that the process has to run. Teardowns come first.
-    pub(crate) fn next_for(&self, progress: &SetUpProgress) -> Option<Arc<SetUpCall>> {
+    pub(crate) fn next_for(&self, progress: &SetupProgress) -> Option<Arc<SetUpCall>> {
         if self.is_seen(progress) {
             return None;
         }
@@ -99,18 +99,18 @@ impl SetUpList {
         self.restarts.load(Ordering::Acquire)
     }
 
-    /// Adds a call that this process has begun after so many `restarts`. In a full list, calls that are repeated later
-    /// make room. Returns false if there is none.
-    pub(crate) fn push(&self, call: SetUpCall, progress: &SetUpProgress, restarts: u64) -> bool {
+    /// Adds a call that this process started when the restart count was `restarts`. If the list is full, evicts calls
+    /// that have a later duplicate. Returns false if the call still does not fit.
+    pub(crate) fn push(&self, call: SetUpCall, progress: &SetupProgress, restarts: u64) -> bool {
         let mut calls = self.calls.lock();
         if restarts != self.restarts() {
             return true;
         }
         let equal: Vec<usize> = (0..calls.len()).filter(|at| *calls[*at].call == call).collect();
-        if equal.len() >= EQUAL_MAX {
+        if equal.len() >= DUPLICATES_MAX {
             calls.remove(equal[0]);
         }
-        let is_full = |calls: &[Listed]| {
+        let is_full = |calls: &[SetupEntry]| {
             let sizes = calls.iter().filter(|listed| listed.plugin.is_none()).map(|listed| listed.call.nbytes());
             sizes.clone().count() >= CALLS_MAX || sizes.sum::<usize>() + call.nbytes() > BYTES_MAX
         };
@@ -122,7 +122,7 @@ impl SetUpList {
         }
         let number = self.next_version();
         progress.done.lock().insert(number, None);
-        calls.push(Listed { number, call: Arc::new(call), plugin: None });
+        calls.push(SetupEntry { number, call: Arc::new(call), plugin: None });
         true
     }
 
@@ -133,7 +133,7 @@ impl SetUpList {
         self.restarts.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Makes these the only plugins. One that replaces another takes its position, since later calls may depend on it.
+    /// Replaces the set of plugins. A re-registered plugin keeps its position, since later calls may depend on it.
     pub(crate) fn set_plugins(&self, plugins: Vec<(Plugin, PyValue)>) {
         let mut calls = self.calls.lock();
         let is_gone = |known: &Plugin| plugins.iter().all(|(plugin, _)| plugin.name != known.name);
@@ -145,7 +145,7 @@ impl SetUpList {
             if at.is_some_and(|at| calls[at].plugin.as_ref() == Some(&plugin)) {
                 continue;
             }
-            let listed = Listed { number: self.next_version(), call: SetUpCall::of(call), plugin: Some(plugin) };
+            let listed = SetupEntry { number: self.next_version(), call: SetUpCall::of(call), plugin: Some(plugin) };
             match at {
                 Some(at) => calls[at] = listed,
                 None => calls.push(listed),
@@ -157,10 +157,10 @@ impl SetUpList {
         self.calls.lock().iter().any(|listed| listed.plugin.is_some())
     }
 
-    /// The set-up call of the plugin with this id.
+    /// The setup call of the plugin with this id.
     pub(crate) fn plugin_call(&self, id: &str) -> Option<PyValue> {
-        let is_its = |listed: &&Listed| listed.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
-        self.calls.lock().iter().find(is_its).map(|listed| listed.call.call.clone())
+        let has_id = |listed: &&SetupEntry| listed.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
+        self.calls.lock().iter().find(has_id).map(|listed| listed.call.call.clone())
     }
 
     /// The environment variables of all plugins. Later ones win.
@@ -182,13 +182,13 @@ mod tests {
         (Plugin { name: name.to_owned(), id: id.to_owned(), teardown, ..Plugin::default() }, call(id).call)
     }
 
-    fn unseen(list: &SetUpList, progress: &SetUpProgress) -> Vec<SetUpCall> {
+    fn unseen(list: &SetupList, progress: &SetupProgress) -> Vec<SetUpCall> {
         std::iter::from_fn(|| list.next_for(progress)).map(|call| (*call).clone()).collect()
     }
 
     #[test]
     fn each_process_runs_each_call_once_and_in_order() {
-        let (list, [one, other, new]) = (SetUpList::default(), [(); 3].map(|()| SetUpProgress::default()));
+        let (list, [one, other, new]) = (SetupList::default(), [(); 3].map(|()| SetupProgress::default()));
         list.push(call("a"), &one, 0);
         list.push(call("b"), &other, 0);
         let expected = [vec![call("b")], vec![call("a")], vec![call("a"), call("b")]];
@@ -198,37 +198,37 @@ mod tests {
 
     #[test]
     fn only_plugins_outlive_a_restart() {
-        let list = SetUpList::default();
-        list.push(call("a"), &SetUpProgress::default(), 0);
+        let list = SetupList::default();
+        list.push(call("a"), &SetupProgress::default(), 0);
         list.set_plugins(vec![plugin("p", "p1")]);
         list.restart();
-        list.push(call("begun before"), &SetUpProgress::default(), 0);
-        assert_eq!(unseen(&list, &SetUpProgress::default()), [call("p1")]);
+        list.push(call("begun before"), &SetupProgress::default(), 0);
+        assert_eq!(unseen(&list, &SetupProgress::default()), [call("p1")]);
     }
 
     #[test]
     fn only_processes_that_had_a_plugin_tear_it_down() {
-        let (list, old) = (SetUpList::default(), SetUpProgress::default());
+        let (list, old) = (SetupList::default(), SetupProgress::default());
         list.set_plugins(vec![plugin("p", "p1"), plugin("q", "q1"), plugin("r", "r1")]);
         unseen(&list, &old);
         list.set_plugins(vec![plugin("p", "p2"), plugin("q", "q1")]);
         assert_eq!(unseen(&list, &old), ["undo p1", "undo r1", "p2"].map(call));
-        assert_eq!(unseen(&list, &SetUpProgress::default()), ["p2", "q1"].map(call));
+        assert_eq!(unseen(&list, &SetupProgress::default()), ["p2", "q1"].map(call));
     }
 
     #[test]
-    fn a_call_that_is_made_all_the_time_is_repeated_only_some_times() {
-        let (list, first) = (SetUpList::default(), SetUpProgress::default());
+    fn duplicates_of_a_frequent_call_are_capped() {
+        let (list, first) = (SetupList::default(), SetupProgress::default());
         assert!((0..100).all(|_| list.push(call("collect"), &first, 0)));
-        assert_eq!(unseen(&list, &SetUpProgress::default()).len(), EQUAL_MAX);
+        assert_eq!(unseen(&list, &SetupProgress::default()).len(), DUPLICATES_MAX);
     }
 
     #[test]
     fn a_full_list_drops_only_calls_that_are_repeated() {
-        let (list, first) = (SetUpList::default(), SetUpProgress::default());
+        let (list, first) = (SetupList::default(), SetupProgress::default());
         assert!((0..CALLS_MAX).all(|number| list.push(call(&number.to_string()), &first, 0)));
         assert_eq!([call("new"), call("7")].map(|call| list.push(call, &first, 0)), [false, true]);
-        let calls = unseen(&list, &SetUpProgress::default());
+        let calls = unseen(&list, &SetupProgress::default());
         assert_eq!((calls.len(), &calls[7], calls.last()), (CALLS_MAX, &call("8"), Some(&call("7"))));
     }
 }

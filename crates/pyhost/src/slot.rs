@@ -1,10 +1,10 @@
-//! The place of a task in a Python process.
+//! A slot: the handle through which an executor thread runs one task at a time in a Python process.
 //!
-//! A process runs one task after the other, and while a task waits for others, the next one beside it.
+//! A process runs its tasks sequentially, but may start another while a task is suspended.
 //!
-//! The thread that runs the task reads the socket itself. When a task of the process first uses the cluster, another
-//! thread takes that over, since the answers to a client do not wait for the end of a task. Until then the process gets
-//! its next tasks [ahead](crate::ahead).
+//! Initially the task's thread reads the socket itself, and the next tasks are [prefetched](crate::prefetch_queue).
+//! When a task first uses the cluster, a dedicated reader thread takes over, because client requests must be served at
+//! any time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,19 +23,19 @@ use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::ahead::Ahead;
 use crate::error::HostError;
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
-use crate::interpreter::{Interpreter, START_MAX, version_in};
+use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
 use crate::prefetch::PrefetchFiles;
+use crate::prefetch_queue::PrefetchQueue;
 use crate::process::{Lifeline, Process, TaskState};
 use crate::profile::ProfileSocket;
 use crate::router::Router;
 use crate::seceded::OpenWaits;
-use crate::session::{Session, Whereabouts};
+use crate::session::{ClientLocation, Session};
 use crate::setup::SetUpCall;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::state::results::Reference;
@@ -43,37 +43,37 @@ use crate::task::PYTHON;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
-/// The time between two looks at whether the task was cancelled.
+/// The interval between checks for cancellation.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The shortest time between two looks for a task's end in the prefetch buffer.
+/// The minimum interval between polls for a task's result in the prefetch buffer.
 const PREFETCH_POLL_MIN: Duration = Duration::from_micros(50);
-/// The divisor of the time that a task has taken so far, which gives the time until the next of these looks.
-const PREFETCH_DELAY_PART: u32 = 4;
-/// The number of tasks after which a process gets further ones, while their ends are there already.
-const GIVE_AHEAD_EVERY: u64 = 32;
+/// The poll interval is the task's elapsed time divided by this.
+const PREFETCH_DELAY_DIVISOR: u32 = 4;
+/// While results are already buffered, the prefetch queue is refilled once per this many tasks.
+const REFILL_PERIOD: u64 = 32;
 
 /// The writing side of a socket, which the task's thread shares with the client's replies.
-pub(crate) type Outlet = Arc<Mutex<FrameWriter>>;
+pub(crate) type SharedFrameWriter = Arc<Mutex<FrameWriter>>;
 
-/// A place for one task in a process. Dropping it in the middle of a task gives the task up.
+/// Runs one task at a time in a process. Dropping it during a task aborts the task.
 pub(crate) struct Slot {
     process: Arc<Process>,
-    outlet: Outlet,
+    frame_writer: SharedFrameWriter,
     incoming: Incoming,
-    /// The next tasks of the process; `None` once it is a client of the cluster.
-    ahead: Option<Arc<Ahead>>,
-    /// The ends of tasks that were read before their turn: those from the prefetch buffer, and those of tasks that the
-    /// process has run before the current one, while that was taken out of the prefetch buffer.
-    early: VecDeque<Frame>,
+    /// The process's prefetched tasks; `None` once it is a client of the cluster.
+    queue: Option<Arc<PrefetchQueue>>,
+    /// Results that were read before they were needed: from the prefetch buffer, or of tasks that overtook the current
+    /// task while it was recalled.
+    buffered_results: VecDeque<Frame>,
     /// The number of the current task, or of the last one.
     task: u64,
     state: TaskState,
-    /// The files for a process that has not been greeted yet.
+    /// The file descriptors to send in the handshake.
     files: Vec<(Kind, OwnedFd)>,
-    /// In the portable form, these files from the greeting until the end of the first task. macOS may discard a socket
-    /// in flight that no process has open.
+    /// In the portable implementation, keeps these descriptors open until the first task finishes. macOS may discard an
+    /// in-flight socket that no process has open.
     files_in_flight: Vec<(Kind, OwnedFd)>,
-    /// The node, during a call that is no task of its executor.
+    /// The node, during a call that runs outside of its executor.
     outside: Option<CurrentNode>,
 }
 
@@ -81,65 +81,67 @@ pub(crate) struct Slot {
 enum Incoming {
     /// The thread that runs the task reads.
     Direct(FrameReader),
-    /// A thread reads, answers the client, and passes on what concerns this slot's task.
+    /// A dedicated thread reads, serves client requests, and forwards the frames of this slot's task.
     Routed { frames: mpsc::Receiver<Frame>, router: Arc<Router> },
     /// The socket has failed.
     Closed,
 }
 
 impl Slot {
-    /// Starts a process for tasks of this worker. It is ready after [`Slot::greet`].
+    /// Starts a process for tasks of this worker. It is ready after [`Slot::handshake`].
     pub(crate) fn spawn(interpreter: &Interpreter, worker: &Arc<PythonWorker>) -> Result<Slot, HostError> {
         // macOS sets close-on-exec only after it has opened a pipe or socket. Another slot must not inherit these.
         static SPAWNING: Mutex<()> = Mutex::new(());
         let _spawning = os::is_portable().then(|| SPAWNING.lock());
-        let (own, its) = os::sockets::stream_pair()?;
+        let (own, child_end) = os::sockets::stream_pair()?;
         own.set_read_timeout(Some(POLL_INTERVAL))?;
         let (written, closed) = (own.try_clone()?, own.try_clone()?);
-        let (profiles, its_profiles) = ProfileSocket::pair()?;
-        let (outlet, incoming) =
+        let (profiles, child_profiles) = ProfileSocket::pair()?;
+        let (frame_writer, incoming) =
             (Arc::new(Mutex::new(FrameWriter::new(written))), Incoming::Direct(FrameReader::new(own)));
         if let Some(threads) = &interpreter.threads {
-            let its = OwnedFd::from(its);
-            threads.start_thread(&its)?;
-            let process = Process::of_thread(closed, Arc::clone(worker)).profiled_by(profiles);
-            let mut slot = Slot::new(Arc::new(process), outlet, incoming);
-            slot.files.push((Kind::Profile, its_profiles));
-            slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, its)));
+            let child_end = OwnedFd::from(child_end);
+            threads.start_thread(&child_end)?;
+            let process = Process::of_thread(closed, Arc::clone(worker)).with_profile_socket(profiles);
+            let mut slot = Slot::new(Arc::new(process), frame_writer, incoming);
+            slot.files.push((Kind::Profile, child_profiles));
+            slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, child_end)));
             return Ok(slot);
         }
-        let (lifeline, its_lifeline) = Lifeline::pair()?;
+        let (lifeline, child_lifeline) = Lifeline::pair()?;
         let child = interpreter
             .command()
             .args(["--fd", "0"])
             .envs(worker.setup.environment())
-            .stdin(Stdio::from(OwnedFd::from(its)))
-            // Ctrl-C in the node's terminal is for the node, which lets its tasks end.
+            .stdin(Stdio::from(OwnedFd::from(child_end)))
+            // Ctrl-C in the terminal must reach only the node, which lets its tasks finish.
             .process_group(0)
             .spawn()
             .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
         starling_runtime::processes::attribute(child.id(), worker.node);
-        let process = Arc::new(Process::new(child, closed, Arc::clone(worker)).profiled_by(profiles).held_by(lifeline));
-        let (ahead, PrefetchFiles { memory, tickets }) = Ahead::new(&process)?;
+        let process = Arc::new(
+            Process::new(child, closed, Arc::clone(worker)).with_profile_socket(profiles).with_lifeline(lifeline),
+        );
+        let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
         let files = vec![
-            (Kind::Lifeline, its_lifeline),
-            (Kind::Profile, its_profiles),
+            (Kind::Lifeline, child_lifeline),
+            (Kind::Profile, child_profiles),
             (Kind::Prefetch, memory),
             (Kind::Ahead, tickets),
         ];
-        let mut slot = Slot::new(process, outlet, incoming);
-        (slot.ahead, slot.files) = (Some(Arc::new(ahead)), files);
+        let mut slot = Slot::new(process, frame_writer, incoming);
+        (slot.queue, slot.files) = (Some(Arc::new(queue)), files);
         Ok(slot)
     }
 
-    fn new(process: Arc<Process>, outlet: Outlet, incoming: Incoming) -> Slot {
-        let (early, files) = (VecDeque::new(), Vec::new());
+    fn new(process: Arc<Process>, frame_writer: SharedFrameWriter, incoming: Incoming) -> Slot {
+        let (buffered_results, files) = (VecDeque::new(), Vec::new());
         Slot {
             process,
-            outlet,
+            frame_writer,
             incoming,
-            ahead: None,
-            early,
+            queue: None,
+            buffered_results,
             task: 0,
             state: TaskState::None,
             files,
@@ -148,13 +150,13 @@ impl Slot {
         }
     }
 
-    /// Greets a new process, which gets its other files, and waits for its answer.
-    pub(crate) fn greet(&mut self, interpreter: &Interpreter, node: &CurrentNode) -> Result<(), HostError> {
+    /// Performs the handshake with a new process: sends its file descriptors, and waits for its reply.
+    pub(crate) fn handshake(&mut self, interpreter: &Interpreter, node: &CurrentNode) -> Result<(), HostError> {
         let mut files = std::mem::take(&mut self.files);
         if files.is_empty() {
             return Ok(());
         }
-        // Only a worker watches its memory, and frees spare segments.
+        // Only a worker monitors its memory and frees spare segments.
         if node.worker_info().is_some() && !os::is_portable() && !self.process.is_thread() {
             let segment_bytes_max =
                 self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
@@ -165,7 +167,7 @@ impl Slot {
         hello["protocol"] = json!(PROTOCOL);
         hello["node"] = json!(node.node().hex());
         let started = Instant::now();
-        // A process that has ended already is noticed below.
+        // A process that has already exited is detected below.
         let _ = self.write(|writer| {
             writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
             files.iter().try_for_each(|(kind, file)| writer.frame_with(*kind, file))
@@ -175,12 +177,12 @@ impl Slot {
         }
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
-                let python = version_in(&frame.body)?;
+                let python = parse_handshake_version(&frame.body)?;
                 tracing::debug!(python, after = ?started.elapsed(), "a Python process is ready");
                 Ok(())
             }
             Ok(frame) => Err(HostError::Protocol(format!("a message {:?} before its handshake", frame.kind))),
-            // A signal comes from outside, and says nothing about the next process.
+            // A signal has an external cause, so the next process may start normally.
             Err(HostError::Ended { status }) if status.signal().is_none() => {
                 Err(HostError::NotReady { python: interpreter.path.clone(), status })
             }
@@ -192,52 +194,53 @@ impl Slot {
         &self.process
     }
 
-    pub(crate) fn outlet(&self) -> Outlet {
-        Arc::clone(&self.outlet)
+    pub(crate) fn frame_writer(&self) -> SharedFrameWriter {
+        Arc::clone(&self.frame_writer)
     }
 
-    /// True if a task may begin here: the process is there and stays, and all of its tasks wait for others.
+    /// True if a task may start here: the process is alive and not retired, and all of its tasks are suspended.
     pub(crate) fn is_free(&self) -> bool {
         self.process.is_free() && !self.process.is_retired() && self.process.is_alive()
     }
 
-    /// True if the process of this idle slot has no task, neither one that waits nor one ahead.
+    /// True if the process of this idle slot has neither suspended nor prefetched tasks.
     pub(crate) fn is_alone_in_process(&self) -> bool {
-        !self.has_tasks_ahead() && !matches!(&self.incoming, Incoming::Routed { router, .. } if router.has_tasks())
+        !self.has_prefetched_tasks() && !matches!(&self.incoming, Incoming::Routed { router, .. } if router.has_tasks())
     }
 
-    /// True if the process has tasks before their turn.
-    pub(crate) fn has_tasks_ahead(&self) -> bool {
-        self.ahead.as_ref().is_some_and(|ahead| ahead.has_tasks())
+    /// True if the process has prefetched tasks.
+    pub(crate) fn has_prefetched_tasks(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.has_tasks())
     }
 
-    /// The number of this task in the process, if the process was given it before its turn.
-    pub(crate) fn come_to(&self, task: TaskId, attempt: Attempt) -> Option<u64> {
-        self.ahead.as_ref()?.come_to(task, attempt)
+    /// Makes a prefetched task the current one, and returns its number. `None` if it was not prefetched here.
+    pub(crate) fn make_current(&self, task: TaskId, attempt: Attempt) -> Option<u64> {
+        self.queue.as_ref()?.make_current(task, attempt)
     }
 
-    /// True if both are places in the same process.
-    pub(crate) fn is_beside(&self, other: &Slot) -> bool {
+    /// True if both slots belong to the same process.
+    pub(crate) fn shares_process_with(&self, other: &Slot) -> bool {
         Arc::ptr_eq(&self.process, &other.process)
     }
 
-    /// True if the process had further tasks when it ended, one of which may have ended it.
+    /// True if the process had other tasks when it exited, any of which may have crashed it.
     pub(crate) fn was_shared(&self) -> bool {
-        self.process.is_left() || matches!(&self.incoming, Incoming::Routed { router, .. } if router.was_shared())
+        self.process.has_abandoned_task()
+            || matches!(&self.incoming, Incoming::Routed { router, .. } if router.was_shared())
     }
 
-    /// A place for another task in the same process.
-    fn another(&self) -> Option<Slot> {
+    /// Creates a slot for another task in the same process.
+    fn new_sibling(&self) -> Option<Slot> {
         let Incoming::Routed { router, .. } = &self.incoming else { return None };
-        // Each task gets frames of its own when it begins.
+        // Each task subscribes to its own frames when it starts.
         let incoming = Incoming::Routed { frames: mpsc::channel(1).1, router: Arc::clone(router) };
-        let mut other = Slot::new(Arc::clone(&self.process), Arc::clone(&self.outlet), incoming);
+        let mut other = Slot::new(Arc::clone(&self.process), Arc::clone(&self.frame_writer), incoming);
         other.task = self.task;
         Some(other)
     }
 
-    /// Runs the set-up calls that the process has not seen. That does not count toward the time limit of a task.
-    pub(crate) fn set_up(&mut self) -> Result<(), HostError> {
+    /// Runs the setup calls that the process has not seen. That does not count toward the time limit of a task.
+    pub(crate) fn run_setup_calls(&mut self) -> Result<(), HostError> {
         if self.process.worker.setup.is_seen(&self.process.setup) {
             return Ok(());
         }
@@ -245,20 +248,23 @@ impl Slot {
         let shared = self.process.is_thread().then(|| Arc::clone(&self.process.setup));
         let _turn = shared.as_ref().map(|progress| preparing(|| progress.turn.lock()));
         while let Some(call) = self.process.worker.setup.next_for(&self.process.setup) {
-            // It has worked once. A call that makes a folder, say, need not work again.
+            // The call has succeeded once. It need not be repeatable, for example if it creates a folder.
             if let Outcome::Raised { message, .. } = preparing(|| self.run_call(&call))? {
-                tracing::warn!(error = message, "a call of client.run has failed in a further process of this worker");
+                tracing::warn!(
+                    error = message,
+                    "a client.run call failed when it was replayed in another process of this worker"
+                );
             }
         }
         Ok(())
     }
 
-    /// Has `work` run calls in the process, on a thread that is not one of the executor's.
+    /// Lets `work` run calls in the process from a thread that does not belong to the executor.
     pub(crate) fn outside<T>(&mut self, node: &CurrentNode, work: impl FnOnce(&mut Slot) -> T) -> T {
         self.outside = Some(node.clone());
-        self.process.set_called(true);
+        self.process.set_running_call(true);
         let done = work(self);
-        self.process.set_called(false);
+        self.process.set_running_call(false);
         self.outside = None;
         done
     }
@@ -266,7 +272,7 @@ impl Slot {
     pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
         let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
         let outcome = self.run(&call.call, &inputs, None)?;
-        // The program whose thread has made such a result takes it out itself.
+        // With threads, the parent program retrieves such a result directly.
         if let Outcome::Returned(value) = &outcome
             && !self.process.is_thread()
             && let Some(reference) = Reference::of(value)
@@ -276,7 +282,8 @@ impl Slot {
         Ok(outcome)
     }
 
-    /// Sends a call to the actor of this process, beside those that it has. The outcome is `None` if the process ends.
+    /// Sends a call to this process's actor, concurrently with earlier calls. The outcome is `None` if the process
+    /// exits.
     pub(crate) fn invoke(
         &self,
         call: &PyValue,
@@ -284,8 +291,8 @@ impl Slot {
         let Incoming::Routed { router, .. } = &self.incoming else {
             return Err(HostError::Protocol("an actor that is not a client".to_owned()));
         };
-        let (router, number) = (Arc::clone(router), self.process.number_task());
-        let mut frames = router.follow(number);
+        let (router, number) = (Arc::clone(router), self.process.next_task_number());
+        let mut frames = router.subscribe(number);
         self.write(|writer| writer.frame(Kind::Invoke, number, &[], Some(call)))?;
         let loans = Arc::clone(&self.process.loans);
         Ok(async move {
@@ -299,7 +306,7 @@ impl Slot {
         })
     }
 
-    /// Runs a call to its end. While it waits for others, `host` may run another task in the process. On an error the
+    /// Runs a call to completion. While it is suspended, `host` may run another task in the process. On an error the
     /// slot cannot be used again.
     pub(crate) fn run(
         &mut self,
@@ -307,7 +314,7 @@ impl Slot {
         inputs: &[Arc<PyValue>],
         host: Option<&PythonHost>,
     ) -> Result<Outcome, HostError> {
-        let task = self.process.number_task();
+        let task = self.process.next_task_number();
         self.begin(task)?;
         let written = self.write(|writer| {
             if self.process.is_thread() {
@@ -318,18 +325,17 @@ impl Slot {
             task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value))
         });
         if written.is_err() {
-            return Err(self.ended()?);
+            return Err(self.exit_error()?);
         }
         self.run_to_end(task, host)
     }
 
-    /// As [`Slot::run`], for a task that the process was given ahead. `None` if the process ended before it had begun the
-    /// task.
-    pub(crate) fn run_given(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
+    /// As [`Slot::run`], for a prefetched task. `None` if the process exited before it started the task.
+    pub(crate) fn run_prefetched(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
         self.begin(task)?;
         let outcome = self.run_to_end(task, Some(host));
         let has_ended = matches!(outcome, Err(HostError::Ended { .. } | HostError::OverLimit(_)));
-        if has_ended && self.ahead.as_ref().is_some_and(|ahead| matches!(ahead.end(), Ok(Some(_)))) {
+        if has_ended && self.queue.as_ref().is_some_and(|queue| matches!(queue.end(), Ok(Some(_)))) {
             return Ok(None);
         }
         outcome.map(Some)
@@ -338,102 +344,102 @@ impl Slot {
     fn begin(&mut self, task: u64) -> Result<(), HostError> {
         self.task = task;
         if let Incoming::Routed { frames, router } = &mut self.incoming {
-            // The tasks that this one submits go before others of its own priority.
+            // Subtasks take precedence over other tasks of their parent's priority.
             router.session.use_cluster(cluster(self.outside.as_ref())?);
-            *frames = router.follow(task);
+            *frames = router.subscribe(task);
         }
-        self.enter(TaskState::Runs);
+        self.set_state(TaskState::Runs);
         Ok(())
     }
 
     fn run_to_end(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
         if host.is_some() {
-            self.look_ahead(task)?;
+            self.refill_prefetch_queue(task)?;
         }
         let outcome = self.outcome(task, host)?;
         self.files_in_flight.clear();
-        self.ahead.iter().for_each(|ahead| ahead.free_ended());
-        self.enter(TaskState::None);
+        self.queue.iter().for_each(|queue| queue.free_finished());
+        self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {
             router.forget(task);
         }
         Ok(outcome)
     }
 
-    /// Gives the process its next tasks, so that it need not wait for them. If it has many small ones and no end is read
-    /// yet, sleeps while it runs some.
-    fn look_ahead(&mut self, task: u64) -> io::Result<()> {
-        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return Ok(()) };
-        if self.early.is_empty() {
-            self.early = ahead.left_ends()?.into();
+    /// Refills the prefetch queue, so that the process does not idle between tasks. If many small tasks are queued and
+    /// no result is buffered, sleeps while the process runs some.
+    fn refill_prefetch_queue(&mut self, task: u64) -> io::Result<()> {
+        let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(()) };
+        if self.buffered_results.is_empty() {
+            self.buffered_results = queue.buffered_results()?.into();
         }
-        let has_to_wait = self.early.is_empty() && reader.is_empty();
-        if has_to_wait || task.is_multiple_of(GIVE_AHEAD_EVERY) {
-            let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
-            while ahead.has_room() && self.process.takes_tasks_ahead() && pass_on(&PYTHON, &taker) {}
-            if let Err(error) = ahead.hand_over() {
+        let has_to_wait = self.buffered_results.is_empty() && reader.is_empty();
+        if has_to_wait || task.is_multiple_of(REFILL_PERIOD) {
+            let taker: Arc<dyn TakesAhead> = Arc::<PrefetchQueue>::clone(queue);
+            while queue.has_capacity() && self.process.allows_prefetch() && pass_on(&PYTHON, &taker) {}
+            if let Err(error) = queue.hand_over() {
                 tracing::debug!(%error, "a Python process cannot prefetch tasks");
                 take_all_back();
             }
         }
-        if let Some(time) = has_to_wait.then(|| ahead.busy_for()).flatten() {
+        if let Some(time) = has_to_wait.then(|| queue.busy_for()).flatten() {
             std::thread::sleep(time);
         }
         Ok(())
     }
 
-    /// Waits for the end of the current task in the prefetch buffer, if it may come there. `None` if the socket has to
-    /// be read.
-    fn next_prefetched_end(&mut self) -> Result<Option<Frame>, HostError> {
-        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return Ok(None) };
+    /// Waits for the current task's result in the prefetch buffer, if it may arrive there. `None` if the socket must be
+    /// read instead.
+    fn next_prefetched_result(&mut self) -> Result<Option<Frame>, HostError> {
+        let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(None) };
         let began = Instant::now();
-        while ahead.is_quiet() && !is_cancelled() {
-            // The prefetch buffer is looked at last, since what is in the socket may come from a later task.
-            let has_news = reader.has_news();
-            let mut ends = ahead.left_ends()?.into_iter();
+        while queue.is_quiet() && !is_cancelled() {
+            // Check the prefetch buffer last, since data in the socket may belong to a later task.
+            let is_readable = reader.is_readable();
+            let mut ends = queue.buffered_results()?.into_iter();
             if let Some(end) = ends.next() {
-                self.early.extend(ends);
+                self.buffered_results.extend(ends);
                 return Ok(Some(end));
             }
-            if has_news {
+            if is_readable {
                 break;
             }
-            std::thread::sleep((began.elapsed() / PREFETCH_DELAY_PART).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
+            std::thread::sleep((began.elapsed() / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
         }
         Ok(None)
     }
 
-    /// Lets the process run no more tasks ahead. Returns the message of the current task if the process has not taken it.
-    fn take_back_ahead(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let Some(ahead) = self.ahead.take() else { return Ok(None) };
-        let left = ahead.end();
+    /// Stops prefetching. Returns the current task's message if the process has not claimed it.
+    fn stop_prefetching(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(queue) = self.queue.take() else { return Ok(None) };
+        let left = queue.end();
         take_all_back();
         left
     }
 
-    /// Changes the task's state, and counts it among those of the process.
-    fn enter(&mut self, state: TaskState) {
+    /// Sets the task's state, and updates the process's counters.
+    fn set_state(&mut self, state: TaskState) {
         self.process.count(std::mem::replace(&mut self.state, state), state);
     }
 
-    /// Waits for the end of a task.
+    /// Waits for the outcome of a task.
     fn outcome(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
         let mut waits = OpenWaits::default();
         loop {
-            let early = self.early.iter().position(|frame| frame.number <= task);
-            let frame = match early.and_then(|at| self.early.remove(at)) {
+            let position = self.buffered_results.iter().position(|frame| frame.number <= task);
+            let frame = match position.and_then(|at| self.buffered_results.remove(at)) {
                 Some(frame) => frame,
                 None if self.state != TaskState::Runs => self.next_lending_slot()?,
-                None if let Some(end) = self.next_prefetched_end()? => end,
+                None if let Some(end) = self.next_prefetched_result()? => end,
                 None => self.next()?,
             };
             match frame.kind {
                 Kind::Return if frame.number == task => return Outcome::returned(frame, &self.process.loans),
                 Kind::Raised if frame.number == task => return Outcome::raised(frame.body),
-                // The node had no use for this one any more, which the process was given ahead.
+                // This is the result of a prefetched task that the node no longer needs.
                 Kind::Return | Kind::Raised if frame.number < task => {}
-                Kind::Return | Kind::Raised if self.ahead.as_ref().is_some_and(|it| it.has_task(frame.number)) => {
-                    self.early.push_back(frame);
+                Kind::Return | Kind::Raised if self.queue.as_ref().is_some_and(|it| it.has_task(frame.number)) => {
+                    self.buffered_results.push_back(frame);
                 }
                 Kind::Waits => {
                     waits.open(frame.flags);
@@ -444,9 +450,9 @@ impl Slot {
                 Kind::GoesOn => {
                     waits.close(frame.flags);
                     if waits.is_empty() {
-                        self.enter(TaskState::Runs);
+                        self.set_state(TaskState::Runs);
                         if let Some(host) = host {
-                            host.take_back(self);
+                            host.remove_idle_siblings(self);
                         }
                     }
                 }
@@ -455,27 +461,27 @@ impl Slot {
         }
     }
 
-    /// Lets another task run while the current one waits, as far as the flags of its message and the limits allow.
+    /// Lets another task run while the current one is suspended, if the frame's flags and the limits allow it.
     fn wait(&mut self, flags: u16, host: Option<&PythonHost>) {
-        // Any number of tasks may wait for a lock. Those that would fail here stay in the queue.
-        if flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_crowded) {
+        // Any number of tasks may wait for a lock. Tasks that would exceed the limit stay queued instead of failing.
+        if flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_near_task_limit) {
             return;
         }
-        // The tasks that it waits for must not wait for its memory.
+        // Its dependencies must not wait for its memory, or they would deadlock.
         self.process.memory.expect(0);
         match host {
-            _ if self.process.is_thread() => self.enter(TaskState::WaitsAlone),
+            _ if self.process.is_thread() => self.set_state(TaskState::WaitsAlone),
             Some(host) if flags & KEEPS_PROCESS == 0 => {
-                self.enter(TaskState::Waits);
-                self.another().into_iter().for_each(|other| host.put_back(other));
+                self.set_state(TaskState::Waits);
+                self.new_sibling().into_iter().for_each(|other| host.put_back(other));
             }
             Some(host) if !host.may_reserve(&self.process.worker) => {}
-            _ => self.enter(TaskState::WaitsAlone),
+            _ => self.set_state(TaskState::WaitsAlone),
         }
     }
 
     fn write(&self, write: impl FnOnce(&mut FrameWriter) -> io::Result<()>) -> io::Result<()> {
-        let mut writer = self.outlet.lock();
+        let mut writer = self.frame_writer.lock();
         write(&mut writer)?;
         writer.flush()
     }
@@ -484,7 +490,8 @@ impl Slot {
     fn next(&mut self) -> Result<Frame, HostError> {
         let began = Instant::now();
         loop {
-            // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a restart.
+            // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a
+            // restart.
             if is_cancelled() && (!self.process.is_thread() || self.process.is_retired()) {
                 return Err(HostError::Cancelled);
             }
@@ -501,42 +508,42 @@ impl Slot {
                 Incoming::Closed => Received::End,
             };
             match received {
-                Received::Frame(frame) if frame.kind.is_of_slot() || frame.kind == Kind::Hello => return Ok(frame),
+                Received::Frame(frame) if frame.kind.is_task_report() || frame.kind == Kind::Hello => return Ok(frame),
                 Received::Frame(frame) => self.route(frame)?,
-                Received::Nothing if self.task == 0 && began.elapsed() > START_MAX => {
-                    return Err(HostError::Protocol(format!("nothing in its first {} s", START_MAX.as_secs())));
+                Received::Nothing if self.task == 0 && began.elapsed() > START_TIMEOUT => {
+                    return Err(HostError::Protocol(format!("nothing in its first {} s", START_TIMEOUT.as_secs())));
                 }
                 Received::Nothing => {}
-                Received::End => return Err(self.ended()?),
+                Received::End => return Err(self.exit_error()?),
             }
         }
     }
 
-    /// As [`Slot::next`], while another task may run in this one's place. Unwinds if the task is cancelled.
+    /// As [`Slot::next`], but lets another task use the executor's slot meanwhile. Unwinds if the task is cancelled.
     fn next_lending_slot(&mut self) -> Result<Frame, HostError> {
         let Incoming::Routed { frames, .. } = &mut self.incoming else { return self.next() };
         match block_on(frames.recv()) {
             Some(frame) => Ok(frame),
-            None => Err(self.ended()?),
+            None => Err(self.exit_error()?),
         }
     }
 
-    /// Makes a client for this process, whose first request is `frame`, and has a thread read from now on.
+    /// Creates a client session for this process, whose first request is `frame`, and starts the reader thread.
     fn route(&mut self, frame: Frame) -> Result<(), HostError> {
         let session = Session::new(
             cluster(self.outside.as_ref())?,
-            Arc::clone(&self.outlet),
+            Arc::clone(&self.frame_writer),
             Handle::current(),
-            Whereabouts::Task,
+            ClientLocation::Task,
         )?;
         session.use_python(&PythonHost::get()?.interpreter.version);
         let router = Arc::new(Router::new(Arc::clone(&session)));
-        let routed = Incoming::Routed { frames: router.follow(self.task), router: Arc::clone(&router) };
+        let routed = Incoming::Routed { frames: router.subscribe(self.task), router: Arc::clone(&router) };
         let Incoming::Direct(mut reader) = std::mem::replace(&mut self.incoming, routed) else {
             return Err(HostError::Protocol("an unexpected client message".to_owned()));
         };
-        if let Some(message) = self.take_back_ahead()? {
-            // The process has stopped before this task, and takes it from the socket.
+        if let Some(message) = self.stop_prefetching()? {
+            // The process has not claimed this task, so send it through the socket.
             self.write(|writer| {
                 writer.frames(&message);
                 Ok(())
@@ -546,7 +553,7 @@ impl Slot {
         let read = move || {
             let read = loop {
                 match reader.next() {
-                    Ok(Received::Frame(frame)) if frame.kind.is_of_slot() => router.pass(frame),
+                    Ok(Received::Frame(frame)) if frame.kind.is_task_report() => router.deliver(frame),
                     Ok(Received::Frame(frame)) => {
                         if let Err(error) = session.handle(frame) {
                             break Err(error);
@@ -567,37 +574,37 @@ impl Slot {
         Ok(())
     }
 
-    /// The error of a process that has closed its socket, which it does only when it ends.
-    fn ended(&mut self) -> Result<HostError, HostError> {
-        self.enter(TaskState::None);
+    /// The error for a process that has closed its socket, which it does only when it exits.
+    fn exit_error(&mut self) -> Result<HostError, HostError> {
+        self.set_state(TaskState::None);
         if let Incoming::Direct(_) = self.incoming {
             self.incoming = Incoming::Closed;
         }
-        // A process that has closed the socket and goes on would never be done.
+        // Kill it, or a process that closed the socket but keeps running would block this forever.
         let status = self.process.end()?;
         Ok(self.process.memory.over_limit.get().map_or(HostError::Ended { status }, |it| HostError::OverLimit(*it)))
     }
 
-    /// Ends the current task.
-    fn give_up(&mut self) {
+    /// Aborts the current task.
+    fn abort_task(&mut self) {
         if self.state == TaskState::None {
-            if self.has_tasks_ahead() {
+            if self.has_prefetched_tasks() {
                 let _ = self.process.end();
             }
             return;
         }
-        self.enter(TaskState::None);
+        self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming
             && router.forget(self.task) > 0
         {
-            // The other tasks go on. Python raises an exception in this task, once it runs Python's own code.
-            self.process.leave();
-            if router.expect_answer(self.task, &self.process).is_ok() {
+            // The other tasks continue. Python raises an exception in this task when it next executes bytecode.
+            self.process.mark_task_abandoned();
+            if router.expect_cancel_ack(self.task, &self.process).is_ok() {
                 let _ = self.write(|writer| writer.frame(Kind::Cancel, self.task, &[], None));
                 return;
             }
         }
-        // If this fails, the process has ended.
+        // If this fails, the process has exited.
         let _ = self.process.end();
     }
 }
@@ -609,8 +616,8 @@ fn cluster(outside: Option<&CurrentNode>) -> Result<Cluster, HostError> {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.give_up();
-        // The process has ended if it had any. They run elsewhere.
-        let _ = self.take_back_ahead();
+        self.abort_task();
+        // Prefetched tasks remain only if the process has exited. They are rescheduled.
+        let _ = self.stop_prefetching();
     }
 }

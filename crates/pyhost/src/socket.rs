@@ -15,7 +15,7 @@ use starling_runtime::value::Buffer;
 
 use crate::error::HostError;
 use crate::frame::{BODY_BYTES_MAX, Frame, HEADER_BYTES, Header, Kind};
-use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
+use crate::value::{BATCH_LEN_MAX, PyValue, write_pieces};
 
 /// The number of bytes that are read or written at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -24,9 +24,9 @@ const CHUNK_BYTES: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) enum Received {
     Frame(Frame),
-    /// The socket's time limit for reading has passed.
+    /// The socket's read timeout has expired.
     Nothing,
-    /// The other process has closed the socket, or has ended.
+    /// The other process has closed the socket, or has exited.
     End,
 }
 
@@ -53,15 +53,15 @@ impl FrameReader {
         }
     }
 
-    /// True if all bytes that were read from the socket are taken.
+    /// True if no received bytes are buffered.
     pub(crate) fn is_empty(&self) -> bool {
         self.received.is_empty()
     }
 
-    /// True if a frame has begun to come, or the socket has ended or failed.
-    pub(crate) fn has_news(&self) -> bool {
-        let look = || recv(&self.socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
-        !self.is_empty() || !matches!(look(), Err(Errno::AGAIN | Errno::INTR))
+    /// True if at least part of a frame has arrived, or the socket is closed or has failed.
+    pub(crate) fn is_readable(&self) -> bool {
+        let peek = || recv(&self.socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+        !self.is_empty() || !matches!(peek(), Err(Errno::AGAIN | Errno::INTR))
     }
 
     /// Waits for the next frame.
@@ -107,7 +107,7 @@ impl FrameReader {
         Ok(Some(Frame { kind, flags, number, body, descriptor }))
     }
 
-    /// Waits for bytes or the end. A thread that blocks in `recvmsg` is also woken whenever the other side reads.
+    /// Waits for data or EOF. A thread blocked in `recvmsg` would also be woken whenever the other side reads.
     #[allow(unsafe_code)]
     fn poll(&self) -> io::Result<()> {
         let mut polled = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
@@ -119,7 +119,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads what there is, and returns the number of bytes.
+    /// Reads the available bytes, and returns their number.
     fn read(&mut self) -> io::Result<usize> {
         self.poll()?;
         let nbytes = receive(&self.socket, &mut self.chunk, &mut self.descriptors)?;
@@ -162,7 +162,7 @@ pub(crate) fn task_frames(
     mut put: impl FnMut(Kind, &[u8], Option<&PyValue>) -> io::Result<()>,
 ) -> io::Result<()> {
     while let Some(first) = inputs.first() {
-        let small: Vec<&Buffer> = inputs.iter().take(TOGETHER_MAX).map_while(|input| input.as_small()).collect();
+        let small: Vec<&Buffer> = inputs.iter().take(BATCH_LEN_MAX).map_while(|input| input.as_small()).collect();
         if small.len() > 1 {
             let mut body = Vec::new();
             write_pieces(&small, &mut body);
@@ -175,70 +175,70 @@ pub(crate) fn task_frames(
     put(Kind::Run, &[], Some(call))
 }
 
-/// The writing side of a socket. Frames are gathered until [`flush`](FrameWriter::flush).
+/// The writing side of a socket. Frames are buffered until [`flush`](FrameWriter::flush).
 pub(crate) struct FrameWriter {
     socket: UnixStream,
-    gathered: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl FrameWriter {
     pub(crate) fn new(socket: UnixStream) -> FrameWriter {
-        FrameWriter { socket, gathered: Vec::new() }
+        FrameWriter { socket, pending: Vec::new() }
     }
 
     /// Adds a frame, whose body consists of `body` and the value.
     pub(crate) fn frame(&mut self, kind: Kind, number: u64, body: &[u8], value: Option<&PyValue>) -> io::Result<()> {
-        let start = self.gathered.len();
-        match append(&mut self.gathered, kind, number, body, value)? {
+        let start = self.pending.len();
+        match append(&mut self.pending, kind, number, body, value)? {
             Some(descriptor) => self.send_with(start, &descriptor),
-            None if self.gathered.len() >= CHUNK_BYTES => self.flush(),
+            None if self.pending.len() >= CHUNK_BYTES => self.flush(),
             None => Ok(()),
         }
     }
 
-    /// Writes all that was gathered, and a frame without a body that brings a copy of this descriptor.
+    /// Flushes the buffer, and sends an empty frame that carries a copy of this descriptor.
     pub(crate) fn frame_with(&mut self, kind: Kind, descriptor: &OwnedFd) -> io::Result<()> {
-        let start = self.gathered.len();
+        let start = self.pending.len();
         let header = Header { length: 0, kind, has_descriptor: true, flags: 0, number: 0 };
-        self.gathered.extend_from_slice(&header.encode());
+        self.pending.extend_from_slice(&header.encode());
         self.send_with(start, descriptor)
     }
 
-    /// Adds frames that [`append`] has made. They have no descriptors.
+    /// Adds frames encoded by [`append`]. They have no descriptors.
     pub(crate) fn frames(&mut self, frames: &[u8]) {
-        self.gathered.extend_from_slice(frames);
+        self.pending.extend_from_slice(frames);
     }
 
-    /// Writes all that was gathered, and waits until the socket has taken it.
+    /// Writes the buffer, blocking until the socket has accepted all of it.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        let written = self.socket.write_all(&self.gathered);
-        self.gathered.clear();
-        self.gathered.shrink_to(BODY_BYTES_MAX);
+        let written = self.socket.write_all(&self.pending);
+        self.pending.clear();
+        self.pending.shrink_to(BODY_BYTES_MAX);
         written
     }
 
-    /// Writes as much of what was gathered as the socket takes at once. True if nothing is left.
+    /// Writes as much of the buffer as possible without blocking. Returns true if nothing is left.
     pub(crate) fn try_flush(&mut self) -> bool {
-        let sent = try_send(&self.socket, &self.gathered);
-        self.gathered.drain(..sent);
+        let sent = try_send(&self.socket, &self.pending);
+        self.pending.drain(..sent);
         self.is_flushed()
     }
 
     pub(crate) fn is_flushed(&self) -> bool {
-        self.gathered.is_empty()
+        self.pending.is_empty()
     }
 
-    /// Tells the other process that nothing more comes.
+    /// Signals EOF to the other process.
     pub(crate) fn close(&self) {
         // If this fails, the other process has closed the socket.
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 
-    /// Writes all that was gathered, with a descriptor at the frame that begins at `start`.
+    /// Writes the buffer, attaching a descriptor to the frame at offset `start`.
     fn send_with(&mut self, start: usize, descriptor: &OwnedFd) -> io::Result<()> {
-        let gathered = std::mem::take(&mut self.gathered);
-        self.socket.write_all(&gathered[..start])?;
-        send_with_descriptor(&self.socket, &gathered[start..], descriptor)
+        let pending = std::mem::take(&mut self.pending);
+        self.socket.write_all(&pending[..start])?;
+        send_with_descriptor(&self.socket, &pending[start..], descriptor)
     }
 }
 
@@ -292,7 +292,7 @@ mod tests {
     fn small_inputs_that_follow_each_other_share_a_frame() {
         let input = |nbytes| Arc::new(PyValue::of(vec![0; nbytes].into()));
         let mut inputs = vec![input(1), input(5_000)];
-        inputs.resize(TOGETHER_MAX + 4, input(1));
+        inputs.resize(BATCH_LEN_MAX + 4, input(1));
         let mut kinds = Vec::new();
         let note = |kind, _: &[u8], _: Option<&PyValue>| {
             kinds.push(kind);

@@ -1,4 +1,4 @@
-//! Finds out why a client's tasks cannot start. `python/starling/_diagnostics/stalls.py` asks, and warns.
+//! Diagnoses why a client's tasks cannot start, for the warnings of `python/starling/_diagnostics/stalls.py`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use starling_core::ids::TaskId;
 use starling_core::task_state::TaskState;
 use starling_runtime::task::ClientError;
 
-/// The largest number of tasks that one search looks at.
+/// The maximum number of tasks that one search visits.
 const VISITS_MAX: usize = 20_000;
 /// The largest number of workers that a reason names.
 const NAMED_MAX: usize = 3;
@@ -22,13 +22,13 @@ pub(crate) struct Stall {
     number: u64,
     /// The name of its function.
     name: String,
-    /// The same for all tasks that are held up in the same way.
+    /// Identical for all tasks that are blocked in the same way.
     reason: String,
     /// The number of suspended tasks that could still free what it needs.
     suspended: usize,
 }
 
-/// What the tasks on workers do.
+/// Whether the workers are running any task.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Activity {
     /// A task has a slot, or is about to get one.
@@ -46,7 +46,7 @@ impl From<Activity> for Value {
     }
 }
 
-/// The stalls that hold up these tasks, which come with their numbers.
+/// Finds the stalls that block these tasks, which are given with their client numbers.
 pub(crate) async fn find(cluster: &Cluster, tasks: Vec<(u64, TaskId)>) -> Result<Vec<Stall>, ClientError> {
     let (mut visited, mut stalls, mut activity) = (BTreeSet::new(), Vec::new(), None);
     for (number, task) in tasks {
@@ -80,7 +80,7 @@ pub(crate) async fn is_idle(cluster: &Cluster) -> Result<Activity, ClientError> 
     Ok(Activity::Idle { suspended })
 }
 
-/// Follows unfinished inputs to a task that has none. `None` if the search has been there before.
+/// Follows unfinished dependencies to a task that has none. `None` if the search reaches a visited task.
 async fn first_blocker(cluster: &Cluster, mut task: TaskId, visited: &mut BTreeSet<TaskId>) -> Option<Explanation> {
     while visited.len() < VISITS_MAX && visited.insert(task) {
         // A task that could not be submitted reports its own error.

@@ -1,4 +1,4 @@
-//! The one task that runs every Python function, and the one that returns a Python value.
+//! The two built-in tasks: one runs any Python call, and the other returns a Python value.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use starling_runtime::value::Value;
 
 use crate::error::HostError;
 use crate::outcome::Outcome;
-use crate::plugins::sync::catch_up;
-use crate::pool::{Need, PythonHost};
+use crate::plugins::sync::sync_blocking;
+use crate::pool::{ProcessRequirement, PythonHost};
 use crate::slot::Slot;
 use crate::state::results::Reference;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
-/// Takes a call, which only Python understands, and the outputs that it refers to. For a task that takes parts of
-/// outputs, the number of the part follows, and these outputs ([`call`]).
+/// Its arguments are an opaque call and the outputs that the call refers to. If the task reads parts of multi-part
+/// outputs, the part index and those outputs follow ([`call`]).
 pub(crate) static PYTHON: TaskDef = TaskDef {
     name: "starling::python",
     signature: "(call: PyValue, inputs: Vec<PyValue>) -> PyValue",
@@ -31,7 +31,7 @@ pub(crate) static PYTHON: TaskDef = TaskDef {
 
 inventory::submit! { Linked(&PYTHON) }
 
-/// Returns its argument. The ledger keeps the calls of a data set, and so a value that is wrapped in this one.
+/// The identity task. The ledger persists the calls of a data set, so wrapping a value in this task persists the value.
 static VALUE: TaskDef = TaskDef {
     name: "starling::python_value",
     signature: "(value: PyValue) -> PyValue",
@@ -42,14 +42,14 @@ static VALUE: TaskDef = TaskDef {
 
 inventory::submit! { Linked(&VALUE) }
 
-/// The largest number of times that a task runs again within one try.
+/// The maximum number of local reruns within one attempt.
 const RERUNS_MAX: usize = 8;
 
 type TaskResult = Result<Value, FailureCause>;
 
-/// The part of some outputs that a task takes.
+/// Selects the part that a task reads from its multi-part inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TakenPart {
+pub(crate) struct PartSelection {
     pub(crate) number: u32,
     /// The number of parts that these outputs have.
     pub(crate) of: u32,
@@ -58,10 +58,10 @@ pub(crate) struct TakenPart {
 }
 
 /// A call with its inputs.
-pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option<TakenPart>) -> Call<PyValue> {
+pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option<PartSelection>) -> Call<PyValue> {
     let calling = Call::new(&PYTHON).arg::<PyValue>(call);
     let Some(part) = part else { return calling.arg::<Vec<PyValue>>(inputs) };
-    // The inputs that are taken in parts have to be the last ones.
+    // The multi-part inputs must come last.
     let others = inputs.split_off(part.outputs.min(inputs.len()));
     let from = others.len();
     let calling = calling.arg::<Vec<PyValue>>(others).arg::<u32>(part.number);
@@ -80,7 +80,7 @@ pub(crate) fn copying(future: Future<PyValue>) -> Call<PyValue> {
 }
 
 fn run(args: &mut TaskArgs) -> TaskResult {
-    match run_given().map_err(HostError::into_cause)? {
+    match run_prefetched().map_err(HostError::into_cause)? {
         ControlFlow::Break(result) => result,
         ControlFlow::Continue(need) => {
             let (call, inputs) = arguments(args)?;
@@ -89,7 +89,7 @@ fn run(args: &mut TaskArgs) -> TaskResult {
     }
 }
 
-/// Turns the outcome of a task into its result, and gives its slot back.
+/// Converts the outcome of a task to its result, and returns its slot to the pool.
 fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
     let result = match outcome {
         Outcome::Returned(value) => match Reference::of(&value) {
@@ -111,7 +111,7 @@ pub(crate) fn arguments(args: &mut TaskArgs) -> Result<(Arc<PyValue>, Vec<Arc<Py
     Ok((call, inputs))
 }
 
-/// The parts that the task takes, which are its first inputs for Python.
+/// The parts that the task reads, which Python sees as its first inputs.
 fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
     if args.len() <= 2 {
         return Ok(Vec::new());
@@ -127,47 +127,50 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
     parts.collect()
 }
 
-/// The outcome of the current task if a process was given it before its turn. The task still has to run if none was, or
-/// if that process ended before it had begun the task, or with other tasks in it.
-fn run_given() -> Result<ControlFlow<TaskResult, Need>, HostError> {
+/// The outcome of the current task, if it was prefetched. The task still has to run if it was not, or if its process
+/// exited before starting it or while shared with other tasks.
+fn run_prefetched() -> Result<ControlFlow<TaskResult, ProcessRequirement>, HostError> {
     let host = PythonHost::get()?;
     let _place = host.enter()?;
-    let given = current_task().and_then(|current| host.take_given(current.task, current.attempt));
-    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(Need::Any)) };
-    match slot.run_given(number, host) {
+    let given = current_task().and_then(|current| host.take_prefetched(current.task, current.attempt));
+    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(ProcessRequirement::Any)) };
+    match slot.run_prefetched(number, host) {
         Ok(Some(outcome)) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
-        Ok(None) => Ok(ControlFlow::Continue(Need::Any)),
-        Err(error) => need_after(error, &slot).map(ControlFlow::Continue),
+        Ok(None) => Ok(ControlFlow::Continue(ProcessRequirement::Any)),
+        Err(error) => rerun_requirement(error, &slot).map(ControlFlow::Continue),
     }
 }
 
-fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Result<TaskResult, HostError> {
+fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: ProcessRequirement) -> Result<TaskResult, HostError> {
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _place = host.enter()?;
     // If the input is on another worker, Python raises the error that says so. Threads share all inputs.
     let pinned = Reference::among(inputs).filter(|it| it.node == node.node() && PythonHost::threads().is_none());
     if pinned.is_some() {
-        catch_up(host, &node, &PythonWorker::of(&node))?;
+        sync_blocking(host, &node, &PythonWorker::of(&node))?;
     }
     let mut reruns = 0;
     loop {
-        // If a run fails or unwinds, its slot is dropped, which gives the task up.
+        // If a run fails or unwinds, its slot is dropped, which aborts the task.
         let mut slot = pinned.map_or_else(|| host.take(&node, need), |reference| reference.take_process(host))?;
-        match slot.set_up().and_then(|()| slot.run(call, inputs, Some(host).filter(|_| need != Need::Own))) {
+        match slot
+            .run_setup_calls()
+            .and_then(|()| slot.run(call, inputs, Some(host).filter(|_| need != ProcessRequirement::Own)))
+        {
             Ok(outcome) => return Ok(finish(outcome, slot, host)),
-            Err(error) if reruns < RERUNS_MAX && pinned.is_none() => need = need_after(error, &slot)?,
+            Err(error) if reruns < RERUNS_MAX && pinned.is_none() => need = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),
         }
         reruns += 1;
     }
 }
 
-/// The process in which a task runs again at once, if its last one may have ended by the fault of other tasks.
-fn need_after(error: HostError, slot: &Slot) -> Result<Need, HostError> {
+/// The kind of process for an immediate rerun, if other tasks may have caused the previous process to exit.
+fn rerun_requirement(error: HostError, slot: &Slot) -> Result<ProcessRequirement, HostError> {
     match error {
-        HostError::Ended { .. } | HostError::OverLimit(_) if slot.was_shared() => Ok(Need::Own),
-        HostError::OverLimit(over) if over.is_crowded_out => Ok(Need::Room(over.nbytes)),
+        HostError::Ended { .. } | HostError::OverLimit(_) if slot.was_shared() => Ok(ProcessRequirement::Own),
+        HostError::OverLimit(over) if over.is_crowded_out => Ok(ProcessRequirement::Room(over.nbytes)),
         error => Err(error),
     }
 }

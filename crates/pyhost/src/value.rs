@@ -1,4 +1,4 @@
-//! A Python value: pieces of bytes that only Python understands.
+//! A serialized Python value: a list of opaque buffers ("pieces"), transferred inline or through shared memory.
 
 use std::borrow::Borrow;
 use std::fs::File;
@@ -16,16 +16,16 @@ use crate::frame::{take, take_u32, take_u64};
 
 /// From this size on, a value goes through shared memory and not through the socket.
 const SHARED_BYTES_MIN: usize = 256 * 1024;
-/// The largest number of bytes that go through the socket so that the others can stay in their shared memory.
-const BESIDE_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum number of bytes sent inline so that the other buffers can be passed in their existing shared memory.
+const INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// The largest size of a value that shares a frame with others.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
 /// The largest number of values that share a frame.
-pub(crate) const TOGETHER_MAX: usize = 1024;
-/// In place of an offset: the piece is in the frame's body.
+pub(crate) const BATCH_LEN_MAX: usize = 1024;
+/// A special offset: the buffer is inline in the frame's body.
 const IN_BODY: u64 = u64::MAX;
 
-/// A pickle, and the buffers that it refers to. Cloning shares them.
+/// A pickle and its out-of-band buffers. Clones share the buffers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PyValue {
     pieces: Vec<Buffer>,
@@ -47,14 +47,14 @@ impl PyValue {
             let length = take_u64(&mut lengths)? as usize;
             let offset = if memory.is_some() { take_u64(&mut offsets)? } else { IN_BODY };
             pieces.push(Buffer(match memory.as_ref().filter(|_| offset != IN_BODY) {
-                Some(memory) => piece_of(memory, offset as usize, length)?,
+                Some(memory) => slice_piece(memory, offset as usize, length)?,
                 None => take(&mut body, length)?,
             }));
         }
         Ok(PyValue { pieces })
     }
 
-    /// The value with only this piece.
+    /// A value with a single buffer.
     pub(crate) fn of(piece: Bytes) -> PyValue {
         PyValue { pieces: vec![Buffer(piece)] }
     }
@@ -63,12 +63,12 @@ impl PyValue {
         &self.pieces
     }
 
-    /// Removes the last piece, and returns it as a value.
+    /// Removes the last buffer, and returns it as a value.
     pub(crate) fn split_off_last(&mut self) -> PyValue {
         PyValue { pieces: self.pieces.pop().into_iter().collect() }
     }
 
-    /// The only piece, if it is small enough for a frame with many such values.
+    /// The value's only buffer, if it is small enough to be batched with other values in one frame.
     pub(crate) fn as_small(&self) -> Option<&Buffer> {
         match &self.pieces[..] {
             [piece] if piece.len() <= SMALL_BYTES_MAX => Some(piece),
@@ -76,7 +76,7 @@ impl PyValue {
         }
     }
 
-    /// The parts of a value whose first piece tells the number of pieces of each.
+    /// Splits a multi-part value, whose first buffer lists the number of buffers in each part.
     pub(crate) fn into_parts(self) -> Result<Vec<PyValue>, HostError> {
         let mut pieces = self.pieces.into_iter();
         let mut counts = pieces.next().unwrap_or_default().0;
@@ -85,14 +85,14 @@ impl PyValue {
             let count = take_u32(&mut counts)? as usize;
             let pieces: Vec<Buffer> = pieces.by_ref().take(count).collect();
             if pieces.len() < count {
-                return Err(HostError::Protocol("an output that lacks pieces of its parts".to_owned()));
+                return Err(HostError::Protocol("a multi-part output with missing buffers".to_owned()));
             }
             parts.push(PyValue { pieces });
         }
         Ok(parts)
     }
 
-    /// The size of all pieces in bytes.
+    /// The total size in bytes.
     pub(crate) fn nbytes(&self) -> usize {
         self.pieces.iter().map(|piece| piece.len()).sum()
     }
@@ -102,7 +102,7 @@ impl PyValue {
         self.write_with(body, |place| place.seal().and_then(|()| place.file.try_clone()))
     }
 
-    /// As [`PyValue::write`], for a task of this worker. The memory can be used again afterwards.
+    /// As [`PyValue::write`], for a task of this worker. The shared memory can be reused afterwards.
     pub(crate) fn write_input(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
         self.write_with(body, SharedPlace::file_for_task)
     }
@@ -117,9 +117,9 @@ impl PyValue {
             return Ok(None);
         }
         write_lengths(&self.pieces, body);
-        let (memory, offsets) = match self.in_place() {
+        let (memory, offsets) = match self.locate_in_shared() {
             Some((place, offsets)) if let Ok(memory) = file_of(&place) => (memory, offsets),
-            _ => match self.copied() {
+            _ => match self.copy_to_shared() {
                 // `ulimit -f` applies to shared memory, too.
                 Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
                     self.pieces.iter().for_each(|piece| body.extend_from_slice(piece));
@@ -134,8 +134,9 @@ impl PyValue {
         Ok(Some(memory.into()))
     }
 
-    /// The shared memory of the largest piece, and the offset of each piece. `None` if too much lies elsewhere.
-    fn in_place(&self) -> Option<(SharedPlace, Vec<u64>)> {
+    /// Zero-copy: the shared memory of the largest buffer, and each buffer's offset. `None` if too much lies outside
+    /// it.
+    fn locate_in_shared(&self) -> Option<(SharedPlace, Vec<u64>)> {
         let largest = self.pieces.iter().max_by_key(|piece| piece.len())?;
         let memory = shared::place_of(&largest.0)?;
         let mut elsewhere = 0;
@@ -147,20 +148,20 @@ impl PyValue {
             }
         };
         let offsets = self.pieces.iter().map(offset).collect();
-        (elsewhere <= BESIDE_BYTES_MAX).then_some((memory, offsets))
+        (elsewhere <= INLINE_BYTES_MAX).then_some((memory, offsets))
     }
 
-    /// New shared memory with all pieces, and their offsets.
-    fn copied(&self) -> io::Result<(File, Vec<u64>)> {
+    /// Copies all buffers to new shared memory, and returns it with their offsets.
+    fn copy_to_shared(&self) -> io::Result<(File, Vec<u64>)> {
         let mut memory = SharedWriter::for_at_least(self.nbytes())?;
-        // An empty piece would get a place behind the memory's end.
+        // An empty buffer would get an offset past the end of the memory.
         let append = |piece: &Buffer| if piece.is_empty() { Ok(IN_BODY) } else { memory.append_buffer(piece) };
         let offsets = self.pieces.iter().map(append).collect::<io::Result<_>>()?;
         Ok((memory.seal()?, offsets))
     }
 }
 
-/// Appends a value with these pieces to a frame's body, without shared memory.
+/// Appends a value with these buffers to a frame's body, without shared memory.
 pub(crate) fn write_pieces(pieces: &[impl Borrow<Buffer>], body: &mut Vec<u8>) {
     write_lengths(pieces, body);
     pieces.iter().for_each(|piece| body.extend_from_slice(piece.borrow()));
@@ -173,7 +174,7 @@ fn write_lengths(pieces: &[impl Borrow<Buffer>], body: &mut Vec<u8>) {
     }
 }
 
-fn piece_of(memory: &Bytes, offset: usize, length: usize) -> Result<Bytes, HostError> {
+fn slice_piece(memory: &Bytes, offset: usize, length: usize) -> Result<Bytes, HostError> {
     match offset.checked_add(length) {
         Some(end) if end <= memory.len() => Ok(memory.slice(offset..end)),
         _ => Err(HostError::Protocol("a value with less shared memory than it needs".to_owned())),
@@ -190,20 +191,20 @@ mod tests {
         PyValue { pieces: vec![vec![1; 10].into(), vec![2; nbytes].into(), Buffer::default()] }
     }
 
-    fn there_and_back(value: &PyValue) -> PyValue {
+    fn round_trip(value: &PyValue) -> PyValue {
         let mut body = Vec::new();
         let descriptor = value.write(&mut body).unwrap();
         PyValue::read(body.into(), descriptor).unwrap()
     }
 
     #[test]
-    fn a_small_value_comes_back_as_it_was() {
-        assert_eq!(there_and_back(&value(100)), value(100));
+    fn a_small_value_round_trips() {
+        assert_eq!(round_trip(&value(100)), value(100));
     }
 
     #[test]
-    fn a_large_value_comes_back_as_it_was() {
-        assert_eq!(there_and_back(&value(1 << 20)), value(1 << 20));
+    fn a_large_value_round_trips() {
+        assert_eq!(round_trip(&value(1 << 20)), value(1 << 20));
     }
 
     #[test]
@@ -213,31 +214,31 @@ mod tests {
         assert_eq!(body.len(), 4 + 2 * 3 * 8);
     }
 
-    /// True if a process would get the very memory in which the large piece of this value lies.
-    fn goes_in_place(value: &PyValue) -> bool {
+    /// True if the value's large buffer would be passed to a process without copying.
+    fn is_zero_copy(value: &PyValue) -> bool {
         let inode = |file: &File| file.metadata().unwrap().ino();
         let sent = File::from(value.write(&mut Vec::new()).unwrap().unwrap());
-        assert_eq!(there_and_back(value), *value);
+        assert_eq!(round_trip(value), *value);
         inode(&sent) == inode(&shared::place_of(&value.pieces[1].0).unwrap().file)
     }
 
     #[test]
-    fn a_part_of_a_memory_goes_in_place_with_its_small_pieces_beside_it() {
-        let large = there_and_back(&value(4 << 20)).pieces[1].0.slice(1 << 20..2 << 20);
-        assert!(goes_in_place(&PyValue { pieces: vec![vec![3; 100].into(), Buffer(large)] }));
+    fn a_slice_of_shared_memory_is_zero_copy_and_small_buffers_are_inline() {
+        let large = round_trip(&value(4 << 20)).pieces[1].0.slice(1 << 20..2 << 20);
+        assert!(is_zero_copy(&PyValue { pieces: vec![vec![3; 100].into(), Buffer(large)] }));
     }
 
     #[test]
-    fn large_pieces_of_two_memories_are_copied_into_one() {
-        let pieces = [2 << 20, 3 << 20].map(|nbytes| there_and_back(&value(nbytes)).pieces[1].clone());
-        assert!(!goes_in_place(&PyValue { pieces: pieces.into() }));
+    fn large_buffers_from_two_regions_are_copied_into_one() {
+        let pieces = [2 << 20, 3 << 20].map(|nbytes| round_trip(&value(nbytes)).pieces[1].clone());
+        assert!(!is_zero_copy(&PyValue { pieces: pieces.into() }));
     }
 
     #[test]
-    fn a_piece_beyond_the_end_of_its_memory_is_refused() {
+    fn an_out_of_bounds_buffer_is_refused() {
         let mut body = Vec::new();
         let descriptor = value(1 << 20).write(&mut body).unwrap();
-        // The offset of the large piece.
+        // The offset of the large buffer.
         body[4 + 4 * 8] += 1;
         assert!(matches!(PyValue::read(body.into(), descriptor), Err(HostError::Protocol(_))));
     }
@@ -248,18 +249,18 @@ mod tests {
     }
 
     #[test]
-    fn parts_have_their_own_pieces() {
+    fn each_part_has_its_own_buffers() {
         let parts = in_parts([1, 2]).into_parts().unwrap();
         assert_eq!(parts.iter().map(|part| part.pieces.len()).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
-    fn parts_without_their_pieces_are_refused() {
+    fn parts_with_missing_buffers_are_refused() {
         assert!(matches!(in_parts([1, 3]).into_parts(), Err(HostError::Protocol(_))));
     }
 
     #[test]
-    fn a_value_that_ends_too_early_is_refused() {
+    fn a_truncated_value_is_refused() {
         let mut body = Vec::new();
         value(100).write(&mut body).unwrap();
         body.pop();

@@ -1,4 +1,4 @@
-//! What the Python processes of one worker have in common.
+//! The state that all Python processes of one worker share.
 
 use std::sync::Arc;
 
@@ -16,17 +16,17 @@ use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
-use crate::setup::{SetUpList, SetUpProgress};
+use crate::setup::{SetupList, SetupProgress};
 
-/// The largest number of a client's calls that run beside the worker's tasks. Further ones wait.
+/// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
 const CALLS_MAX: usize = 8;
 
 /// The Python side of a worker.
 pub(crate) struct PythonWorker {
     pub(crate) node: NodeId,
-    pub(crate) setup: SetUpList,
-    /// The part of that list that the worker has run, if its slots are threads.
-    pub(crate) setup_of_threads: Arc<SetUpProgress>,
+    pub(crate) setup: SetupList,
+    /// The worker's progress through that list, if its slots are threads.
+    pub(crate) setup_of_threads: Arc<SetupProgress>,
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
     /// `None` without a memory limit, or without processes.
@@ -40,7 +40,7 @@ impl PythonWorker {
         let (memory, calls) = (memory.map(WorkerMemory::new), Semaphore::new(CALLS_MAX));
         PythonWorker {
             node,
-            setup: SetUpList::default(),
+            setup: SetupList::default(),
             setup_of_threads: Arc::default(),
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
@@ -49,7 +49,7 @@ impl PythonWorker {
         }
     }
 
-    /// That of this node.
+    /// The Python state of this node's worker.
     pub(crate) fn of(node: &CurrentNode) -> Arc<PythonWorker> {
         node.extension(|| {
             let memory = PythonHost::threads().is_none().then(|| TaskProcessMemory::of(node.store(), node.memory()));

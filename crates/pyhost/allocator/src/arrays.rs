@@ -1,4 +1,4 @@
-//! The arrays of this process that are in segments.
+//! The table of this process's arrays that live in shared memory segments.
 
 use core::cell::UnsafeCell;
 use core::ffi::c_int;
@@ -12,12 +12,12 @@ pub(crate) const ARRAY_BYTES_MIN: usize = 256 * 1024;
 pub(crate) const ARRAYS_MAX: usize = 32;
 /// The number of sizes that are remembered.
 pub(crate) const SIZES_MAX: usize = 8;
-/// The most bytes of freed arrays that stay mapped for the next ones.
+/// The maximum total size of freed arrays that stay mapped for reuse.
 pub(crate) const FREED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 pub(crate) struct Arrays {
     pub(crate) socket: Option<c_int>,
-    /// The sizes of the last results, beginning with the latest.
+    /// The sizes of recent results, most recent first.
     sizes: [usize; SIZES_MAX],
     entries: [Option<Array>; ARRAYS_MAX],
     /// The number of threads that are about to fork.
@@ -36,7 +36,7 @@ struct Locked {
     arrays: UnsafeCell<Arrays>,
 }
 
-// SAFETY: only the holder of the lock reaches the arrays.
+// SAFETY: the arrays are accessed only under the lock.
 unsafe impl Sync for Locked {}
 
 static STATE: Locked = Locked {
@@ -63,17 +63,17 @@ pub(crate) unsafe fn unlock() {
     STATE.is_locked.store(false, Ordering::Release);
 }
 
-/// A new array in a segment, if results have this size and there is one.
+/// Allocates an array in a segment, if a recent result had this size and a segment is available.
 pub(crate) fn allocate(nbytes: usize) -> Option<*mut u8> {
     (nbytes >= ARRAY_BYTES_MIN).then(|| with_arrays(|arrays| arrays.allocate(nbytes)))?
 }
 
-/// The bytes of an array, if it is one of these.
+/// The size of an array in bytes, if it is in the table.
 pub(crate) fn size_of(start: *mut u8) -> Option<usize> {
     is_aligned(start).then(|| with_arrays(|arrays| Some(arrays.entry(start)?.as_ref()?.mapping.nbytes)))?
 }
 
-/// Frees an array. False if it is not one of these.
+/// Frees an array. Returns false if it is not in the table.
 pub(crate) fn free(start: *mut u8) -> bool {
     is_aligned(start) && with_arrays(|arrays| arrays.free(start))
 }
@@ -114,9 +114,11 @@ impl Arrays {
     }
 
     fn free(&mut self, start: *mut u8) -> bool {
-        let room = FREED_BYTES_MAX - self.freed().map(|array| array.mapping.nbytes).sum::<usize>();
+        let spare_bytes = FREED_BYTES_MAX - self.freed().map(|array| array.mapping.nbytes).sum::<usize>();
         match self.entry(start) {
-            Some(Some(array)) if array.segment.is_some() && array.mapping.nbytes <= room => array.is_freed = true,
+            Some(Some(array)) if array.segment.is_some() && array.mapping.nbytes <= spare_bytes => {
+                array.is_freed = true
+            }
             Some(entry) => *entry = None,
             None => return false,
         }
@@ -137,7 +139,7 @@ impl Arrays {
         self.forks += 1;
         self.release();
         for array in self.entries.iter_mut().flatten() {
-            // A crash costs a retry. Going on would let the child change the parent's array.
+            // A crash only costs a retry. Continuing would let the child modify the parent's array.
             if array.segment.is_some() && array.detach().is_none() {
                 sys::abort();
             }

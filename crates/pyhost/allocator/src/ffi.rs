@@ -1,4 +1,4 @@
-//! The C interface: the four functions that NumPy calls, and those with which the Python worker controls them.
+//! The C interface: NumPy's four allocator callbacks, and the control functions that the Python worker calls.
 
 use core::ffi::{c_int, c_void};
 use core::ptr::null_mut;
@@ -95,7 +95,7 @@ pub extern "C" fn starling_detach(array: *mut u8, nbytes: usize) -> c_int {
     with_arrays(|arrays| arrays.detach(array, nbytes)).map_or(-1, sys::Descriptor::into_raw)
 }
 
-/// Gives the segments of freed arrays back.
+/// Returns the segments of freed arrays to the node.
 #[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_release() {
     with_arrays(arrays::Arrays::release);

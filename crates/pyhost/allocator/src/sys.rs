@@ -110,7 +110,7 @@ fn retry_interrupted(mut call: impl FnMut() -> isize) -> isize {
 pub(crate) struct Mapping {
     pub(crate) start: *mut u8,
     pub(crate) nbytes: usize,
-    /// The beginning of the addresses around it, which are longer by a huge page.
+    /// The start of the reserved address range, which is one huge page longer than the mapping.
     reserved: *mut u8,
 }
 
@@ -129,7 +129,7 @@ impl Mapping {
         }
     }
 
-    /// Makes the mapping of this file copy-on-write. False if it is as before.
+    /// Makes the mapping of this file copy-on-write. Returns false, leaving it unchanged, on failure.
     pub(crate) fn make_private(&mut self, file: &Descriptor) -> bool {
         // SAFETY: the new mapping has the same bytes, and replaces the old one in one step. It is made elsewhere first,
         // since a refused `MAP_FIXED` may leave nothing there.

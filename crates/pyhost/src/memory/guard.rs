@@ -1,4 +1,4 @@
-//! The thread that measures the processes, and stops or kills them before the system kills the node.
+//! The memory monitor thread, which pauses or kills Python processes before the OOM killer hits the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::worker::PythonWorker;
 /// The shortest and the longest time between two polls.
 const PERIOD_MIN: Duration = Duration::from_millis(5);
 const PERIOD_MAX: Duration = Duration::from_millis(150);
-/// The fastest growth of a process, in bytes per microsecond.
+/// The assumed maximum growth rate of a process, in bytes per microsecond.
 const GROWTH_BYTES_PER_US: u64 = 8_000;
-/// The longest time that processes stay stopped while no output goes to disk.
+/// The maximum time that processes stay paused while spilling makes no progress.
 const STOPPED_MAX: Duration = Duration::from_secs(3);
-/// The part of the limit, in percent, below which the processes are not the cause of a worker's size.
+/// The percentage of the limit below which the processes are not blamed for a worker's memory use.
 const BLAMED_ABOVE_PERCENT: u64 = 25;
 
 /// Watches the processes of all workers, as long as the host is open.
@@ -30,7 +30,9 @@ pub(crate) fn guard(host: &PythonHost) {
     while !host.is_closed() {
         for process in host.all() {
             let worker = &process.worker;
-            guards.entry(worker.node).or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), brake: Brake::Off });
+            guards
+                .entry(worker.node)
+                .or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), pause_state: PauseState::Running });
         }
         let period = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
         host.drop_retired();
@@ -40,44 +42,46 @@ pub(crate) fn guard(host: &PythonHost) {
 
 struct WorkerGuard {
     worker: Arc<PythonWorker>,
-    brake: Brake,
+    pause_state: PauseState,
 }
 
-/// Whether the processes are stopped.
+/// Whether the processes are paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Brake {
-    Off,
-    /// Nothing has gone to disk since this time, when so many bytes had.
-    On {
+enum PauseState {
+    Running,
+    /// Paused. Spilling last made progress at `since`, when `spilled` bytes were on disk.
+    Paused {
         since: Instant,
         spilled: u64,
     },
 }
 
-/// What happens to the processes after a look.
+/// The action to take after a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Measure {
+enum GuardAction {
     None,
     Stop,
     Continue,
     KillLargest,
 }
 
-impl Brake {
-    /// The measure for a worker that has `excess` bytes too many. Processes are always stopped before one is killed: a
-    /// result that is on its way to the store may have counted twice.
-    fn decide(&mut self, now: Instant, excess: u64, used: WorkerUse) -> Measure {
-        let stop = Brake::On { since: now, spilled: used.spilled };
-        let (brake, measure) = match *self {
-            Brake::Off if excess == 0 => (Brake::Off, Measure::None),
-            Brake::Off => (stop, Measure::Stop),
-            Brake::On { .. } if excess == 0 => (Brake::Off, Measure::Continue),
-            Brake::On { spilled, .. } if used.spilled > spilled => (stop, Measure::Stop),
-            Brake::On { since, .. } if used.outputs >= excess && now < since + STOPPED_MAX => (*self, Measure::Stop),
-            Brake::On { .. } => (stop, Measure::KillLargest),
+impl PauseState {
+    /// The action for a worker that is `excess` bytes over its threshold. Processes are always paused before one is
+    /// killed, because a result in transit to the store may have been counted twice.
+    fn decide(&mut self, now: Instant, excess: u64, used: WorkerUse) -> GuardAction {
+        let stop = PauseState::Paused { since: now, spilled: used.spilled };
+        let (pause_state, action) = match *self {
+            PauseState::Running if excess == 0 => (PauseState::Running, GuardAction::None),
+            PauseState::Running => (stop, GuardAction::Stop),
+            PauseState::Paused { .. } if excess == 0 => (PauseState::Running, GuardAction::Continue),
+            PauseState::Paused { spilled, .. } if used.spilled > spilled => (stop, GuardAction::Stop),
+            PauseState::Paused { since, .. } if used.outputs >= excess && now < since + STOPPED_MAX => {
+                (*self, GuardAction::Stop)
+            }
+            PauseState::Paused { .. } => (stop, GuardAction::KillLargest),
         };
-        *self = brake;
-        measure
+        *self = pause_state;
+        action
     }
 }
 
@@ -92,23 +96,23 @@ impl WorkerGuard {
         let nbytes = processes.iter().map(|process| size(process)).sum();
         memory.nbytes.store(nbytes, Ordering::Relaxed);
         let used = memory.worker.report(nbytes);
-        let is_blamed = nbytes > memory.part_of_limit(BLAMED_ABOVE_PERCENT);
+        let is_blamed = nbytes > memory.percent_of_limit(BLAMED_ABOVE_PERCENT);
         let excess = if is_blamed { used.total.saturating_sub(memory.worker.bytes_max()) } else { 0 };
-        if memory.is_short() {
+        if memory.is_under_pressure() {
             replace_grown(memory, &processes, host);
         }
-        match self.brake.decide(Instant::now(), excess, used) {
-            Measure::None => {}
-            Measure::Stop => processes.iter().for_each(|process| process.signal(Signal::STOP)),
-            Measure::Continue => processes.iter().for_each(|process| process.signal(Signal::CONT)),
-            Measure::KillLargest => kill_one(memory, &processes, used, host),
+        match self.pause_state.decide(Instant::now(), excess, used) {
+            GuardAction::None => {}
+            GuardAction::Stop => processes.iter().for_each(|process| process.signal(Signal::STOP)),
+            GuardAction::Continue => processes.iter().for_each(|process| process.signal(Signal::CONT)),
+            GuardAction::KillLargest => kill_one(memory, &processes, used, host),
         }
-        let room = memory.worker.bytes_max().saturating_sub(used.total);
+        let headroom = memory.worker.bytes_max().saturating_sub(used.total);
         let growth = GROWTH_BYTES_PER_US * processes.len().max(1) as u64;
         // An idle process may get a task at any moment, but one near the limit must not keep this thread awake.
         let is_busy = excess > 0 || processes.iter().any(|process| process.is_running());
         let least = if is_busy { PERIOD_MIN } else { 10 * PERIOD_MIN };
-        Some(Duration::from_micros(room / growth).clamp(least, PERIOD_MAX))
+        Some(Duration::from_micros(headroom / growth).clamp(least, PERIOD_MAX))
     }
 }
 
@@ -116,19 +120,19 @@ fn size(process: &Process) -> u64 {
     process.memory.nbytes.load(Ordering::Relaxed)
 }
 
-/// Retires the idle processes that have grown, and has the others measured after their task.
+/// Retires the idle processes that have grown, and marks busy ones to be measured after their task.
 fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &PythonHost) {
     for process in processes.iter().filter(|process| memory.has_grown(process, size(process))) {
         if !host.is_idle(process) {
-            process.memory.is_suspect.store(true, Ordering::Relaxed);
+            process.memory.needs_measuring.store(true, Ordering::Relaxed);
         } else if memory.has_grown(process, process.measure_bytes()) {
             process.retire();
         }
     }
 }
 
-/// Kills the largest idle process, which loses no work, or else the largest of all. One whose task was crowded out
-/// before comes last, or that task might never end.
+/// Kills the largest idle process, which loses no work, or else the largest process. A process whose task was already
+/// killed because of other processes is chosen last, so that the task cannot starve.
 fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, host: &PythonHost) {
     let rank = |process: &&Arc<Process>| {
         let is_spare = host.is_idle(process) && process.results.is_empty();
@@ -148,7 +152,7 @@ fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, 
     victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: used.total, limit, is_crowded_out });
     victim.results.set_over_limit();
     victim.retire();
-    // If this fails, the process has ended.
+    // If this fails, the process has exited.
     let _ = victim.end();
 }
 
@@ -156,28 +160,31 @@ fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, 
 mod tests {
     use super::*;
 
-    /// The measures for looks at these seconds, each with the excess, the outputs and the spilled bytes.
-    fn measures<const N: usize>(looks: [(u64, u64, u64, u64); N]) -> [Measure; N] {
-        let (start, mut brake) = (Instant::now(), Brake::Off);
-        looks.map(|(seconds, excess, outputs, spilled)| {
-            brake.decide(start + Duration::from_secs(seconds), excess, WorkerUse { total: 0, outputs, spilled })
+    /// The actions for samples of the form (seconds, excess bytes, output bytes, spilled bytes).
+    fn actions<const N: usize>(samples: [(u64, u64, u64, u64); N]) -> [GuardAction; N] {
+        let (start, mut pause_state) = (Instant::now(), PauseState::Running);
+        samples.map(|(seconds, excess, outputs, spilled)| {
+            pause_state.decide(start + Duration::from_secs(seconds), excess, WorkerUse { total: 0, outputs, spilled })
         })
     }
 
     #[test]
-    fn processes_wait_while_outputs_go_to_disk() {
-        let looks = [(0, 0, 90, 0), (1, 50, 90, 0), (3, 50, 90, 0), (6, 20, 60, 30), (7, 0, 30, 60)];
-        assert_eq!(measures(looks), [Measure::None, Measure::Stop, Measure::Stop, Measure::Stop, Measure::Continue]);
+    fn processes_are_paused_while_outputs_spill() {
+        let samples = [(0, 0, 90, 0), (1, 50, 90, 0), (3, 50, 90, 0), (6, 20, 60, 30), (7, 0, 30, 60)];
+        assert_eq!(
+            actions(samples),
+            [GuardAction::None, GuardAction::Stop, GuardAction::Stop, GuardAction::Stop, GuardAction::Continue]
+        );
     }
 
     #[test]
-    fn a_process_is_killed_at_the_second_look_if_no_outputs_could_make_room() {
-        let looks = [(0, 50, 10, 0), (0, 50, 10, 0), (0, 0, 10, 0)];
-        assert_eq!(measures(looks), [Measure::Stop, Measure::KillLargest, Measure::Continue]);
+    fn a_process_is_killed_on_the_second_poll_if_nothing_can_be_spilled() {
+        let samples = [(0, 50, 10, 0), (0, 50, 10, 0), (0, 0, 10, 0)];
+        assert_eq!(actions(samples), [GuardAction::Stop, GuardAction::KillLargest, GuardAction::Continue]);
     }
 
     #[test]
-    fn a_process_is_killed_if_the_outputs_do_not_leave() {
-        assert_eq!(measures([(0, 50, 90, 0), (4, 50, 90, 0)]), [Measure::Stop, Measure::KillLargest]);
+    fn a_process_is_killed_if_spilling_stalls() {
+        assert_eq!(actions([(0, 50, 90, 0), (4, 50, 90, 0)]), [GuardAction::Stop, GuardAction::KillLargest]);
     }
 }

@@ -1,12 +1,12 @@
-//! Keeps a worker with its Python processes within its memory limit.
+//! Enforces a worker's memory limit on its Python processes.
 //!
-//! The processes count for the worker's thresholds, at which it spills and pauses. Beyond that:
+//! The processes count toward the worker's spill and pause thresholds. In addition:
 //!
 //! | when | what happens | where |
 //! |---|---|---|
-//! | the processes have half of the limit | One that has grown is replaced between two tasks. | [`WorkerMemory::has_grown`] |
-//! | another one would take them beyond 70% | A task waits for a present one. | `queue` |
-//! | the worker is above its last threshold | The processes are stopped while outputs go to disk. If that does not help, the largest one is killed. | `guard` |
+//! | the processes use half of the limit | A process that has grown is replaced between tasks. | [`WorkerMemory::has_grown`] |
+//! | a new process would take them over 70% | The task waits for an existing process. | `queue` |
+//! | the worker exceeds its highest threshold | The processes are paused while outputs spill. If that does not help, the largest is killed. | `guard` |
 
 mod guard;
 mod queue;
@@ -18,28 +18,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use starling_runtime::memory::TaskProcessMemory;
 
 pub(crate) use self::guard::guard;
-use self::queue::RoomQueue;
+use self::queue::AdmissionQueue;
 use crate::process::Process;
 
-/// The part of the limit, in percent, above which processes that have grown are replaced.
+/// The percentage of the limit above which processes that have grown are replaced.
 const REPLACED_ABOVE_PERCENT: u64 = 50;
-/// The part of the limit, in percent, up to which further processes are started.
+/// The percentage of the limit up to which new processes are started.
 const STARTED_BELOW_PERCENT: u64 = 70;
 /// The size of a process that has grown, in percent of its size after its first task.
 const GROWN_PERCENT: u64 = 150;
 /// The divisor of the limit that gives the largest segment that a process may borrow.
-const SEGMENT_PART: u64 = 8;
+const SEGMENT_DIVISOR: u64 = 8;
 /// The bytes that Python may have under any limit. An interpreter with NumPy, pandas and Dask needs about as many.
 const ALWAYS_ALLOWED_BYTES: u64 = 128 * 1024 * 1024;
 
-/// The memory of a worker that has a limit.
+/// Memory accounting for the processes of a worker that has a limit.
 pub(crate) struct WorkerMemory {
     worker: TaskProcessMemory,
     /// The bytes of all processes at the last poll.
     nbytes: AtomicU64,
-    /// The size of the last process after its first task, which a new one is expected to reach.
-    usual_bytes: AtomicU64,
-    queue: RoomQueue,
+    /// The size of the latest process after its first task, as an estimate for new processes.
+    typical_bytes: AtomicU64,
+    queue: AdmissionQueue,
 }
 
 /// The memory of one process, in bytes.
@@ -49,11 +49,11 @@ pub(crate) struct ProcessMemory {
     nbytes: AtomicU64,
     /// Its size after its first task; 0 before.
     first_bytes: AtomicU64,
-    /// The size that it is expected to reach in its present task.
+    /// The size that it is expected to reach in its current task.
     expected_bytes: AtomicU64,
-    /// True if it is to be measured after its present task.
-    is_suspect: AtomicBool,
-    /// True if its present task was crowded out before. Other processes are killed first.
+    /// True if it must be measured after its current task.
+    needs_measuring: AtomicBool,
+    /// True if its current task was already killed because of other processes. Those are killed first.
     is_protected: AtomicBool,
     /// Set before the process is killed for its memory.
     pub(crate) over_limit: OnceLock<OverLimit>,
@@ -67,7 +67,7 @@ pub struct OverLimit {
     /// The bytes of the worker with all of its processes.
     pub(crate) total: u64,
     pub(crate) limit: u64,
-    /// True if the process would have had room without the others.
+    /// True if the process would have fit without the other processes.
     pub(crate) is_crowded_out: bool,
 }
 
@@ -84,29 +84,37 @@ impl fmt::Display for OverLimit {
 
 impl WorkerMemory {
     pub(crate) fn new(worker: TaskProcessMemory) -> WorkerMemory {
-        WorkerMemory { worker, nbytes: AtomicU64::new(0), usual_bytes: AtomicU64::new(0), queue: RoomQueue::default() }
+        WorkerMemory {
+            worker,
+            nbytes: AtomicU64::new(0),
+            typical_bytes: AtomicU64::new(0),
+            queue: AdmissionQueue::default(),
+        }
     }
 
-    fn part_of_limit(&self, percent: u64) -> u64 {
+    fn percent_of_limit(&self, percent: u64) -> u64 {
         (self.worker.limit() / 100 * percent).max(ALWAYS_ALLOWED_BYTES)
     }
 
     pub(crate) fn segment_bytes_max(&self) -> u64 {
-        self.worker.limit() / SEGMENT_PART
+        self.worker.limit() / SEGMENT_DIVISOR
     }
 
-    /// True if the processes take so much memory that no further ones should be kept waiting.
-    pub(crate) fn is_short(&self) -> bool {
-        self.nbytes.load(Ordering::Relaxed) > self.part_of_limit(REPLACED_ABOVE_PERCENT)
+    /// True if the processes use so much memory that no more idle ones should be kept.
+    pub(crate) fn is_under_pressure(&self) -> bool {
+        self.nbytes.load(Ordering::Relaxed) > self.percent_of_limit(REPLACED_ABOVE_PERCENT)
     }
 
     /// True if a process of this size, which runs no task, should be replaced.
     fn has_grown(&self, process: &Process, nbytes: u64) -> bool {
         let first_bytes = process.memory.first_bytes.load(Ordering::Relaxed);
-        self.is_short() && first_bytes > 0 && nbytes > first_bytes / 100 * GROWN_PERCENT && process.results.is_empty()
+        self.is_under_pressure()
+            && first_bytes > 0
+            && nbytes > first_bytes / 100 * GROWN_PERCENT
+            && process.results.is_empty()
     }
 
-    /// Retires a process whose task has ended, if it has grown. Most calls measure nothing.
+    /// Retires a process whose task has finished, if it has grown. Most calls measure nothing.
     pub(crate) fn after_task(&self, process: &Process) {
         let memory = &process.memory;
         memory.expected_bytes.store(0, Ordering::Relaxed);
@@ -114,8 +122,10 @@ impl WorkerMemory {
         if memory.first_bytes.load(Ordering::Relaxed) == 0 {
             let nbytes = process.measure_bytes().max(1);
             memory.first_bytes.store(nbytes, Ordering::Relaxed);
-            self.usual_bytes.store(nbytes, Ordering::Relaxed);
-        } else if memory.is_suspect.swap(false, Ordering::Relaxed) && self.has_grown(process, process.measure_bytes()) {
+            self.typical_bytes.store(nbytes, Ordering::Relaxed);
+        } else if memory.needs_measuring.swap(false, Ordering::Relaxed)
+            && self.has_grown(process, process.measure_bytes())
+        {
             tracing::info!(process = process.id, "a Python process has grown, and is replaced");
             process.retire();
         }
@@ -123,12 +133,12 @@ impl WorkerMemory {
 }
 
 impl ProcessMemory {
-    /// Counts the process with at least this size until its next task has ended.
+    /// Accounts at least this size for the process until its next task finishes.
     pub(crate) fn expect(&self, nbytes: u64) {
         self.expected_bytes.store(nbytes, Ordering::Relaxed);
     }
 
-    /// Has other processes killed first, until its next task has ended.
+    /// Makes the process the last to be killed, until its next task finishes.
     pub(crate) fn protect(&self) {
         self.is_protected.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Tasks that wait until the memory has room for their process, in the order in which they came.
+//! Admission control: a FIFO queue of tasks that wait until there is enough free memory for their process.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 #[derive(Default)]
-pub(super) struct RoomQueue {
+pub(super) struct AdmissionQueue {
     tickets: Mutex<VecDeque<u64>>,
     next_ticket: AtomicU64,
     /// True if there are tickets.
@@ -26,10 +26,10 @@ pub(super) struct RoomQueue {
     changed: Condvar,
 }
 
-/// A place in the queue, which is given up when this is dropped.
-struct Ticket<'a>(&'a RoomQueue, u64);
+/// A position in the queue, which is released on drop.
+struct Ticket<'a>(&'a AdmissionQueue, u64);
 
-impl RoomQueue {
+impl AdmissionQueue {
     fn join(&self) -> Ticket<'_> {
         let mut tickets = self.tickets.lock();
         let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
@@ -49,12 +49,12 @@ impl Drop for Ticket<'_> {
 }
 
 impl WorkerMemory {
-    /// True if tasks wait for room. Others then have to wait behind them.
+    /// True if tasks are waiting for memory. New tasks must then queue too.
     pub(crate) fn has_queue(&self) -> bool {
         self.queue.is_used.load(Ordering::Relaxed)
     }
 
-    /// Lets the first task in the queue look again, because a process is free.
+    /// Wakes the head of the queue, because a process has become free.
     pub(crate) fn wake_queue(&self) {
         if self.has_queue() {
             self.queue.changed.notify_all();
@@ -62,34 +62,34 @@ impl WorkerMemory {
     }
 
     /// The size that a new process is expected to reach.
-    pub(crate) fn usual_bytes(&self) -> u64 {
-        self.usual_bytes.load(Ordering::Relaxed)
+    pub(crate) fn typical_bytes(&self) -> u64 {
+        self.typical_bytes.load(Ordering::Relaxed)
     }
 
-    /// True if a process of this size has room beside these, or if waiting for them would not help.
-    pub(crate) fn has_room(&self, processes: &[Arc<Process>], nbytes: u64) -> bool {
+    /// True if a process of this size fits in addition to `processes`, or if waiting for them would not help.
+    pub(crate) fn has_capacity(&self, processes: &[Arc<Process>], nbytes: u64) -> bool {
         let size = |process: &Arc<Process>| {
             let memory = &process.memory;
             memory.nbytes.load(Ordering::Relaxed).max(memory.expected_bytes.load(Ordering::Relaxed))
         };
         let is_busy = |process: &Arc<Process>| {
             let has_task = process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
-            has_task && !process.is_called()
+            has_task && !process.is_running_call()
         };
         let taken: u64 = processes.iter().map(size).sum();
-        taken + nbytes <= self.part_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
+        taken + nbytes <= self.percent_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
     }
 
-    /// The number of further processes, each as large as the largest of these, that have room beside them.
-    pub(crate) fn room_for_processes(&self, processes: &[Arc<Process>]) -> usize {
+    /// How many more processes fit, assuming that each is as large as the largest of `processes`.
+    pub(crate) fn spare_process_capacity(&self, processes: &[Arc<Process>]) -> usize {
         let sizes: Vec<u64> = processes.iter().map(|process| process.measure_bytes()).collect();
         let each = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
-        let room = self.part_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
-        usize::try_from(room / each).unwrap_or(usize::MAX)
+        let headroom = self.percent_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
+        usize::try_from(headroom / each).unwrap_or(usize::MAX)
     }
 
-    /// Calls `take` in this task's turn, until it gives something.
-    pub(crate) fn in_turn<T>(&self, mut take: impl FnMut() -> Option<T>) -> Result<T, HostError> {
+    /// Waits until this task is at the head of the queue, and then calls `take` until it returns a value.
+    pub(crate) fn wait_in_queue<T>(&self, mut take: impl FnMut() -> Option<T>) -> Result<T, HostError> {
         let Ticket(queue, number) = &self.queue.join();
         loop {
             let is_first = queue.tickets.lock().front() == Some(number);

@@ -1,4 +1,4 @@
-//! The list of plugins, with any content.
+//! Fuzz target for the stored plugin list.
 
 use starling_fuzzing::{decoder, encode, round_trip};
 

@@ -1,10 +1,10 @@
-//! Plugins: set-up calls that hold for all workers, also for later ones, until they are unregistered.
+//! Worker plugins: setup calls that apply to all current and future workers until they are unregistered.
 //!
-//! Clients change the [registry], and then tell the workers that their lists are outdated. A worker also assumes that
-//! whenever it registers at a scheduler, since it may have missed a change. It [catches up](sync) before its next task.
+//! A client changes the [registry], and then invalidates the workers' cached lists. A worker also invalidates its list
+//! whenever it registers at a scheduler, since it may have missed a change. It [resyncs](sync) before its next task.
 //!
-//! A client may end between these two steps. So it also tells the workers before the change, while it has the registry's
-//! lock, and a worker that finds the lock taken reads again later.
+//! A client may crash between the change and the invalidation. So it also invalidates before the change, while it
+//! holds the registry's lock, and a worker that finds the lock held reads the registry again later.
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -25,7 +25,7 @@ pub(crate) struct Plugin {
     pub(crate) id: String,
     /// Environment variables with which processes start.
     pub(crate) environment: BTreeMap<String, String>,
-    /// True if calls have to bring the keys of their tasks.
+    /// True if each call must include its task's key.
     pub(crate) needs_keys: bool,
     /// The call that removes the plugin from a process.
     pub(crate) teardown: PyValue,

@@ -1,7 +1,7 @@
-//! The cluster's list of plugins, and the storage of their set-up calls.
+//! The cluster's plugin registry, and the storage of the plugins' setup calls.
 //!
-//! The list is a variable of the ledger, which changes under a lock. So are the chunks of the calls, as far as they fit
-//! [`LEDGER_BYTES_MAX`]. The other calls are in the memory of the nodes that may lead, and of the workers that use them.
+//! The list is a ledger variable, protected by a lock. Setup calls are stored in the ledger in chunks, up to
+//! [`LEDGER_BYTES_MAX`]. The remaining calls are held in memory by the nodes that can lead and the workers using them.
 
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ const BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The largest size of the calls in the ledger, which also has to hold users' queues and variables.
 const LEDGER_BYTES_MAX: usize = 16 * 1024 * 1024;
 const CHUNK_BYTES: usize = 1_000_000;
-/// More chunks than a call has. Any client can write an entry that claims more.
+/// An upper bound on a valid call's chunks. It is checked, because any client can write an entry that claims more.
 pub(super) const CHUNKS_MAX: usize = 2 * BYTES_MAX / CHUNK_BYTES;
 const MAY_LEAD: [Role; 2] = [Role::Scheduler, Role::Auto];
 
@@ -39,7 +39,7 @@ pub(crate) enum RegistryError {
         BYTES_MAX >> 20
     )]
     Full,
-    #[error("no scheduler has taken the plugin: register it again")]
+    #[error("no scheduler stored the plugin: register it again")]
     NotHeld,
     #[error("the plugin cannot be encoded: {0}")]
     Codec(#[from] postcard::Error),
@@ -51,11 +51,12 @@ pub(crate) enum RegistryError {
 pub(crate) struct Registry {
     /// In the order in which their names were first registered.
     pub(super) entries: Vec<Entry>,
-    /// Entries whose calls are being stored or deleted. If their client ends meanwhile, the next change deletes them.
+    /// Entries whose calls are being stored or deleted. If their client crashes meanwhile, the next change deletes
+    /// them.
     unlisted: Vec<Entry>,
 }
 
-/// A plugin, and the location of its set-up call.
+/// A plugin, and the location of its setup call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) plugin: Plugin,
@@ -81,8 +82,8 @@ pub(crate) async fn is_changing(cluster: &Cluster) -> Result<bool, CoordinationE
     cluster.lock(NAME).is_locked().await
 }
 
-/// Adds a plugin. One of the same name is replaced, or stays if the new one `is_idempotent`. Returns the id that the name
-/// has afterwards. `announce` is awaited just before the change.
+/// Adds a plugin. An existing plugin of the same name is replaced, unless `is_idempotent` is set. Returns the id now
+/// registered under the name. `announce` is awaited just before the change.
 pub(crate) async fn register(
     cluster: &Cluster,
     plugin: Plugin,
@@ -201,14 +202,14 @@ impl Entry {
         try_join_all(self.variables(cluster).iter().map(Variable::delete)).await.map(drop)
     }
 
-    /// Has the nodes that may lead keep the call, or drop it. True if one of them has done so.
+    /// Stores the call on the nodes that can lead, or deletes it there. Returns true if at least one node confirmed.
     async fn hold(&self, cluster: &Cluster, call: Option<PyValue>) -> bool {
         let request = Request::HoldPlugin { id: self.plugin.id.clone(), call }.encode();
         let asked = members(cluster, &MAY_LEAD).into_iter().map(|node| ask(cluster, node, request.clone()));
         join_all(asked).await.iter().any(|answer| matches!(answer, Some(Answer::Done)))
     }
 
-    /// The set-up call. `None` if it was deleted meanwhile, or if no node that holds it can be reached.
+    /// The setup call. `None` if it was deleted meanwhile, or if no node that holds it can be reached.
     pub(crate) async fn fetch(&self, cluster: &Cluster) -> Result<Option<PyValue>, CoordinationError> {
         if self.chunks == 0 {
             let request = Request::FetchPlugin { id: self.plugin.id.clone() }.encode();

@@ -1,4 +1,4 @@
-//! Keeps a worker's set-up list equal to the cluster's [registry].
+//! Synchronizes a worker's setup calls with the cluster's plugin [registry].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,34 +21,34 @@ use crate::worker::PythonWorker;
 
 /// The pause after a failed read, and between two checks for a cancellation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of reads after which a worker goes on without a plugin that it cannot get.
+/// The number of reads after which a worker continues without a plugin that it cannot fetch.
 const READS_MAX: usize = 20;
-/// The time for which a list holds that lacks a plugin.
+/// How long a list stays valid if a plugin is missing from it.
 const INCOMPLETE_VALID: Duration = Duration::from_secs(30);
-/// The time for which a list holds that was read while a client had the registry's lock.
+/// How long a list stays valid if it was read while a client held the registry's lock.
 const CHANGING_VALID: Duration = Duration::from_millis(500);
 
 inventory::submit! { RegistrationListener(on_registration) }
 
-/// A node's state of the plugins.
+/// A node's plugin synchronization state.
 #[derive(Default)]
 pub(crate) struct PluginSync {
-    /// The number of times that the list was outdated.
+    /// The number of invalidations so far.
     outdated: AtomicU64,
-    /// One more than that number before the last read of the registry; 0 before the first read.
+    /// One more than the invalidation count at the start of the last read; 0 before the first read.
     synced: AtomicU64,
-    /// Held during a read. It has the ids of the plugins that the last one could not get.
+    /// Locked during a read. Holds the ids of the plugins that the last read could not fetch.
     reading: tokio::sync::Mutex<Vec<String>>,
-    /// The set-up calls that this node keeps for workers, by the ids of their plugins.
+    /// The setup calls that this node keeps for workers, by the ids of their plugins.
     pub(crate) held: Mutex<HashMap<String, PyValue>>,
 }
 
 impl PluginSync {
-    pub(crate) fn outdate(&self) {
+    pub(crate) fn invalidate(&self) {
         self.outdated.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Notes a read of the registry that began when the list had been `outdated` so many times.
+    /// Records a read of the registry that started when the invalidation count was `outdated`.
     pub(crate) fn set_synced(&self, outdated: u64) {
         self.synced.store(outdated + 1, Ordering::Release);
     }
@@ -62,7 +62,7 @@ impl PluginSync {
 fn on_registration(node: CurrentNode, slots: usize) {
     let Ok(host) = PythonHost::get() else { return };
     let worker = PythonWorker::of(&node);
-    worker.plugins.outdate();
+    worker.plugins.invalidate();
     tokio::spawn(async move {
         let is_synced = sync(host, &node, &worker).await.is_ok();
         if is_synced && (worker.setup.has_plugins() || host.interpreter.has_preload()) {
@@ -72,8 +72,8 @@ fn on_registration(node: CurrentNode, slots: usize) {
     });
 }
 
-/// Blocks until the worker's list has all changes that the worker has heard of. Waits for a leader if it lacks some.
-pub(crate) fn catch_up(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> Result<(), HostError> {
+/// Blocks until the worker's list reflects all invalidations so far. Waits for a leader if the list is stale.
+pub(crate) fn sync_blocking(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> Result<(), HostError> {
     if worker.plugins.is_current() {
         return Ok(());
     }
@@ -127,13 +127,13 @@ async fn sync(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> R
     };
     worker.plugins.set_synced(outdated);
     if let Some(valid_for) = valid_for {
-        outdate_later(node, outdated, valid_for);
+        invalidate_later(node, outdated, valid_for);
     }
     Ok(())
 }
 
-/// Outdates the list after a delay, unless that has happened again since it was `outdated` so many times.
-fn outdate_later(node: &CurrentNode, outdated: u64, delay: Duration) {
+/// Invalidates the list after a delay, unless the invalidation count has changed from `outdated` meanwhile.
+fn invalidate_later(node: &CurrentNode, outdated: u64, delay: Duration) {
     let worker = Arc::downgrade(&PythonWorker::of(node));
     tokio::spawn(async move {
         tokio::time::sleep(delay).await;
@@ -143,8 +143,8 @@ fn outdate_later(node: &CurrentNode, outdated: u64, delay: Duration) {
     });
 }
 
-/// The registered plugins with their set-up calls. Updates the ids of those that are `lacking`, for which it does not
-/// wait a second time.
+/// Reads the registered plugins with their setup calls. Updates `lacking`, the ids of the plugins that could not be
+/// fetched, and does not wait for those again.
 async fn read(
     cluster: &Cluster,
     worker: &PythonWorker,
@@ -173,7 +173,7 @@ async fn read(
     Ok(plugins)
 }
 
-/// The set-up call of the plugin with this id, if the node has it.
+/// The setup call of the plugin with this id, if the node has it.
 pub(crate) fn call_of(worker: &PythonWorker, id: &str) -> Option<PyValue> {
     worker.setup.plugin_call(id).or_else(|| worker.plugins.held.lock().get(id).cloned())
 }

@@ -1,4 +1,4 @@
-//! A client's calls of Python actors. They go straight to the actor's node, in their order, and at most once.
+//! A client's calls to Python actors, which go directly to the actor's node, in order and at most once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::frame::Frame;
 use crate::state::mailbox::{CHUNK_BYTES, Download, Invoke, Payload, Ping, PythonActor, Upload};
 use crate::value::PyValue;
 
-/// The number of a client's calls of one actor that may wait here. Python waits before it makes more.
+/// The maximum number of queued calls from a client to one actor. Python blocks before it exceeds this.
 const CALLS_MAX: usize = 4096;
 /// The longest time that calls wait for an actor to restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,7 +48,8 @@ impl Session {
             let (queue, calls) = mpsc::channel(CALLS_MAX);
             let (cluster, queues) = (self.cluster(), Arc::clone(&self.actors));
             self.runtime.spawn(
-                Caller { name: name.clone(), kept_as, cluster, queues, calls, replies: self.replies.clone() }.run(),
+                ActorCaller { name: name.clone(), kept_as, cluster, queues, calls, replies: self.replies.clone() }
+                    .run(),
             );
             queue
         });
@@ -61,7 +62,7 @@ impl Session {
 }
 
 /// Sends the calls of one client to one actor.
-struct Caller {
+struct ActorCaller {
     name: String,
     /// The data set of a named actor.
     kept_as: Option<String>,
@@ -71,16 +72,16 @@ struct Caller {
     replies: mpsc::Sender<Reply>,
 }
 
-/// The end of one try to make a call.
+/// The outcome of one delivery attempt.
 enum Delivery {
     Answered(Result<PyValue, Failure>),
-    /// The actor has not got this call.
+    /// The call did not reach the actor, and can be retried.
     Returned(PyValue),
     /// The actor may have run the call.
     Lost,
 }
 
-impl Caller {
+impl ActorCaller {
     async fn run(mut self) {
         let (mut unsent, mut running) = (BTreeMap::<u64, PyValue>::new(), FuturesUnordered::new());
         let mut address: Option<RemoteAddr<PythonActor>> = None;
@@ -112,7 +113,8 @@ impl Caller {
                     let Some((number, call)) = unsent.pop_first() else { continue };
                     let payload = upload(&to, call.clone()).await;
                     let delivery = invoke(to, payload, call).map(move |delivery| (number, delivery));
-                    // Its first poll sends a call, which tokio's budget must not put off behind that of a later one.
+                    // A call is sent on its first poll, which tokio's cooperative budget must not delay past a later
+                    // call's.
                     running.push(tokio::task::unconstrained(delivery));
                 }
                 Some((number, call)) = self.calls.recv(), if unsent.len() < CALLS_MAX => drop(unsent.insert(number, call)),
@@ -162,7 +164,7 @@ async fn wait_for_stop(cluster: &Cluster, data_set: String) {
     }
 }
 
-/// Waits until an actor of this name answers. The directory may still name one that has ended.
+/// Waits until an actor of this name responds. The directory may still list one that has stopped.
 async fn wait_for_answer(actors: &Actors, name: &str) -> Option<RemoteAddr<PythonActor>> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
@@ -189,7 +191,7 @@ async fn upload(address: &RemoteAddr<PythonActor>, call: PyValue) -> Option<Payl
     Some(payload)
 }
 
-/// Makes a call whose upload has given this payload.
+/// Sends a call, with the payload that its upload returned.
 async fn invoke(address: RemoteAddr<PythonActor>, payload: Option<Payload>, call: PyValue) -> Delivery {
     let Some(payload) = payload else { return Delivery::Returned(call) };
     match address.send_once(Invoke(payload)).await {

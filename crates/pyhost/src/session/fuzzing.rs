@@ -1,4 +1,4 @@
-//! The frames of Python processes and the requests of other nodes, with any content.
+//! Fuzz targets for the frames of Python processes and the requests of other nodes.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -11,7 +11,7 @@ use super::options::Request;
 use super::order::order_of;
 use super::questions::Question;
 use crate::frame::{HEADER_BYTES, Header, Kind};
-use crate::interpreter::version_in;
+use crate::interpreter::parse_handshake_version;
 use crate::outcome::Outcome;
 use crate::socket::{FrameReader, Received};
 use crate::value::{PyValue, write_pieces};
@@ -96,7 +96,7 @@ decoder!(
 );
 
 fn json_bodies(bytes: &[u8]) {
-    drop(version_in(bytes));
+    drop(parse_handshake_version(bytes));
     drop((serde_json::from_slice::<Question>(bytes), serde_json::from_slice::<events::Message>(bytes)));
     drop(serde_json::from_slice(bytes).map(ProfileTable::into_stacks));
 }

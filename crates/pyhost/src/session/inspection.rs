@@ -1,4 +1,4 @@
-//! Answers about the nodes of the cluster, and about where a client's tasks and outputs are.
+//! Cluster introspection: `scheduler_info`, `who_has`, `nbytes` and `processing`.
 
 use serde_json::{Value, json};
 use starling_client::Scope;
@@ -47,7 +47,7 @@ impl Session {
         Ok(outputs.iter().filter_map(|(task, _, nbytes)| Some(json!([numbers.get(task)?, nbytes]))).collect())
     }
 
-    /// The unfinished tasks of each worker, by its address: the number of each of these, and a name for any other.
+    /// The unfinished tasks by worker address. Tasks in `tasks` are listed by number, and all others by name.
     pub(super) async fn processing(&self, futures: &[Future<PyValue>], tasks: Vec<u64>) -> Result<Value, ClientError> {
         let cluster = self.cluster();
         let assigned = cluster.processing(Scope::All).await?;

@@ -1,4 +1,4 @@
-//! The client's values that an output comes from. They are kept as long as it may have to be computed again.
+//! Lineage: keeps the scattered values that an output depends on, for as long as it may have to be recomputed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,13 +9,13 @@ use starling_client::coordination::LockGuard;
 /// A scattered value, the lease of a [share](super::shared_futures), or the lineages of several inputs.
 #[derive(Default)]
 pub(super) struct Lineage {
-    _value: Option<Arc<KeptValue>>,
+    _value: Option<Arc<RetainedValue>>,
     _lease: Option<Box<LockGuard>>,
     inputs: Vec<Arc<Lineage>>,
 }
 
 impl Lineage {
-    pub(super) fn of_value(value: Arc<KeptValue>) -> Arc<Lineage> {
+    pub(super) fn of_value(value: Arc<RetainedValue>) -> Arc<Lineage> {
         Arc::new(Lineage { _value: Some(value), _lease: None, inputs: Vec::new() })
     }
 
@@ -23,7 +23,7 @@ impl Lineage {
         Arc::new(Lineage { _value: None, _lease: Some(Box::new(lease)), inputs: Vec::new() })
     }
 
-    /// The lineage of a task whose inputs have these. `None` if it comes from no value.
+    /// Merges the lineages of a task's inputs. `None` if the task depends on no scattered value.
     pub(super) fn of_inputs(mut inputs: Vec<Arc<Lineage>>) -> Option<Arc<Lineage>> {
         inputs.sort_unstable_by_key(Arc::as_ptr);
         inputs.dedup_by_key(|input| Arc::as_ptr(input));
@@ -42,36 +42,36 @@ impl Drop for Lineage {
     }
 }
 
-/// The bytes that a client has left for values that it keeps.
-pub(super) struct Budget(AtomicU64);
+/// The client's remaining memory budget for scattered values, in bytes.
+pub(super) struct RetentionBudget(AtomicU64);
 
-impl Budget {
-    pub(super) fn new(nbytes: u64) -> Arc<Budget> {
-        Arc::new(Budget(AtomicU64::new(nbytes)))
+impl RetentionBudget {
+    pub(super) fn new(nbytes: u64) -> Arc<RetentionBudget> {
+        Arc::new(RetentionBudget(AtomicU64::new(nbytes)))
     }
 }
 
 /// A scattered value, with its part of the budget.
-pub(super) struct KeptValue {
+pub(super) struct RetainedValue {
     pub(super) value: Arc<ResendableValue>,
     /// `None` if it did not fit. Then it is kept only until workers have it.
-    budget: Option<Arc<Budget>>,
+    budget: Option<Arc<RetentionBudget>>,
 }
 
-impl KeptValue {
-    pub(super) fn new(value: Arc<ResendableValue>, budget: &Arc<Budget>) -> Arc<KeptValue> {
+impl RetainedValue {
+    pub(super) fn new(value: Arc<ResendableValue>, budget: &Arc<RetentionBudget>) -> Arc<RetainedValue> {
         let taken =
             budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(value.nbytes()));
-        Arc::new(KeptValue { value, budget: taken.is_ok().then(|| Arc::clone(budget)) })
+        Arc::new(RetainedValue { value, budget: taken.is_ok().then(|| Arc::clone(budget)) })
     }
 
     /// True if the client keeps the value after workers have it.
-    pub(super) fn stays(&self) -> bool {
+    pub(super) fn is_retained(&self) -> bool {
         self.budget.is_some()
     }
 }
 
-impl Drop for KeptValue {
+impl Drop for RetainedValue {
     fn drop(&mut self) {
         if let Some(budget) = &self.budget {
             budget.0.fetch_add(self.value.nbytes(), Ordering::Relaxed);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_of_a_million_keeps_its_beginning_and_costs_no_stack() {
+    fn a_long_chain_retains_its_root_and_drops_without_recursion() {
         let first = Arc::new(Lineage::default());
         let kept = Arc::downgrade(&first);
         let last = (0..1_000_000).fold(first, |before, _| Lineage::of_inputs(vec![before, Arc::default()]).unwrap());

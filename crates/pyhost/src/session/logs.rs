@@ -1,4 +1,4 @@
-//! Requests for topics, and for the logs of nodes.
+//! Requests for event topics and node logs.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::workers::ask;
 use crate::events::{self, LogLine};
 use crate::requests::{Answer, Request};
 
-/// A request for a topic. Python's `_diagnostics/events.py` makes them.
+/// A request for a topic, from Python's `_diagnostics/events.py`.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum TopicRequest {
@@ -41,7 +41,7 @@ fn describe_event(event: LoggedEvent) -> Value {
     json!([event.number, unix_time::of(event.at).as_secs_f64(), event.value])
 }
 
-/// The logs of the workers with these ids. That of a worker that has left is `null`.
+/// The logs of the workers with these ids. The log of a worker that has left is `null`.
 pub(super) async fn of_workers(cluster: &Cluster, ids: Vec<String>) -> Value {
     let members = cluster.mesh().members();
     let nodes = ids.iter().map(|id| members.iter().map(|member| member.node).find(|node| node.hex() == *id));

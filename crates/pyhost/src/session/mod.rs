@@ -1,26 +1,26 @@
-//! The cluster's side of a Python client: the user's program, or the tasks of a slot.
+//! The Rust backend of a Python client, which is either the user's program or a task that uses the cluster.
 //!
-//! One thread hands over the client's frames in their order ([`Session::handle`]), and never waits for the cluster. Work
-//! that takes time runs on the async runtime, and one more thread writes the replies.
+//! One thread dispatches the client's frames in order ([`Session::handle`]), and never waits for the cluster. Slow work
+//! runs on the async runtime, and another thread writes the replies.
 
 mod actors;
-mod fired;
+mod coordination;
+mod fire_and_forget;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod inspection;
-mod keeping;
 mod lineage;
 mod logs;
 mod options;
 mod order;
 mod panics;
 mod plugins;
+mod publishing;
 mod query;
 mod questions;
 mod replies;
 mod scaling;
 mod scattering;
-mod shared;
 mod shared_futures;
 mod suspension;
 mod task_stream;
@@ -43,31 +43,31 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use self::actors::ActorQueues;
-use self::keeping::Report;
-use self::lineage::{Budget, Lineage};
+use self::lineage::{Lineage, RetentionBudget};
 use self::options::{Options, Request};
 use self::panics::catch_panic;
+use self::publishing::PendingReport;
 use self::query::QueryResult;
 pub(crate) use self::query::no_sql_reason;
 use self::questions::Question;
-use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
+use self::replies::{Completions, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
 use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
-use crate::interpreter::{requirements_of, version_in};
-use crate::slot::Outlet;
+use crate::interpreter::{parse_handshake_version, requirements_of};
+use crate::slot::SharedFrameWriter;
 use crate::state::actor;
 use crate::task;
 use crate::value::PyValue;
 
-/// A client's tasks, by the numbers that it gave them.
+/// The state of one client. Its tasks are identified by numbers that the client assigns.
 pub(crate) struct Session {
     cluster: Mutex<Cluster>,
-    whereabouts: Whereabouts,
+    location: ClientLocation,
     /// What all tasks of the client require: its version of Python.
     requirements: OnceLock<Arc<Requirements>>,
-    budget: Arc<Budget>,
+    budget: Arc<RetentionBudget>,
     /// The lineages of the data sets that the client has published, by their names.
     published: Mutex<HashMap<String, Option<Arc<Lineage>>>>,
     /// The [shares](shared_futures) that the client has used, with the lineages of its own.
@@ -75,23 +75,23 @@ pub(crate) struct Session {
     actors: ActorQueues,
     runtime: Handle,
     replies: mpsc::Sender<Reply>,
-    ends: Arc<Ends>,
+    ends: Arc<Completions>,
     outputs: Mutex<FixedMap<u64, Output>>,
-    /// The locks that the client holds, by the numbers of the questions that got them.
+    /// The locks that the client holds, by the id of the request that acquired them.
     locks: Mutex<HashMap<u64, LockGuard>>,
-    /// The reports that the client has begun, by the numbers of these questions.
-    reports: Mutex<HashMap<u64, Report>>,
+    /// The reports in progress, by the id of the request that started them.
+    reports: Mutex<HashMap<u64, PendingReport>>,
     stream: Mutex<StreamState>,
-    /// The questions without an answer. Dropping one of these withdraws the question.
+    /// The pending requests. Dropping a sender cancels its request.
     questions: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
 
-/// The place of a client, which decides what protects its scattered values.
+/// Where a client runs, which determines how its scattered values are protected against loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whereabouts {
+pub(crate) enum ClientLocation {
     /// In a process of its own.
-    Apart,
-    /// In the process of all workers, which it cannot lose.
+    OwnProcess,
+    /// In the same process as all workers, so it cannot outlive them.
     WithWorkers,
     /// In a task, whose worker has no memory to spare.
     Task,
@@ -101,7 +101,7 @@ pub(crate) enum Whereabouts {
 struct Output {
     state: OutputState,
     lineage: Option<Arc<Lineage>>,
-    /// The wait for an end that [`Ends`] does not hear of, or the work on an answer.
+    /// The background task that computes a response, or awaits a completion that [`Completions`] is not notified of.
     watch: Option<AbortHandle>,
 }
 
@@ -111,7 +111,7 @@ enum OutputState {
     Answer,
     /// A query, whose rows may stay on the workers.
     Query(Arc<QueryResult>),
-    /// A call or value that the cluster did not take.
+    /// A call or value that the cluster rejected.
     Refused(Failure),
 }
 
@@ -133,25 +133,25 @@ impl Drop for Output {
 }
 
 impl Session {
-    /// A session whose replies go to `outlet`.
+    /// A session whose replies go to `frame_writer`.
     pub(crate) fn new(
         cluster: Cluster,
-        outlet: Outlet,
+        frame_writer: SharedFrameWriter,
         runtime: Handle,
-        whereabouts: Whereabouts,
+        location: ClientLocation,
     ) -> io::Result<Arc<Session>> {
         let (replies, written) = mpsc::channel(REPLIES_MAX);
-        let ends = Arc::new(Ends::new(&replies, &outlet));
-        let heard = Arc::clone(&ends);
+        let ends = Arc::new(Completions::new(&replies, &frame_writer));
+        let pending = Arc::clone(&ends);
         let write = move || {
-            if catch_unwind(AssertUnwindSafe(|| write_replies(written, &heard, &outlet))).is_err() {
-                // The client then fails all that it waits for.
-                outlet.lock().close();
+            if catch_unwind(AssertUnwindSafe(|| write_replies(written, &pending, &frame_writer))).is_err() {
+                // The client then fails all its pending futures.
+                frame_writer.lock().close();
             }
         };
         std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
         // The client of a task belongs to its node, whose log gets the warnings.
-        if whereabouts != Whereabouts::Task {
+        if location != ClientLocation::Task {
             let replies = replies.downgrade();
             cluster.listen_for_warnings(move |text| {
                 replies.upgrade().is_some_and(|replies| replies.try_send(Reply::Warning(text.to_owned())).is_ok())
@@ -159,9 +159,9 @@ impl Session {
         }
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
-            whereabouts,
+            location,
             requirements: OnceLock::new(),
-            budget: whereabouts.budget(),
+            budget: location.budget(),
             published: Mutex::default(),
             shares: Mutex::default(),
             actors: ActorQueues::default(),
@@ -176,12 +176,12 @@ impl Session {
         }))
     }
 
-    /// Withdraws all questions of a client that is gone.
+    /// Cancels all pending requests of a client that has disconnected.
     pub(crate) fn end(&self) {
         self.questions.lock().clear();
     }
 
-    /// Submits later tasks by this handle, which has the priority of the current task.
+    /// Sets the handle for later submissions, which carries the current task's priority.
     pub(crate) fn use_cluster(&self, cluster: Cluster) {
         *self.cluster.lock() = cluster;
     }
@@ -195,14 +195,14 @@ impl Session {
         self.cluster.lock().clone()
     }
 
-    /// Carries out a request of the client, or begins to. Does not wait for the cluster.
+    /// Handles a request of the client, or starts it in the background. Does not wait for the cluster.
     ///
     /// # Errors
-    /// The client does not keep to the protocol. Then it cannot be served any longer.
+    /// The client violated the protocol, and cannot be served any longer.
     pub(crate) fn handle(self: &Arc<Session>, frame: Frame) -> Result<(), HostError> {
         let number = frame.number;
         match frame.kind {
-            Kind::Hello => version_in(&frame.body)?.iter().for_each(|version| self.use_python(version)),
+            Kind::Hello => parse_handshake_version(&frame.body)?.iter().for_each(|version| self.use_python(version)),
             Kind::Submit => self.submit(frame)?,
             Kind::SubmitAll => self.submit_all(frame)?,
             Kind::Scatter => self.scatter(frame)?,
@@ -261,13 +261,13 @@ impl Session {
         self.ends.set_latest(number);
         let future = match is_silent {
             true => cluster.submit(call),
-            false => cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number),
+            false => cluster.submit_heard(call, Arc::<Completions>::clone(&self.ends), number),
         };
         self.stream.lock().add(future.task(), number);
         self.keep(number, Output { state: OutputState::Submitted(future), lineage, watch: None });
     }
 
-    /// Tells the client that the cluster does not take its call or value.
+    /// Reports to the client that its call or value was rejected.
     fn refuse(&self, number: u64, failure: Failure) {
         self.reply(Reply::Failed { number, failure: failure.clone() });
         self.keep(number, Output::of(OutputState::Refused(failure)));
@@ -278,7 +278,7 @@ impl Session {
         let numbers = std::iter::once(frame.number).chain(numbers(&frame.body)?);
         let mut outputs = self.outputs.lock();
         let released: Vec<Output> = numbers.filter_map(|number| outputs.remove(&number)).collect();
-        // Dropping a future takes the client's lock, which needs none of this one.
+        // Dropping a future takes the client's lock, so release this lock first.
         drop(outputs);
         drop(released);
         Ok(())
@@ -312,8 +312,8 @@ impl Session {
         self.inputs(&[number]).map(|(mut futures, _)| futures.swap_remove(0))
     }
 
-    /// Tells the client when the task of a kept output has ended, with its output if that is small.
-    fn watch_again(&self, number: u64, future: Future<PyValue>) {
+    /// Notifies the client when the task of a registered output finishes, and includes the output if it is small.
+    fn watch_completion(&self, number: u64, future: Future<PyValue>) {
         let replies = self.replies.clone();
         let watching = self.runtime.spawn(async move {
             let ended = async { future.wait().await.map(|()| future.at_hand()).map_err(|error| Failure::from(&error)) };
@@ -348,10 +348,10 @@ impl Session {
         Ok(())
     }
 
-    /// Answers a question. The answer is empty if the client withdraws the question first.
+    /// Handles a JSON request. The response is empty if the client cancels the request first.
     fn ask(self: &Arc<Session>, number: u64, question: &[u8]) {
         let question = serde_json::from_slice(question);
-        // The client may be gone before a question has its turn on the runtime.
+        // The client may disconnect before the request is first polled.
         if let Ok(Question::FireAndForget { tasks }) = &question {
             self.fire_and_forget(tasks);
         }
@@ -371,7 +371,7 @@ impl Session {
         });
     }
 
-    /// Answers a request by a value. The work on it ends when the client releases its number.
+    /// Responds to a request with a value. The work is cancelled when the client releases the request's number.
     fn answer_with(
         &self,
         number: u64,
@@ -414,18 +414,21 @@ mod tests {
 
     /// A session, and the client's end of its socket.
     fn session(cluster: &Cluster) -> (Arc<Session>, UnixStream) {
-        let (own, its) = UnixStream::pair().unwrap();
-        let outlet = Arc::new(Mutex::new(FrameWriter::new(own)));
-        (Session::new(cluster.clone(), outlet, Handle::current(), Whereabouts::Apart).unwrap(), its)
+        let (own, client_end) = UnixStream::pair().unwrap();
+        let frame_writer = Arc::new(Mutex::new(FrameWriter::new(own)));
+        (
+            Session::new(cluster.clone(), frame_writer, Handle::current(), ClientLocation::OwnProcess).unwrap(),
+            client_end,
+        )
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_panic_reaches_the_client_as_a_failure() {
         let cluster = Cluster::local(1).await.unwrap();
-        let (session, its) = session(&cluster);
-        its.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+        let (session, client_end) = session(&cluster);
+        client_end.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
         session.answer_with(7, async { panic!("out of order") });
-        let received = tokio::task::spawn_blocking(move || FrameReader::new(its).next().unwrap()).await.unwrap();
+        let received = tokio::task::spawn_blocking(move || FrameReader::new(client_end).next().unwrap()).await.unwrap();
         cluster.shutdown().await;
         let Received::Frame(frame) = received else { panic!("no reply") };
         assert_eq!((frame.kind, frame.number), (Kind::Failed, 7));
@@ -433,17 +436,17 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_withdrawn_wait_gets_no_lock() {
+    async fn a_cancelled_wait_gets_no_lock() {
         let cluster = Cluster::local(1).await.unwrap();
         let held = cluster.lock("a").acquire().await.unwrap();
-        let (session, its) = session(&cluster);
-        let say = |kind, body: &'static [u8]| {
+        let (session, client_end) = session(&cluster);
+        let send = |kind, body: &'static [u8]| {
             let frame = Frame { kind, flags: 0, number: 1, body: Bytes::from_static(body), descriptor: None };
             session.handle(frame).unwrap();
         };
-        say(Kind::Ask, br#"{"ask": "acquire", "name": "a", "wait": null}"#);
-        say(Kind::Cancel, b"");
-        let answered = tokio::task::spawn_blocking(move || FrameReader::new(its).next().unwrap());
+        send(Kind::Ask, br#"{"ask": "acquire", "name": "a", "wait": null}"#);
+        send(Kind::Cancel, b"");
+        let answered = tokio::task::spawn_blocking(move || FrameReader::new(client_end).next().unwrap());
         assert!(matches!(answered.await.unwrap(), Received::Frame(frame) if frame.kind == Kind::Answer));
         held.release().await.unwrap();
         let is_free = cluster.lock("a").try_acquire().await.unwrap().is_some();

@@ -1,4 +1,4 @@
-//! The client's requests to run a call or to keep a value.
+//! Decodes a client's submit and scatter requests, and their options.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -15,7 +15,7 @@ use super::replies::Failure;
 use crate::address;
 use crate::error::HostError;
 use crate::frame::{numbers, take, take_u32};
-use crate::task::TakenPart;
+use crate::task::PartSelection;
 use crate::value::PyValue;
 
 /// A `Submit`, `SubmitAll`, `Scatter` or `RunOn`.
@@ -34,12 +34,12 @@ impl Request {
         Ok(Request { options, inputs, value: PyValue::read(body, descriptor)? })
     }
 
-    /// Replaces the addresses of workers by what the scheduler understands.
+    /// Resolves worker addresses to the ids that the scheduler uses.
     pub(super) fn resolve_workers(mut self, session: &Session) -> Request {
         if let Ok(options) = &mut self.options
             && !options.workers.is_empty()
         {
-            options.workers = address::for_scheduler(&session.cluster(), &options.workers);
+            options.workers = address::resolve_worker_names(&session.cluster(), &options.workers);
         }
         self
     }
@@ -63,7 +63,7 @@ pub(super) struct Options {
     retries: u16,
     priority: Option<i32>,
     timeout_ms: Option<u64>,
-    /// The name of the function, or the beginning that a key shares with others.
+    /// The function name, or the key's prefix.
     label: String,
     broadcast: bool,
     /// The name of the actor that a task starts, or that a call is for.
@@ -76,8 +76,8 @@ pub(super) struct Options {
     pub(super) sets_up: bool,
     /// The plugin that the call sets up.
     pub(super) plugin: Option<Box<Registration>>,
-    /// The part of some inputs that the task takes, the number of parts that they have, and the number of these inputs,
-    /// which are the first ones.
+    /// For multi-part inputs: the index of the part to read, the number of parts, and the number of such inputs, which
+    /// come first.
     part: Option<(u32, u32, usize)>,
 }
 
@@ -86,11 +86,11 @@ impl Options {
         if json.is_empty() {
             return Ok(Options::default());
         }
-        serde_json::from_slice(json).map_err(|error| Failure::other(format!("the task's options are wrong: {error}")))
+        serde_json::from_slice(json).map_err(|error| Failure::other(format!("invalid task options: {error}")))
     }
 
-    pub(super) fn part(&self) -> Option<TakenPart> {
-        self.part.map(|(number, of, outputs)| TakenPart { number, of, outputs })
+    pub(super) fn part(&self) -> Option<PartSelection> {
+        self.part.map(|(number, of, outputs)| PartSelection { number, of, outputs })
     }
 
     pub(super) fn apply(self, mut call: Call<PyValue>) -> Call<PyValue> {
@@ -120,7 +120,7 @@ impl Options {
         self.broadcast && self.workers.is_empty()
     }
 
-    /// True if the program has not said which workers have a scattered value.
+    /// True if the program has not restricted a scattered value to specific workers.
     pub(super) fn may_be_copied(&self) -> bool {
         !self.broadcast && self.workers.is_empty()
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn a_part_is_of_the_first_inputs() {
         let options = Options::read(br#"{"part": [3, 8, 2]}"#).unwrap();
-        assert_eq!(options.part(), Some(TakenPart { number: 3, of: 8, outputs: 2 }));
+        assert_eq!(options.part(), Some(PartSelection { number: 3, of: 8, outputs: 2 }));
     }
 
     fn calls_of(pieces: &[&'static [u8]]) -> Result<Vec<(u64, PyValue)>, HostError> {

@@ -1,23 +1,23 @@
-//! Orders a client's graph before it is submitted.
+//! Task ordering for a client's graph before submission, like `dask.order`.
 
 use starling_core::order::low_memory;
 
 use super::replies::Failure;
 use crate::value::PyValue;
 
-/// The tasks of a graph in the order in which they should be submitted, or nothing if they have it already. The graph
-/// has two pieces: for each task the end of its inputs in the second piece, and the inputs. All numbers have 4 bytes.
+/// The submission order of a graph's tasks, or an empty value if they are already ordered. The graph is an adjacency
+/// list in two `u32` buffers: each task's end offset into the second buffer, and the dependencies.
 pub(super) fn order_of(graph: &PyValue) -> Result<PyValue, Failure> {
-    let wrong = || Failure::other("a graph to order is damaged".to_owned());
+    let wrong = || Failure::other("cannot order a malformed graph".to_owned());
     let [ends, inputs] = graph.pieces() else { return Err(wrong()) };
     let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect::<Vec<u32>>();
     let (ends, inputs) = (numbers(ends), numbers(inputs));
     let starts = std::iter::once(&0).chain(&ends);
     let lists = starts.zip(&ends).map(|(start, end)| inputs.get(*start as usize..*end as usize));
     let lists: Vec<&[u32]> = lists.collect::<Option<_>>().ok_or_else(wrong)?;
-    let places = low_memory(0, lists.len(), |at| lists[at]).unwrap_or_default();
-    let mut order = vec![[0; 4]; places.len()];
-    (0_u32..).zip(places).for_each(|(task, place)| order[place as usize] = task.to_le_bytes());
+    let positions = low_memory(0, lists.len(), |at| lists[at]).unwrap_or_default();
+    let mut order = vec![[0; 4]; positions.len()];
+    (0_u32..).zip(positions).for_each(|(task, place)| order[place as usize] = task.to_le_bytes());
     Ok(PyValue::of(order.concat().into()))
 }
 

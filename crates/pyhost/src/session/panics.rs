@@ -1,4 +1,4 @@
-//! Turns a panic in the work on a request into an error, so that the client does not wait for ever.
+//! Converts a panic in a request handler into an error, so that the client does not wait forever.
 
 use std::panic::AssertUnwindSafe;
 

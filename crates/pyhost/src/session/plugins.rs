@@ -1,4 +1,4 @@
-//! A client's changes of the [plugins](crate::plugins).
+//! Registers and unregisters [plugins](crate::plugins) for a client.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use starling_client::Cluster;
 
 use super::replies::Failure;
-use super::workers::tell_workers;
+use super::workers::send_to_workers;
 use crate::plugins::{Plugin, registry};
 use crate::requests::Request;
 use crate::value::PyValue;
@@ -20,12 +20,12 @@ pub(super) struct Registration {
     id: String,
     environment: BTreeMap<String, String>,
     needs_keys: bool,
-    /// True if a plugin of the same name stays.
+    /// True if an existing plugin of the same name is kept.
     idempotent: bool,
 }
 
-/// Registers a plugin. The last piece of `calls` tears it down, and the others set it up. Returns JSON with the id that
-/// its name has afterwards, and the number of present workers.
+/// Registers a plugin. The last buffer of `calls` is the teardown call, and the rest is the setup call. Returns JSON
+/// with the id now registered under its name, and the current number of workers.
 pub(super) async fn register(cluster: &Cluster, options: Registration, mut calls: PyValue) -> Result<PyValue, Failure> {
     let Registration { name, id, environment, needs_keys, idempotent } = options;
     let plugin = Plugin { name, id, environment, needs_keys, teardown: calls.split_off_last() };
@@ -42,7 +42,7 @@ pub(super) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<S
     Ok(id)
 }
 
-/// Tells the workers of a change that is about to be made.
+/// Notifies the workers of an upcoming change.
 async fn announce(cluster: &Cluster) {
     // Without a cluster, the change fails as well.
     let _ = broadcast(cluster, &Request::PluginsChanged).await;
@@ -53,6 +53,6 @@ async fn announce(cluster: &Cluster) {
 pub(super) async fn broadcast(cluster: &Cluster, request: &Request) -> Result<usize, String> {
     let reports = cluster.scheduler_info().await.map_err(|error| error.to_string())?.workers;
     let workers: Vec<_> = reports.into_iter().map(|report| report.info).collect();
-    tell_workers(cluster, &workers, request).await;
+    send_to_workers(cluster, &workers, request).await;
     Ok(workers.len())
 }

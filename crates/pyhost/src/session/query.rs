@@ -16,28 +16,28 @@ use super::replies::Failure;
 use super::{Output, OutputState, Session};
 use crate::value::PyValue;
 
-/// The numbers in a query.
+/// The task and query numbers that a query refers to.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct QueryReferences {
     /// The tasks whose outputs are partitions of its tables.
     inputs: Vec<u64>,
-    /// In place of a statement: an earlier query, whose rows the client wants now.
+    /// Instead of a statement: an earlier query whose rows to collect.
     rows_of: Option<u64>,
 }
 
-/// What a query has left on the workers.
+/// A query result that is stored on the workers.
 pub(super) struct QueryResult {
     /// Filled when the query is done, unless its rows went to the client.
     rows: OnceLock<Arc<dyn StoredRows>>,
-    /// Filled by the first question for them.
+    /// Filled by the first request for the partitions.
     partitions: OnceCell<Vec<Future<PyValue>>>,
     /// Filled with `rows`.
     lineage: OnceLock<Option<Arc<Lineage>>>,
 }
 
 impl Session {
-    /// Answers by the rows, or by an empty piece if they stay on the workers.
+    /// Runs a query. Responds with its rows, or with an empty buffer if they stay on the workers.
     pub(super) fn query(&self, number: u64, query: Bytes) {
         // The engine reports malformed JSON.
         let references: QueryReferences = serde_json::from_slice(&query).unwrap_or_default();
@@ -69,8 +69,8 @@ impl Session {
         });
     }
 
-    /// The number and the schema of a query's partitions. If there are as many `numbers`, the partitions get these, as if
-    /// the client had submitted their tasks.
+    /// The count and the schema of a query's partitions. If `numbers` has that length, registers the partitions under
+    /// these numbers, as if the client had submitted their tasks.
     pub(super) async fn query_partitions(
         &self,
         query: u64,
@@ -85,7 +85,7 @@ impl Session {
             for (number, future) in numbers.into_iter().zip(partitions) {
                 let state = OutputState::Submitted(future.clone());
                 self.keep(number, Output { state, lineage: result.lineage.get().cloned().flatten(), watch: None });
-                self.watch_again(number, future.clone());
+                self.watch_completion(number, future.clone());
             }
         }
         Ok(json!({"count": partitions.len(), "schema": rows.schema()}))
@@ -101,7 +101,7 @@ impl Session {
     }
 }
 
-/// Why this program answers no queries, if it does not.
+/// The reason why this build cannot run SQL, if it cannot.
 pub(crate) fn no_sql_reason() -> Option<String> {
     QueryAnswerer::linked().is_none().then(no_sql_advice)
 }

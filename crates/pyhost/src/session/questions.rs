@@ -1,4 +1,4 @@
-//! Answers to a client's questions about the cluster.
+//! Dispatches a client's JSON requests: introspection, administration and coordination.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,17 +9,16 @@ use serde_json::{Value, json};
 use starling_client::PartitionLayout;
 use starling_runtime::task::Future;
 
+use super::coordination::SharedRequest;
 use super::logs::{self, TopicRequest};
 use super::scaling::ScaleRequest;
-use super::shared::SharedRequest;
 use super::shared_futures::ShareRequest;
 use super::{Session, plugins};
 use crate::address;
 use crate::requests::Request;
 use crate::value::PyValue;
 
-/// A question. Python's `client.py` asks them. With `leases`, `Acquire` takes one of so many leases of a semaphore, and not
-/// a lock.
+/// A JSON request from Python's `client.py`. With `leases`, `Acquire` acquires a semaphore of that size, not a lock.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(super) enum Question {
@@ -66,7 +65,7 @@ pub(super) enum Question {
 }
 
 impl Session {
-    /// The answer to the question with this number.
+    /// The response to the request with this id.
     pub(super) async fn answer(self: Arc<Session>, number: u64, question: serde_json::Result<Question>) -> Value {
         let answered = match question {
             Ok(question) => self.find_answer(number, question).await,
@@ -111,7 +110,7 @@ impl Session {
                 }
                 cluster.retry(&futures).map_err(text)?;
                 for (number, future) in tasks.into_iter().zip(futures) {
-                    self.watch_again(number, future);
+                    self.watch_completion(number, future);
                 }
                 Ok(Value::Null)
             }
@@ -126,7 +125,7 @@ impl Session {
             Question::TaskStream { since } => self.task_stream(since).await.map_err(text),
             Question::Restart => Ok(self.restart().await?.into()),
             Question::RetireWorkers { workers } => {
-                cluster.retire_workers(address::for_scheduler(&cluster, &workers)).await.map_err(text)?;
+                cluster.retire_workers(address::resolve_worker_names(&cluster, &workers)).await.map_err(text)?;
                 Ok(Value::Null)
             }
             Question::Replicate { tasks, copies } => {

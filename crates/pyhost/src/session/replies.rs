@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use super::suspension::last_suspension;
 use crate::error::reason;
 use crate::frame::Kind;
-use crate::slot::Outlet;
+use crate::slot::SharedFrameWriter;
 use crate::socket::FrameWriter;
-use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
+use crate::value::{BATCH_LEN_MAX, PyValue, write_pieces};
 
-/// The number of replies that may wait to be written. Whoever has another one waits.
+/// The capacity of the reply queue. Senders wait while it is full.
 pub(super) const REPLIES_MAX: usize = 1024;
 
 /// A message to a client.
@@ -29,7 +29,7 @@ pub(super) enum Reply {
         number: u64,
         value: Arc<PyValue>,
     },
-    /// The task has ended, and its output has to be fetched.
+    /// The task has finished, and its output must be fetched separately.
     Ended {
         number: u64,
     },
@@ -41,10 +41,10 @@ pub(super) enum Reply {
         number: u64,
         answer: serde_json::Value,
     },
-    /// A text for the client's user.
+    /// A warning for the client's user.
     Warning(String),
-    /// There are [`Ends`] to write.
-    Ends,
+    /// There are [`Completions`] to write.
+    Completions,
 }
 
 impl Reply {
@@ -57,13 +57,13 @@ impl Reply {
     }
 }
 
-/// The reason why there is no output.
+/// The failure of a task or request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     /// One of [`reason`].
     reason: u8,
     pub(super) text: String,
-    /// The pickled exception, or nothing.
+    /// The pickled exception; empty if there is none.
     pickled: Bytes,
 }
 
@@ -76,7 +76,7 @@ impl Failure {
         Failure { reason: reason::WORKERS_LOST, ..Failure::other(text) }
     }
 
-    /// The failure of a task. `text` describes it, for the causes that have no text of their own.
+    /// The failure of a task. `text` is the message for causes that have none of their own.
     pub(super) fn of_cause(cause: &FailureCause, text: String) -> Failure {
         let reason = match cause {
             _ if cause.is_process_ended() => reason::PROCESS_ENDED,
@@ -87,15 +87,15 @@ impl Failure {
             FailureCause::Cancelled => reason::CANCELLED,
             FailureCause::TimedOut { .. } => reason::TIMED_OUT,
             FailureCause::WorkersLost { .. } => reason::WORKERS_LOST,
-            FailureCause::DataLost { input } => return Failure::worker_lost(why_lost(*input, text)),
+            FailureCause::DataLost { input } => return Failure::worker_lost(describe_lost_value(*input, text)),
             _ => reason::OTHER,
         };
         Failure { reason, ..Failure::other(text) }
     }
 }
 
-/// The text for a scattered value that is lost. `text` blames its workers.
-fn why_lost(input: TaskId, text: String) -> String {
+/// The error message for a lost scattered value. `text` is the default, which blames the workers.
+fn describe_lost_value(input: TaskId, text: String) -> String {
     let cause = last_suspension().map_or(text, |length| {
         format!("this program was suspended for {} s, so the cluster has dropped its value {input}", length.as_secs())
     });
@@ -113,34 +113,34 @@ impl From<&ClientError> for Failure {
     }
 }
 
-/// The ends of tasks that are not written yet. There is at most one for each task of the client.
-pub(super) struct Ends {
-    heard: Mutex<Vec<(u64, TaskEnd)>>,
+/// The task completions that are not written yet. There is at most one for each task of the client.
+pub(super) struct Completions {
+    pending: Mutex<Vec<(u64, TaskEnd)>>,
     replies: mpsc::WeakSender<Reply>,
-    outlet: Weak<Mutex<FrameWriter>>,
+    frame_writer: Weak<Mutex<FrameWriter>>,
     /// The number of the task that was submitted last.
     latest: AtomicU64,
 }
 
-impl Ends {
-    pub(super) fn new(replies: &mpsc::Sender<Reply>, outlet: &Outlet) -> Ends {
-        Ends {
-            heard: Mutex::default(),
+impl Completions {
+    pub(super) fn new(replies: &mpsc::Sender<Reply>, frame_writer: &SharedFrameWriter) -> Completions {
+        Completions {
+            pending: Mutex::default(),
             replies: replies.downgrade(),
-            outlet: Arc::downgrade(outlet),
+            frame_writer: Arc::downgrade(frame_writer),
             latest: AtomicU64::new(0),
         }
     }
 
-    /// Records the latest task. The client probably waits for it, so its end does not wait for the writer's thread.
+    /// Records the latest task. The client is probably waiting for it, so its completion bypasses the writer thread.
     pub(super) fn set_latest(&self, number: u64) {
         self.latest.store(number, Ordering::Relaxed);
     }
 
-    /// Writes the end of a task with a small output on this thread, without blocking. False if it is still to be written.
+    /// Writes a completion with a small output on this thread, without blocking. Returns false if it was not written.
     fn try_write(&self, number: u64, end: &TaskEnd) -> bool {
-        let Some(outlet) = self.outlet.upgrade() else { return false };
-        let Some(mut writer) = outlet.try_lock().filter(|writer| writer.is_flushed()) else { return false };
+        let Some(frame_writer) = self.frame_writer.upgrade() else { return false };
+        let Some(mut writer) = frame_writer.try_lock().filter(|writer| writer.is_flushed()) else { return false };
         let value = end.at_hand().ok().and_then(|value| value?.get::<PyValue>().ok());
         let Some(value) = value.filter(|value| value.as_small().is_some()) else { return false };
         let is_taken = writer.frame(Kind::Value, number, &[], Some(&value)).is_ok();
@@ -152,21 +152,21 @@ impl Ends {
 
     fn wake_writer(&self) {
         if let Some(replies) = self.replies.upgrade() {
-            // If there is no room, the writer comes for the other replies.
-            let _ = replies.try_send(Reply::Ends);
+            // If the queue is full, the other replies wake the writer anyway.
+            let _ = replies.try_send(Reply::Completions);
         }
     }
 }
 
-impl EndListener for Ends {
+impl EndListener for Completions {
     fn hear(&self, number: u64, end: TaskEnd) {
-        let mut heard = self.heard.lock();
-        if heard.is_empty() && number == self.latest.load(Ordering::Relaxed) && self.try_write(number, &end) {
+        let mut pending = self.pending.lock();
+        if pending.is_empty() && number == self.latest.load(Ordering::Relaxed) && self.try_write(number, &end) {
             return;
         }
-        heard.push((number, end));
-        let is_first = heard.len() == 1;
-        drop(heard);
+        pending.push((number, end));
+        let is_first = pending.len() == 1;
+        drop(pending);
         if is_first {
             self.wake_writer();
         }
@@ -174,29 +174,29 @@ impl EndListener for Ends {
 }
 
 /// Writes replies until the session has ended, or the client is gone.
-pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Ends, outlet: &Outlet) {
+pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Completions, frame_writer: &SharedFrameWriter) {
     let mut taken = Vec::new();
     while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
-        // Locked before the ends are taken, or a later one could overtake them.
-        let mut writer = outlet.lock();
-        // These go first, since a reply may report a later end of the same task.
-        let ends = std::mem::take(&mut *ends.heard.lock());
+        // Lock before taking the completions, or a later one could overtake them.
+        let mut writer = frame_writer.lock();
+        // Completions go first, since a reply may report a later completion of the same task.
+        let ends = std::mem::take(&mut *ends.pending.lock());
         let written = ends
-            .chunks(TOGETHER_MAX)
-            .try_for_each(|ends| write_ends(&mut writer, ends))
+            .chunks(BATCH_LEN_MAX)
+            .try_for_each(|ends| write_completions(&mut writer, ends))
             .and_then(|()| taken.drain(..).try_for_each(|reply| write_reply(&mut writer, reply)))
             .and_then(|()| writer.flush());
         if let Err(error) = written {
             tracing::debug!(%error, "a Python client is gone");
-            // A client that is still there would wait for ever for its replies.
+            // Otherwise a client that is still connected would wait forever for its replies.
             writer.close();
             return;
         }
     }
 }
 
-/// Writes the ends of tasks, and those with small outputs in one frame.
-fn write_ends(writer: &mut FrameWriter, ends: &[(u64, TaskEnd)]) -> std::io::Result<()> {
+/// Writes task completions, batching those with small outputs into one frame.
+fn write_completions(writer: &mut FrameWriter, ends: &[(u64, TaskEnd)]) -> std::io::Result<()> {
     let (mut numbers, mut pieces) = (Vec::new(), vec![Buffer::default()]);
     for &(number, ref end) in ends {
         let reply = match end.at_hand().map(|value| value?.get::<PyValue>().ok()) {
@@ -233,7 +233,7 @@ fn write_reply(writer: &mut FrameWriter, reply: Reply) -> std::io::Result<()> {
         }
         Reply::Answer { number, answer } => writer.frame(Kind::Answer, number, answer.to_string().as_bytes(), None),
         Reply::Warning(text) => writer.frame(Kind::Warning, 0, text.as_bytes(), None),
-        Reply::Ends => Ok(()),
+        Reply::Completions => Ok(()),
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_task_is_told_from_others() {
+    fn cancellation_has_its_own_reason() {
         assert_eq!(failure_of(FailureCause::Cancelled).reason, reason::CANCELLED);
     }
 }

@@ -1,4 +1,4 @@
-//! The autoscaler of a Python `Cluster`. Python asks for each decision, and starts and stops the groups of workers.
+//! Adaptive scaling for a Python `Cluster`. Python requests each decision, and starts and stops the worker groups.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ pub(super) struct ScaleRequest {
     group_threads: Option<u64>,
     target_ms: u64,
     cooldown_ms: u64,
-    /// The groups that have ended by themselves since the last request.
+    /// The groups that have exited on their own since the last request.
     ended: Vec<String>,
 }
 

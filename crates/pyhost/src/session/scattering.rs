@@ -1,33 +1,33 @@
-//! Values that the client puts on workers. It keeps as many as fit its budget, and sends them again when their workers
-//! are lost. The others get a second copy.
+//! `scatter`. The client retains as many values as fit its budget, and resends them if their workers are lost. The
+//! other values are replicated to a second worker.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_runtime::memory::SystemLimits;
 
-use super::lineage::{Budget, KeptValue, Lineage};
+use super::lineage::{Lineage, RetainedValue, RetentionBudget};
 use super::options::Request;
-use super::replies::{Ends, Failure, Reply};
-use super::{Output, OutputState, Session, Whereabouts};
+use super::replies::{Completions, Failure, Reply};
+use super::{ClientLocation, Output, OutputState, Session};
 use crate::error::HostError;
 use crate::frame::Frame;
 use crate::task;
 
-/// The divisor of the program's memory that gives the size of the values that it keeps.
-const KEPT_PART: u64 = 8;
-/// The variable that sets this size in bytes instead.
-const KEPT_BYTES: &str = "STARLING_CLIENT_KEEPS_BYTES";
-/// The size up to which a value may pass the scheduler, as the argument of a task.
+/// The budget for retained values is the program's memory divided by this.
+const BUDGET_DIVISOR: u64 = 8;
+/// The environment variable that overrides the budget, in bytes.
+const BUDGET_ENV: &str = "STARLING_CLIENT_KEEPS_BYTES";
+/// The maximum size of a value that goes through the scheduler as a task argument.
 const DURABLE_BYTES_MAX: usize = 1024 * 1024;
-/// The time between two questions whether the scheduler knows a holder of a value.
+/// The interval for polling whether the scheduler knows a holder of a value.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Whereabouts {
-    pub(super) fn budget(self) -> Arc<Budget> {
-        let given = || std::env::var(KEPT_BYTES).ok()?.parse().ok();
-        let share = || SystemLimits::read().of_each(1).map_or(0, |(nbytes, _)| nbytes / KEPT_PART);
-        Budget::new(if self == Whereabouts::Apart { given().unwrap_or_else(share) } else { 0 })
+impl ClientLocation {
+    pub(super) fn budget(self) -> Arc<RetentionBudget> {
+        let given = || std::env::var(BUDGET_ENV).ok()?.parse().ok();
+        let share = || SystemLimits::read().of_each(1).map_or(0, |(nbytes, _)| nbytes / BUDGET_DIVISOR);
+        RetentionBudget::new(if self == ClientLocation::OwnProcess { given().unwrap_or_else(share) } else { 0 })
     }
 }
 
@@ -37,7 +37,7 @@ impl Session {
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, replies) = (self.cluster(), self.replies.clone());
         if options.as_ref().is_ok_and(|options| options.durable) && value.nbytes() <= DURABLE_BYTES_MAX {
-            let future = cluster.submit_heard(task::returning(value), Arc::<Ends>::clone(&self.ends), number);
+            let future = cluster.submit_heard(task::returning(value), Arc::<Completions>::clone(&self.ends), number);
             self.keep(number, Output::of(OutputState::Submitted(future)));
             return Ok(());
         }
@@ -52,16 +52,16 @@ impl Session {
                 return Ok(());
             }
         };
-        let kept = KeptValue::new(value, &self.budget);
+        let kept = RetainedValue::new(value, &self.budget);
         let lineage = Some(Lineage::of_value(Arc::clone(&kept)));
         self.keep(number, Output { state: OutputState::Submitted(future.clone()), lineage, watch: None });
-        let needs_copy = !kept.stays() && self.whereabouts != Whereabouts::WithWorkers;
-        // This goes on after a release, since tasks may need the value.
+        let needs_copy = !kept.is_retained() && self.location != ClientLocation::WithWorkers;
+        // This continues after a release, since tasks may need the value.
         self.runtime.spawn(async move {
             if let Err(error) = future.wait().await {
                 return drop(replies.send(Reply::Failed { number, failure: (&error).into() }).await);
             }
-            // Copies that fail now are made later, when the scheduler looks after them.
+            // If replication fails now, the scheduler repairs it later.
             if options.copies_to_all() {
                 let _ = cluster.replicate([&future], u32::MAX).await;
             }
@@ -69,8 +69,8 @@ impl Session {
             if needs_copy && options.may_be_copied() {
                 let _ = cluster.replicate([&future], 2).await;
             }
-            if !kept.stays() {
-                // If the worker was let go meanwhile, the scheduler asks for the value again.
+            if !kept.is_retained() {
+                // If the worker was retired meanwhile, the scheduler requests the value again.
                 while cluster.who_has([&future]).await.is_ok_and(|held| held.is_empty()) && future.wait().await.is_ok()
                 {
                     tokio::time::sleep(CONFIRM_INTERVAL).await;

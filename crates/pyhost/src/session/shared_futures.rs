@@ -1,8 +1,9 @@
 //! Futures in queues and variables.
 //!
-//! The futures of one value are a data set, a *share*, which the value names. The set [`REFERENCED`] has the shares that
-//! are in a queue or variable. A client that has taken the futures holds a lease of the share's semaphore, as long as
-//! it has an output that comes from them. Clients unpublish the shares that have neither.
+//! The futures in one value are published as a data set, a *share*, which the value refers to by name. The set
+//! [`REFERENCED`] lists the shares that are in a queue or variable. A client that has read the futures holds a lease on
+//! the share's semaphore while any of its outputs depends on them. Clients garbage-collect the shares that are neither
+//! referenced nor leased.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -18,21 +19,21 @@ use super::{Output, OutputState, Session};
 use crate::task;
 use crate::value::PyValue;
 
-/// The beginning of the name of a share. A value with futures begins with that name and a space.
+/// The prefix of share names. A value with futures starts with its share's name and a space.
 const PREFIX: &str = "starling.share/";
 const REFERENCED: &str = "starling.shares";
-/// The shortest pause between two searches for shares that nobody needs.
+/// The minimum interval between garbage collections.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request about the share of this name. Python's `_shared_values.py` makes them.
+/// A request about the named share, from Python's `_shared_values.py`.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum ShareRequest {
-    /// Makes the share of these outputs.
+    /// Creates a share of these outputs.
     Create { name: String, tasks: Vec<u64> },
-    /// Gives its outputs these numbers. The answer is false if no queue or variable has it any more.
+    /// Registers the share's outputs under these numbers. Returns false if the share is no longer referenced.
     Open { name: String, tasks: Vec<u64> },
-    /// Notes that no queue or variable has it any more.
+    /// Records that no queue or variable references the share any more.
     Unlink { name: String },
 }
 
@@ -61,7 +62,7 @@ impl Session {
                 for (number, future) in tasks.into_iter().zip(cluster.data_set::<PyValue>(name.clone()).await?) {
                     let state = OutputState::Submitted(future.clone());
                     self.keep(number, Output { state, lineage: lineage.clone(), watch: None });
-                    self.watch_again(number, future);
+                    self.watch_completion(number, future);
                 }
                 self.follow_share(name, None);
             }
@@ -73,7 +74,7 @@ impl Session {
         Ok(true.into())
     }
 
-    /// Keeps the lineage of a share, and collects shares, until this one is gone.
+    /// Retains a share's lineage, and runs garbage collection until the share is gone.
     fn follow_share(self: &Arc<Session>, name: String, lineage: Option<Arc<Lineage>>) {
         let mut shares = self.shares.lock();
         if shares.is_empty() {
@@ -139,9 +140,9 @@ async fn collect_while_followed(session: Weak<Session>) {
     }
 }
 
-/// Unpublishes the shares that nobody needs, unless another client is doing so. Returns those that were there before.
+/// Unpublishes unused shares, unless another client is doing so. Returns the shares that existed before.
 async fn collect(cluster: &Cluster) -> Result<HashSet<String>, BoxError> {
-    // A share is referenced before it is published, and leased before it is unlinked. These reads go the other way.
+    // A share is referenced before it is published, and leased before it is unlinked. Read in the reverse order.
     let shares: HashSet<String> = cluster.data_sets().await?.into_iter().filter(|it| it.starts_with(PREFIX)).collect();
     let Some(_guard) = cluster.lock(REFERENCED).try_acquire().await? else { return Ok(shares) };
     let linked: HashSet<String> = referenced(cluster).values().await?.into_iter().collect();

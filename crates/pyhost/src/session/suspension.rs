@@ -1,4 +1,4 @@
-//! Notices that this program was suspended, as by the lid of a laptop. The cluster then takes it for lost.
+//! Detects that this program was suspended, as when a laptop sleeps. The cluster then considers the client lost.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -9,20 +9,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest gap that counts. The cluster drops a job after 15 s of silence.
 const GAP_MIN: Duration = Duration::from_secs(10);
 /// The time for which a suspension is the likely cause of a loss.
-const BLAMED_FOR: Duration = Duration::from_secs(600);
+const BLAME_PERIOD: Duration = Duration::from_secs(600);
 
-static CLOCK: Mutex<Clock> = Mutex::new(Clock { looked_at: None, suspension: None });
+static CLOCK: Mutex<Clock> = Mutex::new(Clock { polled_at: None, suspension: None });
 
 struct Clock {
-    /// The last poll; `None` if nobody watches.
-    looked_at: Option<SystemTime>,
+    /// The time of the last poll; `None` if the clock is not monitored.
+    polled_at: Option<SystemTime>,
     /// The end and the length of the last gap between two polls.
     suspension: Option<(Instant, Duration)>,
 }
 
-/// Looks at the clock for ever.
+/// Polls the clock forever.
 pub(crate) async fn watch_for_suspensions() {
-    CLOCK.lock().looked_at = Some(SystemTime::now());
+    CLOCK.lock().polled_at = Some(SystemTime::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         last_suspension();
@@ -31,12 +31,12 @@ pub(crate) async fn watch_for_suspensions() {
 
 /// The length of a recent suspension.
 pub(super) fn last_suspension() -> Option<Duration> {
-    let Clock { looked_at, suspension } = &mut *CLOCK.lock();
+    let Clock { polled_at, suspension } = &mut *CLOCK.lock();
     // The monotonic clock stands still while the machine sleeps.
     let now = SystemTime::now();
-    let gap = now.duration_since(std::mem::replace(looked_at.as_mut()?, now)).unwrap_or_default();
+    let gap = now.duration_since(std::mem::replace(polled_at.as_mut()?, now)).unwrap_or_default();
     if gap >= GAP_MIN {
         *suspension = Some((Instant::now(), gap));
     }
-    suspension.filter(|(end, _)| end.elapsed() < BLAMED_FOR).map(|(_, length)| length)
+    suspension.filter(|(end, _)| end.elapsed() < BLAME_PERIOD).map(|(_, length)| length)
 }

@@ -12,12 +12,12 @@ use starling_runtime::unix_time;
 
 use super::Session;
 
-/// What a session keeps for the task stream.
+/// A session's task stream state.
 #[derive(Default)]
 pub(super) struct StreamState {
-    /// The client's last tasks with its numbers for them, also released ones. Their ids rise.
+    /// The client's recent tasks and their numbers, including released tasks, sorted by id.
     submitted: VecDeque<(TaskId, u64)>,
-    /// Begins with the first question, and lasts as long as the client.
+    /// Starts with the first request, and lasts as long as the client.
     recording: Option<TaskRecording>,
 }
 

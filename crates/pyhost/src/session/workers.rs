@@ -32,7 +32,7 @@ impl Session {
         Ok(())
     }
 
-    /// Has all workers start the processes of their slots.
+    /// Makes all workers start the processes of their slots.
     pub(super) async fn start_processes(&self) -> Result<(), String> {
         let cluster = self.cluster();
         let workers = cluster.settled_workers().await.map_err(|error| error.to_string())?;
@@ -40,25 +40,25 @@ impl Session {
         Ok(())
     }
 
-    /// Drops the client's tasks, and has all workers replace their processes.
+    /// Drops the client's tasks, and makes all workers replace their processes.
     pub(super) async fn restart(&self) -> Result<(), String> {
         let cluster = self.cluster();
         cluster.restart().await.map_err(|error| error.to_string())?;
         let workers = cluster.settled_workers().await.map_err(|error| error.to_string())?;
-        tell_workers(&cluster, &workers, &Request::Restart).await;
+        send_to_workers(&cluster, &workers, &Request::Restart).await;
         Ok(())
     }
 }
 
 /// Sends a request to each of these workers that runs Python, until it has answered or left.
-pub(super) async fn tell_workers(cluster: &Cluster, workers: &[WorkerInfo], request: &Request) {
+pub(super) async fn send_to_workers(cluster: &Cluster, workers: &[WorkerInfo], request: &Request) {
     let with_python = workers.iter().filter(|worker| python_of(&worker.resources).is_some());
-    let tell = async |node| {
+    let send_to = async |node| {
         while matches!(ask(cluster, node, request).await, Ok(None)) {
             tokio::time::sleep(RETRY_AFTER).await;
         }
     };
-    futures::future::join_all(with_python.map(|worker| tell(worker.node))).await;
+    futures::future::join_all(with_python.map(|worker| send_to(worker.node))).await;
 }
 
 async fn run_on(
@@ -100,17 +100,17 @@ async fn run_on(
     }
 }
 
-/// Has a worker prepare its processes now. If that fails, each is prepared before its first task.
+/// Makes a worker prepare its processes now. If that fails, each is prepared before its first task.
 async fn prepare(cluster: &Cluster, worker: &WorkerInfo) {
     let _ = ask(cluster, worker.node, &Request::Prepare { slots: worker.nthreads as usize }).await;
 }
 
-/// Asks a worker, as soon as it can be reached. `None` if the link broke after the request was sent.
+/// Sends a request to a worker, as soon as it is reachable. `None` if the link broke after the request was sent.
 ///
 /// # Errors
 /// The worker is no longer in the cluster, or the client is a viewer.
 pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
-    let unreadable = |error: postcard::Error| Failure::other(format!("a worker's answer is damaged: {error}"));
+    let unreadable = |error: postcard::Error| Failure::other(format!("cannot decode a worker's response: {error}"));
     let request = request.encode();
     loop {
         match PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
@@ -126,5 +126,5 @@ pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> R
 }
 
 fn has_left(worker: &str) -> Failure {
-    Failure::worker_lost(format!("the worker {worker} has left: scheduler_info() lists those that are there"))
+    Failure::worker_lost(format!("the worker {worker} has left: scheduler_info() lists the current workers"))
 }

@@ -20,11 +20,11 @@ use super::mailbox::{Invocation, PythonActor, Reply};
 use super::{POLL_INTERVAL, PinnedOutput};
 use crate::error::HostError;
 use crate::outcome::Outcome;
-use crate::pool::{Need, PythonHost};
+use crate::pool::{ProcessRequirement, PythonHost};
 use crate::slot::Slot;
 use crate::value::PyValue;
 
-/// Runs a call that makes an actor and returns its handle. The actor then holds the name.
+/// Runs a call that creates an actor and returns its handle. The actor is then registered under the name.
 static ACTOR: TaskDef = TaskDef {
     name: "starling::python_actor",
     signature: "(call: PyValue, inputs: Vec<PyValue>, name: String) -> PyValue",
@@ -35,9 +35,9 @@ static ACTOR: TaskDef = TaskDef {
 
 inventory::submit! { Linked(&ACTOR) }
 
-/// The number of calls that may wait to be written to the process. Then the mailbox takes no more.
+/// The maximum number of calls waiting to be written to the process. Beyond it, the mailbox applies backpressure.
 const CALLS_MAX: usize = 1024;
-/// The longest wait for a name. The directory frees those of a lost node after 5 s.
+/// The timeout for acquiring a name. The directory releases the names of a lost node after 5 s.
 const NAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The call that starts an actor of this name.
@@ -53,23 +53,23 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
 
 fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Slot, Outcome), HostError> {
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
-    let mut slot = PythonHost::get()?.take(&node, Need::Own)?;
-    // The pool no longer counts on this process.
+    let mut slot = PythonHost::get()?.take(&node, ProcessRequirement::Own)?;
+    // The process no longer belongs to the pool.
     slot.process().retire();
-    slot.set_up()?;
+    slot.run_setup_calls()?;
     let outcome = slot.run(call, inputs, None)?;
     slot.process().memory.expect(0);
     Ok((node, slot, outcome))
 }
 
-/// An actor that holds its name. Dropping this frees the name, and ends the process in order.
+/// A registered actor. Dropping this releases the name, and shuts the process down gracefully.
 struct HostedActor {
     node: CurrentNode,
     name: String,
     slot: Slot,
     calls: mpsc::Receiver<Invocation>,
-    /// The calls that the process has. Each gives its reply back if the process ends first. That is dropped only after
-    /// the name is free, so that the caller's next call waits for the restart.
+    /// The calls in flight. If the process exits first, each yields its reply sender. The sender is dropped only after
+    /// the name is released, so that the caller's next call waits for the restart.
     running: FuturesUnordered<BoxFuture<'static, Option<Reply>>>,
 }
 
@@ -95,10 +95,10 @@ impl HostedActor {
         Ok(output)
     }
 
-    /// Passes calls on until the actor is released.
+    /// Forwards calls to the process until the actor is released.
     ///
     /// # Errors
-    /// The process has ended, perhaps in the call with this reply, or the name is lost.
+    /// The name was lost, or the process exited. The error holds the reply sender of the interrupted call, if any.
     fn serve(&mut self, runtime: &Handle, pinned: &mut PinnedOutput) -> Result<(), Option<Reply>> {
         let mut next_poll = Instant::now();
         loop {
@@ -124,7 +124,7 @@ impl HostedActor {
     }
 
     fn invoke(&mut self, call: &PyValue, reply: Reply) -> Result<(), Reply> {
-        let begun = self.slot.outside(&self.node, Slot::set_up).and_then(|()| self.slot.invoke(call));
+        let begun = self.slot.outside(&self.node, Slot::run_setup_calls).and_then(|()| self.slot.invoke(call));
         let Ok(outcome) = begun else { return Err(reply) };
         self.running.push(Box::pin(async move {
             let Some(outcome) = outcome.await else { return Some(reply) };
@@ -145,7 +145,7 @@ impl Drop for HostedActor {
     }
 }
 
-/// Takes the name, as soon as an earlier holder has lost it. Returns the calls that are sent to it.
+/// Registers the name as soon as its previous holder has lost it. Returns the receiver of the actor's calls.
 fn register(node: &CurrentNode, name: &str) -> Result<mpsc::Receiver<Invocation>, HostError> {
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     let address = PythonActor::start_with(sender).ok_or(HostError::Closed)?;

@@ -1,4 +1,4 @@
-//! The remote actor that holds the name of a Python actor, and passes calls on to its process.
+//! The actix proxy of a Python actor: holds its name, and forwards calls to its process.
 //!
 //! A value that is too large for one message travels in chunks: arguments before their call, a result after it.
 
@@ -19,10 +19,10 @@ use crate::value::PyValue;
 
 /// The size of a chunk, and of the largest value that needs none.
 pub(crate) const CHUNK_BYTES: usize = MESSAGE_BYTES_MAX / 2;
-/// The time without a chunk after which the next large value may drop an unfinished one.
+/// The idle time after which an unfinished transfer may be evicted by a new one.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The way back for the outcome of a call.
+/// The reply channel of a call.
 pub(super) type Reply = oneshot::Sender<Result<PyValue, FailureCause>>;
 pub(super) type Invocation = (PyValue, Reply);
 
@@ -40,19 +40,19 @@ pub(crate) enum Payload {
     Chunked { id: u64, nbytes: usize },
 }
 
-/// Calls a method. The answer is `None` if the process has ended first.
+/// Calls a method. The answer is `None` if the process exits first.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Option<Result<Payload, FailureCause>>")]
 #[remote(PythonActor, crate = starling_remote)]
 pub(crate) struct Invoke(pub(crate) Payload);
 
-/// Asks whether the actor takes calls.
+/// Checks whether the actor accepts calls.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "bool")]
 #[remote(PythonActor, crate = starling_remote)]
 pub(crate) struct Ping;
 
-/// Brings the next chunk of arguments.
+/// Uploads the next chunk of arguments.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "()")]
 #[remote(PythonActor, crate = starling_remote)]

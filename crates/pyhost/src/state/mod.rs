@@ -1,7 +1,7 @@
-//! State in Python processes: results that cannot be pickled, and actors.
+//! State that lives in Python processes: unpicklable results, and actors.
 //!
-//! Each is made by a task, whose output only stands for it and is pinned to the worker. The state lasts as long as the
-//! store has that output. If the state goes first, the pin ends, and the scheduler has the task run again.
+//! Each is created by a task, whose output is a placeholder pinned to the worker. The state lives as long as the store
+//! holds the placeholder. If the state is lost first, the pin is released and the scheduler reruns the task.
 
 pub(crate) mod actor;
 pub(crate) mod mailbox;
@@ -23,11 +23,11 @@ use crate::value::PyValue;
 
 /// The interval at which pinned outputs and their processes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The largest number of crashes within [`CRASH_WINDOW`] after which a worker makes the same state again.
+/// The maximum number of crashes within [`CRASH_WINDOW`] after which a worker still recreates the same state.
 const CRASHES_MAX: usize = 5;
 const CRASH_WINDOW: Duration = Duration::from_secs(60);
 
-/// The output that stands for some state. Dropping this ends its pin.
+/// The placeholder output of some state. Dropping this releases its pin.
 struct PinnedOutput {
     pin: OutputPin,
     /// Shared with the executor, and then with the store, which therefore does not spill it.
@@ -38,7 +38,7 @@ struct PinnedOutput {
     crashes: Arc<Crashes>,
 }
 
-/// The recent crashes of a worker's state, each with the task that had made it.
+/// The recent crashes of a worker's state, each with the task that created the state.
 #[derive(Default)]
 struct Crashes(Mutex<VecDeque<(Instant, TaskId)>>);
 
@@ -61,13 +61,13 @@ impl PinnedOutput {
         Ok((PinnedOutput { pin, value, store, was_stored: false, crashes }, output))
     }
 
-    /// True if the pin has to end: the output was released, or its state `is_lost`. The loss waits until the worker
-    /// has reported the output, since the scheduler cannot lose it before.
+    /// True if the pin must be released: the output was released, or its state `is_lost`. A loss is deferred until the
+    /// worker has reported the output, since the scheduler cannot lose an output that it does not know.
     fn poll_ended(&mut self, is_lost: bool) -> bool {
-        let is_under_way = !self.was_stored && Arc::strong_count(&self.value) > 1;
+        let is_in_transit = !self.was_stored && Arc::strong_count(&self.value) > 1;
         let is_stored = self.store.upgrade().is_some_and(|store| store.nbytes_of(self.pin.task()) > 0);
         let was_stored = std::mem::replace(&mut self.was_stored, is_stored);
-        if is_stored { is_lost && was_stored } else { !is_under_way }
+        if is_stored { is_lost && was_stored } else { !is_in_transit }
     }
 
     fn count_crash(&self) {

@@ -1,7 +1,7 @@
-//! Results that cannot be pickled. They stay in their process, and the tasks that take them run there.
+//! Unpicklable results. They stay in their process, and their dependents run there.
 //!
-//! Python returns a *reference* instead: one piece with a pickle, the node's id, the result's id and [`SUFFIX`]. Every
-//! other first piece ends with a full stop, as pickles do. `_protocol/pinned_results.py` is the other side.
+//! Python returns a *reference* instead: one buffer with a pickle, the node id, the result id and [`SUFFIX`]. The first
+//! buffer of any other value ends with `.`, pickle's STOP opcode. `_protocol/pinned_results.py` is the other side.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,20 +20,20 @@ use crate::error::HostError;
 use crate::frame::Kind;
 use crate::pool::PythonHost;
 use crate::process::Process;
-use crate::slot::{Outlet, Slot};
+use crate::slot::{SharedFrameWriter, Slot};
 use crate::value::PyValue;
 
 const SUFFIX: &[u8] = b"pinned";
 /// The largest number of ids in one frame.
 const RELEASED_MAX: usize = 4096;
-/// The longest pause between two tries to get a busy process.
+/// The maximum interval between attempts to acquire a busy process.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(10);
-/// The longest time that a task whose input is lost waits for the scheduler to take it back.
+/// How long a task whose input is lost waits for the scheduler to recall it.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 type ResultId = [u8; 16];
 
-/// The place of a result that cannot be pickled.
+/// The location of an unpicklable result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reference {
     pub(crate) node: NodeId,
@@ -45,7 +45,7 @@ pub(crate) struct Reference {
 pub(crate) struct HeldResults {
     /// A thread polls these as long as there are any.
     outputs: Mutex<HashMap<ResultId, PinnedOutput>>,
-    /// The number of tasks that wait for this very process.
+    /// The number of tasks that wait for this specific process.
     waiting: AtomicUsize,
     is_over_limit: AtomicBool,
 }
@@ -57,33 +57,36 @@ impl Reference {
         Some(Reference { node: NodeId(*rest.last_chunk()?), id: *id })
     }
 
-    /// The first one among the inputs of a task.
+    /// The first reference among the inputs of a task.
     pub(crate) fn among(inputs: &[Arc<PyValue>]) -> Option<Reference> {
         inputs.iter().find_map(|input| Reference::of(input))
     }
 
-    /// Has the slot's process keep the result as long as `value`, the output of the current task, is needed.
+    /// Keeps the result in the slot's process as long as `value`, the output of the current task, is needed.
     pub(crate) fn pin(self, value: PyValue, slot: &Slot) -> Result<Value, HostError> {
         let node = CurrentNode::get().ok_or(HostError::NoPython)?;
         let (pinned, output) = PinnedOutput::new(&node, PinKind::Local, value).inspect_err(|_| self.release(slot))?;
-        let (held, process, outlet) = match PythonHost::threads() {
-            Some(threads) => (&threads.results, None, Arc::clone(&threads.outlet)),
-            None => (&slot.process().results, Some(Arc::downgrade(slot.process())), slot.outlet()),
+        let (held, process, frame_writer) = match PythonHost::threads() {
+            Some(threads) => (&threads.results, None, Arc::clone(&threads.frame_writer)),
+            None => (&slot.process().results, Some(Arc::downgrade(slot.process())), slot.frame_writer()),
         };
         let mut outputs = held.outputs.lock();
         if outputs.is_empty() {
             let held = Arc::clone(held);
             std::thread::Builder::new()
                 .name("python-results".to_owned())
-                .spawn(move || held.poll(process.as_ref(), &outlet))?;
+                .spawn(move || held.poll(process.as_ref(), &frame_writer))?;
         }
         outputs.insert(self.id, pinned);
         Ok(output)
     }
 
-    /// Has the slot's process drop a result that is not a task's output.
+    /// Makes the slot's process drop a result that is not a task's output.
     pub(crate) fn release(self, slot: &Slot) {
-        release(&[self.id], &PythonHost::threads().map_or_else(|| slot.outlet(), |it| Arc::clone(&it.outlet)));
+        release(
+            &[self.id],
+            &PythonHost::threads().map_or_else(|| slot.frame_writer(), |it| Arc::clone(&it.frame_writer)),
+        );
     }
 
     /// Waits until the result's process is free. That does not count toward the time limit of the current task.
@@ -119,44 +122,41 @@ impl HeldResults {
         self.outputs.lock().is_empty()
     }
 
-    /// True if a task waits for this process. Tasks that can run in any then leave it alone.
+    /// True if a task waits for this process. Tasks that can run anywhere then avoid it.
     pub(crate) fn is_awaited(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Notes that the process is killed for its memory, which the same results may cause again and again.
+    /// Records that the process was killed for its memory use, which the same results may cause repeatedly.
     pub(crate) fn set_over_limit(&self) {
         self.is_over_limit.store(true, Ordering::Relaxed);
     }
 
-    /// Drops the results that are released or lost, until there are none. Those of threads have no process to lose.
-    fn poll(&self, process: Option<&Weak<Process>>, outlet: &Outlet) {
+    /// Drops released and lost results until none is left. With threads, `process` is `None` and nothing is lost.
+    fn poll(&self, process: Option<&Weak<Process>>, frame_writer: &SharedFrameWriter) {
         loop {
             std::thread::sleep(POLL_INTERVAL);
-            // A task that has ended the process reports that first, so that its tries are counted.
+            // A task that crashed the process reports that first, so that its attempts are counted.
             let is_lost = process.is_some_and(|process| {
                 process
                     .upgrade()
-                    .is_none_or(|it| !it.is_running() && (it.is_retired() || it.is_left() || !it.is_alive()))
+                    .is_none_or(|it| !it.is_running() && (it.is_retired() || it.has_abandoned_task() || !it.is_alive()))
             });
             let mut outputs = self.outputs.lock();
-            // All are lost at once, or a task could get a new one with an old one.
+            // All results are lost together, or a task could get a mix of recomputed and stale inputs.
             let is_lost = is_lost && outputs.values().all(|output| output.was_stored);
             let (ids, ended): (Vec<_>, Vec<_>) = outputs.extract_if(|_, output| output.poll_ended(is_lost)).unzip();
             let is_done = outputs.is_empty();
             drop(outputs);
             if is_lost && !ended.is_empty() && PythonHost::get().is_ok_and(|host| !host.is_closed()) {
                 let results = ended.len();
-                tracing::warn!(
-                    results,
-                    "results that cannot be pickled have lost their process, and are computed again"
-                );
+                tracing::warn!(results, "unpicklable results were lost with their process, and will be recomputed");
             }
             if self.is_over_limit.load(Ordering::Relaxed) {
                 ended.iter().for_each(PinnedOutput::count_crash);
             }
             drop(ended);
-            release(&ids, outlet);
+            release(&ids, frame_writer);
             if is_done {
                 return;
             }
@@ -164,10 +164,10 @@ impl HeldResults {
     }
 }
 
-fn release(ids: &[ResultId], outlet: &Outlet) {
+fn release(ids: &[ResultId], frame_writer: &SharedFrameWriter) {
     for ids in ids.chunks(RELEASED_MAX) {
-        let mut writer = outlet.lock();
-        // If this fails, the process has ended.
+        let mut writer = frame_writer.lock();
+        // If this fails, the process has exited.
         let _ = writer.frame(Kind::Unpin, 0, ids.as_flattened(), None).and_then(|()| writer.flush());
     }
 }

@@ -1,4 +1,4 @@
-//! Plays the node: lends segments over a socket, as `crates/pyhost/src/loans.rs` does.
+//! A mock node that lends segments over a socket, as `crates/pyhost/src/loans.rs` does.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};

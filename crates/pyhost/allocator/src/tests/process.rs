@@ -1,4 +1,4 @@
-//! Plays the Python worker and NumPy: loads the embedded shared library, and calls it through its C interface.
+//! A mock of the Python worker and NumPy: loads the embedded shared library, and calls it through its C interface.
 
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::fs::File;
@@ -116,7 +116,8 @@ impl Process {
         unsafe { own_descriptor(call!(self, starling_borrow(nbytes => usize) -> c_int)) }
     }
 
-    /// Forks with the hooks that Python runs, and returns what `child` returns there. `during` runs just before the fork.
+    /// Forks with the hooks that Python runs, and returns what `child` returns there. `during` runs just before the
+    /// fork.
     pub(super) fn fork(&self, during: impl FnOnce(), child: impl FnOnce() -> bool) -> bool {
         let mut status = -1;
         // SAFETY: the child has one thread, takes only locks that the C library resets, and exits without unwinding.

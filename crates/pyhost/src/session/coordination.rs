@@ -1,4 +1,4 @@
-//! Requests for the events, queues and variables of the cluster. Python's `shared.py` makes them.
+//! Requests for distributed events, queues and variables, from Python's `shared.py`.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use serde_json::Value;
 use starling_client::Cluster;
 use starling_client::coordination::CoordinationError;
 
-/// A request. Values are strings that only Python understands. A request that waits is answered by nothing after
-/// `wait_ms` milliseconds; without these it waits for ever.
+/// A request. Values are opaque strings. A blocking request returns `null` after `wait_ms` milliseconds, and waits
+/// forever if that is unset.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum SharedRequest {
@@ -22,7 +22,7 @@ pub(super) enum SharedRequest {
 }
 
 impl SharedRequest {
-    /// Carries the request out, and returns its answer.
+    /// Executes the request, and returns its response.
     pub(super) async fn answer(self, cluster: &Cluster) -> Result<Value, CoordinationError> {
         let queue = |name: String| cluster.queue::<String>(name, 0);
         Ok(match self {
@@ -55,7 +55,7 @@ impl SharedRequest {
     }
 }
 
-/// The answer to a request that was carried out, or was not in its time.
+/// The response to a request that either succeeded or timed out.
 fn done(is_done: bool) -> Value {
     if is_done { true.into() } else { Value::Null }
 }

@@ -1,20 +1,20 @@
-//! Tasks that run to their end, even if the client releases them or ends.
+//! `fire_and_forget`: tasks that run to completion even if the client releases them or exits.
 
 use std::sync::Arc;
 
 use starling_runtime::task::{Future, FutureStatus};
 
-use super::{Session, Whereabouts};
+use super::{ClientLocation, Session};
 use crate::value::PyValue;
 
 impl Session {
-    /// Passes over numbers without a task of this client's job: those have ended, or belong to a data set.
+    /// Skips numbers that are not tasks of this client's job: those have finished, or belong to a data set.
     pub(super) fn fire_and_forget(self: &Arc<Session>, numbers: &[u64]) {
         let cluster = self.cluster();
         let mut with_values = Vec::new();
         for (futures, lineage) in numbers.iter().filter_map(|number| self.inputs(&[*number]).ok()) {
             for future in futures {
-                if self.whereabouts == Whereabouts::WithWorkers {
+                if self.location == ClientLocation::WithWorkers {
                     self.hold_until_end(future);
                 } else if cluster.fire_and_forget(future.clone()).is_ok() && lineage.is_some() {
                     with_values.push((future, lineage.clone()));
@@ -32,7 +32,7 @@ impl Session {
         });
     }
 
-    /// Holds a task of a cluster that ends with this session. Its failure is logged, unless that end has caused it.
+    /// Holds a task on a cluster that shuts down with this session. Logs its failure, unless the shutdown caused it.
     fn hold_until_end(self: &Arc<Session>, future: Future<PyValue>) {
         let session = Arc::downgrade(self);
         self.runtime.spawn(async move {

@@ -1,4 +1,4 @@
-//! Answers about data sets, which outlast their client, and reports of what the cluster did.
+//! Published data sets, which outlive their client, and performance reports.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use super::{Output, OutputState, Session};
 use crate::value::PyValue;
 
 /// A report whose tasks are being recorded.
-pub(super) struct Report {
+pub(super) struct PendingReport {
     /// Dropping this ends the recording.
-    goes_on: oneshot::Sender<()>,
+    keep_recording: oneshot::Sender<()>,
     writing: JoinHandle<Result<(), ReportError>>,
 }
 
 impl Session {
-    /// The number of outputs of a data set, or nothing if there is none of this name. If there are as many `numbers`, the
-    /// outputs get these, as if the client had submitted their tasks.
+    /// The number of outputs of a data set, or `null` if it does not exist. If `numbers` has that length, registers the
+    /// outputs under these numbers, as if the client had submitted their tasks.
     pub(super) async fn data_set(&self, name: String, numbers: Vec<u64>) -> Result<Value, ClientError> {
         let futures = match self.cluster().data_set::<PyValue>(name).await {
             Err(ClientError::NoSuchDataSet(_)) => return Ok(Value::Null),
@@ -30,15 +30,15 @@ impl Session {
         let count = futures.len();
         if count == numbers.len() {
             for (number, future) in numbers.into_iter().zip(futures) {
-                // The client may fetch the output as soon as it has heard of its end.
+                // The client may fetch the output as soon as it is notified of the completion.
                 self.keep(number, Output::of(OutputState::Submitted(future.clone())));
-                self.watch_again(number, future);
+                self.watch_completion(number, future);
             }
         }
         Ok(count.into())
     }
 
-    /// Has the cluster keep these outputs. The client keeps the values that they come from.
+    /// Publishes these outputs as a data set. The client keeps the scattered values that they depend on.
     pub(super) async fn publish(&self, name: String, numbers: &[u64]) -> Result<Value, String> {
         let (futures, lineage) = self.inputs(numbers).map_err(|failure| failure.text)?;
         self.cluster().publish(name.clone(), &futures).await.map_err(|error| error.to_string())?;
@@ -46,7 +46,7 @@ impl Session {
         Ok(Value::Null)
     }
 
-    /// Withdraws a data set. The answer is nothing if there is none of this name.
+    /// Unpublishes a data set. Returns `null` if it does not exist.
     pub(super) async fn unpublish(&self, name: String) -> Result<Value, ClientError> {
         self.published.lock().remove(&name);
         match self.cluster().unpublish(name).await {
@@ -57,7 +57,7 @@ impl Session {
 
     /// Records tasks from now on, for a report with this token.
     pub(super) async fn begin_report(self: Arc<Session>, token: u64, path: PathBuf) {
-        let ((begins, has_begun), (goes_on, ended)) = (oneshot::channel::<()>(), oneshot::channel());
+        let ((begins, has_begun), (keep_recording, ended)) = (oneshot::channel::<()>(), oneshot::channel());
         let work = async move {
             drop(begins);
             let _ = ended.await;
@@ -65,14 +65,14 @@ impl Session {
         let cluster = self.cluster();
         let writing = self.runtime.spawn(async move { cluster.performance_report(path, work).await });
         let _ = has_begun.await;
-        self.reports.lock().insert(token, Report { goes_on, writing });
+        self.reports.lock().insert(token, PendingReport { keep_recording, writing });
     }
 
     /// Ends the recording, and waits until the report is written.
     pub(super) async fn end_report(&self, token: u64) -> Result<(), String> {
         let report = self.reports.lock().remove(&token);
-        let Report { goes_on, writing } = report.ok_or("this client has begun no such report")?;
-        drop(goes_on);
+        let PendingReport { keep_recording, writing } = report.ok_or("this client has not started such a report")?;
+        drop(keep_recording);
         writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 }
