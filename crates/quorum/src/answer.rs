@@ -1,4 +1,4 @@
-//! Answers to requests of other voters. Requests are untrusted input, and no content of one stops this node.
+//! Handlers for Raft RPCs from other voters. Requests are untrusted input, and none can crash this node.
 
 use std::io::Cursor;
 
@@ -12,7 +12,7 @@ use crate::shared::QuorumShared;
 use crate::store::ClusterId;
 use crate::wire::{self, QuorumAnswer, QuorumRefusal, QuorumRequest};
 
-/// The pieces of a snapshot that have arrived so far.
+/// The chunks of a snapshot that have arrived so far.
 #[derive(Default)]
 pub(crate) struct IncomingSnapshot {
     id: String,
@@ -31,7 +31,7 @@ impl QuorumShared {
             return Err(QuorumRefusal::Stopped);
         }
         let envelope = wire::decode_request(from, request).ok_or(QuorumRefusal::Malformed)?;
-        self.belong(from, envelope.cluster, &envelope.request).await?;
+        self.check_cluster(from, envelope.cluster, &envelope.request).await?;
         match envelope.request {
             QuorumRequest::Append(append) => Ok(QuorumAnswer::Append(self.append(append).await?)),
             QuorumRequest::Heartbeat { vote, has_quorum } => {
@@ -57,12 +57,17 @@ impl QuorumShared {
     }
 
     /// Refuses a request of another cluster. A node without a log joins the first cluster that invites it.
-    async fn belong(&self, from: NodeId, cluster: ClusterId, request: &QuorumRequest) -> Result<(), QuorumRefusal> {
+    async fn check_cluster(
+        &self,
+        from: NodeId,
+        cluster: ClusterId,
+        request: &QuorumRequest,
+    ) -> Result<(), QuorumRefusal> {
         let own = self.store.promise().cluster;
         if own == Some(cluster) {
             return Ok(());
         }
-        let _founding = self.founding.lock().await;
+        let _founding = self.bootstrap_lock.lock().await;
         let own = self.store.promise().cluster;
         if own == Some(cluster) {
             return Ok(());
@@ -79,7 +84,7 @@ impl QuorumShared {
             return self.store.save_cluster(cluster).await.map_err(|_| QuorumRefusal::Stopped);
         }
         let place = self.store.place();
-        self.rpc.note(format!(
+        self.rpc.report_problem(format!(
             "this node's data directory {place} belongs to another cluster than node {from}: start one of them with \
              another --data-dir"
         ));
@@ -89,12 +94,12 @@ impl QuorumShared {
     async fn append(&self, append: AppendRequest) -> Result<AppendResponse, QuorumRefusal> {
         let vote = append.vote;
         self.check_leader(&vote)?;
-        let hearing = self.rpc.lease.begin_hearing();
+        let request_guard = self.rpc.lease.begin_leader_request();
         let answer = self.raft.append_entries(append).await.map_err(|_| QuorumRefusal::Stopped)?;
         if matches!(answer, AppendResponse::HigherVote(_)) {
-            hearing.refused();
+            request_guard.refused();
         } else {
-            hearing.heard();
+            request_guard.accepted();
             self.rpc.lease.promise(vote.leader_id.term);
         }
         Ok(answer)
@@ -105,7 +110,7 @@ impl QuorumShared {
         let known = self.metrics.borrow().vote;
         let same_term = known.committed && known.leader_id.term == vote.leader_id.term;
         if same_term && known.leader_id.voted_for != vote.leader_id.voted_for {
-            tracing::error!(term = known.leader_id.term, "two nodes say that they lead in this term");
+            tracing::error!(term = known.leader_id.term, "two nodes claim to be the leader in this term");
             return Err(QuorumRefusal::Malformed);
         }
         Ok(())
@@ -135,20 +140,20 @@ impl QuorumShared {
             return Err(QuorumRefusal::Malformed);
         }
         let snapshot = RaftSnapshot { meta: piece.meta, snapshot: Box::new(Cursor::new(bytes)) };
-        let hearing = self.rpc.lease.begin_hearing();
+        let request_guard = self.rpc.lease.begin_leader_request();
         let done = self.raft.install_full_snapshot(piece.vote, snapshot).await;
         let done = done.map_err(|_| QuorumRefusal::Stopped)?;
         if done.vote == piece.vote {
-            hearing.heard();
+            request_guard.accepted();
             self.rpc.lease.promise(piece.vote.leader_id.term);
         } else {
-            hearing.refused();
+            request_guard.refused();
         }
         Ok(QuorumAnswer::Snapshot(done.into()))
     }
 
-    /// Returns whether this node would vote for a node whose log ends at `last`: it knows of no leader, and its
-    /// own log is not newer.
+    /// Returns whether this node grants a pre-vote to a candidate whose log ends at `last`: it knows of no leader, and
+    /// its own log is not more up to date.
     fn would_vote(&self, last: Option<LogId>, now: Instant) -> bool {
         let metrics = self.metrics();
         !self.follows(&metrics, now) && self.still_leads(now).is_none() && last >= self.store.last()

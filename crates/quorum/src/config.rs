@@ -18,8 +18,8 @@ pub struct QuorumConfig {
     pub rank: Rank,
     /// The largest number of voters: 1, 3 or 5. The leader's setting counts.
     pub voters_max: usize,
-    /// The time limits. All nodes of a cluster must use the same.
-    pub pace: Pace,
+    /// The Raft timeouts. They must be the same on all nodes of a cluster.
+    pub timeouts: RaftTimeouts,
     /// The size of the log, in bytes, above which a snapshot of the ledger replaces it. Default: 8 MiB.
     pub log_bytes_max: u64,
 }
@@ -32,51 +32,51 @@ impl QuorumConfig {
             data: None,
             rank: Rank::default(),
             voters_max: 5,
-            pace: Pace::default(),
+            timeouts: RaftTimeouts::default(),
             log_bytes_max: 8 * 1024 * 1024,
         }
     }
 }
 
-/// The time limits of elections.
+/// The timeouts of heartbeats, leases, elections and membership changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct RaftTimeouts {
     /// The time between two heartbeats of the leader. Default: 250 ms.
     pub heartbeat: Duration,
-    /// The time for which a leader leads without an answer from a quorum. Default: 1.2 s. Followers wait a tenth
-    /// longer.
+    /// The leader lease: how long a leader stays valid without a response from a quorum. Default: 1.2 s. Followers wait
+    /// 10% longer.
     pub lease: Duration,
-    /// The extra time that a node waits before it stands for election, for each better one. Default: 150 ms.
-    pub step: Duration,
+    /// The extra election delay of a node for each higher-ranked node. Default: 150 ms.
+    pub rank_delay: Duration,
     /// The time after which an absent voter is replaced. Default: 30 s.
-    pub patience: Duration,
+    pub replace_voter_after: Duration,
     /// The time after which a leader that is not pinned hands over to a pinned voter that is ready. Default: 5 s.
-    pub handover: Duration,
+    pub hand_over_after: Duration,
 }
 
-impl Default for Pace {
-    fn default() -> Pace {
-        Pace {
+impl Default for RaftTimeouts {
+    fn default() -> RaftTimeouts {
+        RaftTimeouts {
             heartbeat: Duration::from_millis(250),
             lease: Duration::from_millis(1200),
-            step: Duration::from_millis(150),
-            patience: Duration::from_secs(30),
-            handover: Duration::from_secs(5),
+            rank_delay: Duration::from_millis(150),
+            replace_voter_after: Duration::from_secs(30),
+            hand_over_after: Duration::from_secs(5),
         }
     }
 }
 
-impl Pace {
-    /// The time after a heartbeat for which a follower neither votes nor stands for election.
+impl RaftTimeouts {
+    /// The time after a heartbeat during which a follower neither votes nor starts an election.
     pub(crate) fn follower_lease(&self) -> Duration {
         self.lease + self.lease / 10
     }
 
-    /// Returns whether the time limits are in range and fit together.
-    pub(crate) fn is_sound(&self) -> bool {
+    /// Returns whether the timeouts are in range and consistent.
+    pub(crate) fn is_valid(&self) -> bool {
         let at_least = Duration::from_millis(10);
         self.heartbeat >= at_least
-            && self.step >= at_least
+            && self.rank_delay >= at_least
             && self.lease >= self.heartbeat * 2
             && self.lease <= Duration::from_secs(3600)
     }

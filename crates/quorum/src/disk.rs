@@ -1,5 +1,5 @@
-//! The files of a node: [`Folder`] keeps them on a disk, [`Memory`] in memory, for tests and for nodes that keep
-//! nothing.
+//! Storage backends: [`Folder`] keeps a node's files on disk, and [`Memory`] keeps them in memory, for tests and for
+//! nodes without a data directory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// A few named files. After a successful call the written data survives a crash. After a failed call any part of the
-/// data may have been written. A call that fails for lack of room ([`io::ErrorKind::StorageFull`],
-/// [`io::ErrorKind::QuotaExceeded`]) is repeated later.
+/// Durable storage for a few named files. After a successful call the data survives a crash. After a failed call any
+/// part of it may have been written. A call that fails for lack of space ([`io::ErrorKind::StorageFull`],
+/// [`io::ErrorKind::QuotaExceeded`]) is retried later.
 pub trait Disk: Send + 'static {
     /// The file's content; `None` if there is no such file.
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
-    /// Replaces the whole file at once: after a crash it has either the old or the new content.
+    /// Replaces the file atomically: after a crash it has either the old or the new content.
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()>;
     /// Appends to the file. A crash may leave a part of the data at its end.
     fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()>;
     /// Truncates the file to `len` bytes.
     fn cut(&mut self, name: &str, len: u64) -> io::Result<()>;
-    /// The path or name of the file, for messages to people.
+    /// The path or name of the file, for error messages.
     fn place(&self, name: &str) -> String;
     /// Returns whether the calls never block. Otherwise they run on a thread for blocking calls.
     fn is_fast(&self) -> bool {
@@ -90,7 +90,7 @@ impl Disk for Folder {
             file.sync_all()
         });
         if written.is_err() {
-            // The partial file takes up room on a disk that may be full.
+            // The partial file uses space on a disk that may be full.
             drop(std::fs::remove_file(&new));
         }
         written?;
@@ -124,7 +124,7 @@ impl std::panic::RefUnwindSafe for Memory {}
 impl std::panic::UnwindSafe for Memory {}
 
 impl Memory {
-    /// Makes an empty set of files.
+    /// Creates an empty set of files.
     pub fn new() -> Memory {
         Memory::default()
     }

@@ -1,5 +1,5 @@
-//! The task of a node that acts on time: it sends a leader's heartbeats, stands for election when nobody leads, and
-//! replaces voters that are gone. Everything else happens inside openraft or when requests arrive.
+//! The timer loop of a Raft node: sends the leader's heartbeats, starts an election when there is no leader, and
+//! replaces failed voters. Everything else happens inside openraft or in the request handlers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::raft::{AppendResponse, Metrics, Vote};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
-/// The number of log entries above which a snapshot is made, whatever their size.
+/// The number of log entries that triggers a snapshot, regardless of their size.
 const LOG_ENTRIES_MAX: u64 = 10_000;
 
-/// The number of this driver's heartbeats for each one that openraft sends. Openraft's own tell followers up to which
-/// entry the log is agreed on, in case they have missed that.
+/// The number of this driver's heartbeats per openraft heartbeat. Openraft's heartbeats carry the commit index, in case
+/// a follower has missed it.
 const HEARTBEATS_PER_RAFT_HEARTBEAT: u32 = 4;
 
 /// Runs until openraft has stopped, or until this task is aborted.
@@ -30,7 +30,7 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) {
     let mut metrics = shared.metrics.clone();
     let mut driver = QuorumDriver::new(shared);
     loop {
-        let tick = Instant::now() + driver.shared.config.pace.lease / 4;
+        let tick = Instant::now() + driver.shared.config.timeouts.lease / 4;
         tokio::select! {
             biased;
             changed = metrics.changed() => if changed.is_err() { break },
@@ -50,11 +50,11 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) {
 /// The outcome of a background task of the driver.
 enum BackgroundOutcome {
     Nothing,
-    /// The voters were asked whether they would vote for this node.
+    /// A pre-vote round has finished.
     PreVoted {
         can_win: bool,
     },
-    /// The change of members has succeeded, failed or timed out.
+    /// The membership change has succeeded, failed or timed out.
     MembersChanged,
 }
 
@@ -65,11 +65,11 @@ struct QuorumDriver {
     wake_at: Instant,
     heartbeat_at: Instant,
     heartbeats: u32,
-    stand_at: Instant,
+    campaign_at: Instant,
     /// The last vote that this node has seen.
     vote: Vote,
-    /// The number of elections that this node has tried to start since it last heard a leader.
-    tries: u32,
+    /// The number of election attempts since this node last heard from a leader.
+    election_attempts: u32,
     is_pre_voting: bool,
     is_changing_members: bool,
     member_change_at: Instant,
@@ -81,7 +81,7 @@ struct QuorumDriver {
     /// The time at which each member last answered this leader.
     last_answers: BTreeMap<NodeId, Instant>,
     /// The time since which a pinned voter has been ready to lead instead of this node.
-    better_since: Option<Instant>,
+    transfer_ready_since: Option<Instant>,
     /// The earliest time for the next handover, after one has failed.
     hand_over_at: Instant,
 }
@@ -95,9 +95,9 @@ impl QuorumDriver {
             wake_at: now,
             heartbeat_at: now,
             heartbeats: 0,
-            stand_at: now,
+            campaign_at: now,
             vote: Vote::default(),
-            tries: 0,
+            election_attempts: 0,
             is_pre_voting: false,
             is_changing_members: false,
             member_change_at: now,
@@ -105,7 +105,7 @@ impl QuorumDriver {
             term: 0,
             leading_since: now,
             last_answers: BTreeMap::new(),
-            better_since: None,
+            transfer_ready_since: None,
             hand_over_at: now,
         }
     }
@@ -116,7 +116,7 @@ impl QuorumDriver {
             BackgroundOutcome::PreVoted { can_win } => {
                 self.is_pre_voting = false;
                 if can_win {
-                    self.stand(Instant::now(), self.shared.config.pace.follower_lease());
+                    self.campaign(Instant::now(), self.shared.config.timeouts.follower_lease());
                 }
             }
             BackgroundOutcome::MembersChanged => self.is_changing_members = false,
@@ -124,20 +124,20 @@ impl QuorumDriver {
     }
 
     async fn step(&mut self, now: Instant) {
-        self.wake_at = now + self.shared.config.pace.lease / 4;
+        self.wake_at = now + self.shared.config.timeouts.lease / 4;
         let metrics = self.shared.metrics();
-        if self.shared.waits_for_room(&metrics) {
-            // The other voters are to elect another leader.
+        if self.shared.is_blocked_on_disk(&metrics) {
+            // Let the other voters elect another leader.
             return;
         }
         if self.shared.is_elected(&metrics) {
             self.lead(&metrics, now).await;
         } else {
-            self.better_since = None;
+            self.transfer_ready_since = None;
             *self.shared.handing_over.lock() = None;
             self.follow(&metrics, now);
         }
-        self.keep_log_short(now).await;
+        self.compact_log(now).await;
     }
 
     /// Makes the next step run at this time at the latest.
@@ -145,7 +145,7 @@ impl QuorumDriver {
         self.wake_at = self.wake_at.min(at);
     }
 
-    async fn keep_log_short(&mut self, now: Instant) {
+    async fn compact_log(&mut self, now: Instant) {
         let (bytes, entries) = self.shared.store.log_size();
         if self.shared.store.disk_full().is_some() {
             return;
@@ -161,7 +161,8 @@ impl QuorumDriver {
         if self.term != metrics.current_term {
             self.term = metrics.current_term;
             self.last_answers = metrics.membership_config.nodes().map(|(node, _)| (*node, now)).collect();
-            (self.leading_since, self.heartbeat_at, self.tries, self.better_since) = (now, now, 0, None);
+            (self.leading_since, self.heartbeat_at, self.election_attempts, self.transfer_ready_since) =
+                (now, now, 0, None);
         }
         let until = *self.shared.handing_over.lock();
         if let Some(until) = until {
@@ -170,13 +171,13 @@ impl QuorumDriver {
             }
             tracing::warn!("no other node took over, so this node stays the leader");
             *self.shared.handing_over.lock() = None;
-            self.hand_over_at = now + self.shared.config.pace.patience;
+            self.hand_over_at = now + self.shared.config.timeouts.replace_voter_after;
         }
         if now >= self.heartbeat_at {
-            self.heartbeat_at = now + self.shared.config.pace.heartbeat;
+            self.heartbeat_at = now + self.shared.config.timeouts.heartbeat;
             self.send_heartbeats(metrics, now);
             self.heartbeats = self.heartbeats.wrapping_add(1);
-            // While openraft waits for room on the disk it would queue these heartbeats, and send them all afterwards.
+            // While openraft waits for disk space it would queue these heartbeats, and send them all afterwards.
             if self.heartbeats.is_multiple_of(HEARTBEATS_PER_RAFT_HEARTBEAT) && self.shared.store.disk_full().is_none()
             {
                 let _ = self.shared.raft.trigger().heartbeat().await;
@@ -185,14 +186,13 @@ impl QuorumDriver {
         self.wake_by(self.heartbeat_at);
         if self.shared.still_leads(now).is_some() {
             self.maintain_members(metrics, now);
-            self.hand_over_if_another_is_better(metrics, now);
+            self.transfer_to_pinned_voter(metrics, now);
         }
     }
 
-    /// Tells all members that this node leads, and whether a quorum follows it. A leader that was just elected has a
-    /// quorum.
+    /// Sends all members a heartbeat, which reports whether this leader has a quorum. A newly elected leader has one.
     fn send_heartbeats(&mut self, metrics: &Metrics, now: Instant) {
-        let is_new = now.saturating_duration_since(self.leading_since) < self.shared.config.pace.lease;
+        let is_new = now.saturating_duration_since(self.leading_since) < self.shared.config.timeouts.lease;
         let has_quorum = is_new || self.shared.has_lease(metrics, now);
         let others = metrics.membership_config.nodes().map(|(node, _)| *node);
         for to in others.filter(|node| *node != self.shared.config.node) {
@@ -213,11 +213,11 @@ impl QuorumDriver {
     }
 
     fn maintain_members(&mut self, metrics: &Metrics, now: Instant) {
-        let pace = self.shared.config.pace;
+        let timeouts = self.shared.config.timeouts;
         let members: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
         self.last_answers.retain(|node, _| members.contains(node));
         for node in members {
-            let answers = self.shared.rpc.lease.has_answered(self.term, node, now, pace.lease);
+            let answers = self.shared.rpc.lease.has_answered(self.term, node, now, timeouts.lease);
             let last_answer = self.last_answers.entry(node).or_insert(now);
             if answers || node == self.shared.config.node {
                 *last_answer = now;
@@ -231,103 +231,103 @@ impl QuorumDriver {
         let is_gone = |node| {
             self.last_answers
                 .get(&node)
-                .is_some_and(|last_answer| now.saturating_duration_since(*last_answer) >= pace.patience)
+                .is_some_and(|last_answer| now.saturating_duration_since(*last_answer) >= timeouts.replace_voter_after)
         };
         let change = members::next_change(metrics, &live, is_ready, is_gone, self.shared.config.voters_max);
         let Some(change) = change else { return };
-        tracing::info!(?change, "the quorum's members change");
+        tracing::info!(?change, "changing the quorum's membership");
         self.is_changing_members = true;
-        self.member_change_at = now + pace.heartbeat;
+        self.member_change_at = now + timeouts.heartbeat;
         let shared = Arc::clone(&self.shared);
         self.work.spawn(async move {
-            members::apply_change(&shared.raft, change, pace.lease * 4).await;
+            members::apply_change(&shared.raft, change, timeouts.lease * 4).await;
             BackgroundOutcome::MembersChanged
         });
     }
 
-    /// Returns whether the node answers and lacks at most a few entries of the log.
+    /// Returns whether the node is responsive and lags by at most a few log entries.
     fn is_ready(&self, metrics: &Metrics, node: NodeId, now: Instant) -> bool {
         let matching = metrics.replication.as_ref().and_then(|all| all.get(&node).copied().flatten());
         let is_near = matching.map(|id| id.index + members::LAG_ENTRIES_MAX) >= metrics.last_log_index;
-        let answers = self.shared.rpc.lease.has_answered(self.term, node, now, self.shared.config.pace.lease);
+        let answers = self.shared.rpc.lease.has_answered(self.term, node, now, self.shared.config.timeouts.lease);
         node == self.shared.config.node || (is_near && answers)
     }
 
-    /// Stops leading once a pinned voter is ready. The pinned voter then wins the election, since it stands before all
-    /// others.
-    fn hand_over_if_another_is_better(&mut self, metrics: &Metrics, now: Instant) {
-        let (node, pace) = (self.shared.config.node, self.shared.config.pace);
+    /// Leadership transfer: steps down once a pinned voter has caught up. That voter wins the election, because it has
+    /// the shortest election delay.
+    fn transfer_to_pinned_voter(&mut self, metrics: &Metrics, now: Instant) {
+        let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let is_voter = |other: &NodeId| configs(metrics).iter().all(|voters| voters.contains(other));
         let is_better = |(other, rank): &(NodeId, election::Rank)| {
             *other != node && rank.pinned && is_voter(other) && self.is_ready(metrics, *other, now)
         };
         let better = self.shared.hints.lock().live.iter().find(|one| is_better(one)).map(|(other, _)| *other);
         let Some(better) = better.filter(|_| !self.shared.config.rank.pinned && !self.is_changing_members) else {
-            self.better_since = None;
+            self.transfer_ready_since = None;
             return;
         };
-        let since = *self.better_since.get_or_insert(now);
-        if now >= self.hand_over_at.max(since + pace.handover) {
+        let since = *self.transfer_ready_since.get_or_insert(now);
+        if now >= self.hand_over_at.max(since + timeouts.hand_over_after) {
             tracing::info!(%better, "handing over to a pinned node");
-            *self.shared.handing_over.lock() = Some(now + pace.follower_lease() * 4);
+            *self.shared.handing_over.lock() = Some(now + timeouts.follower_lease() * 4);
         }
     }
 
     fn follow(&mut self, metrics: &Metrics, now: Instant) {
-        let (node, pace) = (self.shared.config.node, self.shared.config.pace);
+        let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let configs = configs(metrics);
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
         if !voters.contains(&node) {
             return;
         }
-        if self.shared.is_alone(metrics) {
-            if now >= self.stand_at {
-                self.stand(now, Duration::ZERO);
-                self.stand_at = now + pace.lease;
+        if self.shared.is_only_voter(metrics) {
+            if now >= self.campaign_at {
+                self.campaign(now, Duration::ZERO);
+                self.campaign_at = now + timeouts.lease;
             }
-            return self.wake_by(self.stand_at);
+            return self.wake_by(self.campaign_at);
         }
         if self.vote != metrics.vote {
             self.vote = metrics.vote;
             if metrics.vote.leader_id.voted_for != Some(node) {
                 // The node that got this vote needs time to win the election.
-                self.stand_at = self.stand_at.max(now + self.retry_delay(&voters));
+                self.campaign_at = self.campaign_at.max(now + self.retry_delay(&voters));
             }
         }
         let wait = self.election_delay(metrics, &voters);
         let quiet = self.shared.rpc.lease.leader_silence(now);
-        if quiet < pace.heartbeat {
-            self.tries = 0;
+        if quiet < timeouts.heartbeat {
+            self.election_attempts = 0;
             *self.shared.voters_answering.lock() = None;
         }
-        let at = (now + wait.saturating_sub(quiet)).max(self.stand_at);
+        let at = (now + wait.saturating_sub(quiet)).max(self.campaign_at);
         if self.is_pre_voting {
             return;
         }
         if now < at {
             return self.wake_by(at);
         }
-        self.tries = self.tries.saturating_add(1);
+        self.election_attempts = self.election_attempts.saturating_add(1);
         self.is_pre_voting = true;
-        self.stand_at = now + self.retry_delay(&voters);
+        self.campaign_at = now + self.retry_delay(&voters);
         self.pre_vote(metrics, voters);
     }
 
-    /// The time without word from a leader after which this node stands for election.
+    /// The election timeout: how long this node waits without hearing from a leader before it campaigns.
     fn election_delay(&self, metrics: &Metrics, voters: &BTreeSet<NodeId>) -> Duration {
-        let pace = self.shared.config.pace;
+        let timeouts = self.shared.config.timeouts;
         let hints = self.shared.hints.lock();
         let leader = metrics.current_leader.filter(|leader| *leader != self.shared.config.node);
         let is_down = leader.is_none_or(|leader| hints.down.contains(&leader));
-        let margin = if is_down { Duration::from_millis(5) } else { pace.heartbeat };
+        let margin = if is_down { Duration::from_millis(5) } else { timeouts.heartbeat };
         let position = election::position(self.shared.config.node, voters, &hints.live, leader);
-        pace.follower_lease() + margin + pace.step * u32::try_from(position).unwrap_or(u32::MAX).min(16)
+        timeouts.follower_lease() + margin + timeouts.rank_delay * u32::try_from(position).unwrap_or(u32::MAX).min(16)
     }
 
-    /// The time until this node may try the next election. It grows with each try and differs between nodes, so that
-    /// two candidates do not block each other for ever.
+    /// The backoff before the next election attempt. It grows with each attempt and differs between nodes, to break
+    /// split votes.
     fn retry_delay(&self, voters: &BTreeSet<NodeId>) -> Duration {
-        let pace = self.shared.config.pace;
+        let timeouts = self.shared.config.timeouts;
         let hints = self.shared.hints.lock();
         let position = election::position(self.shared.config.node, voters, &hints.live, None);
         let spread = self
@@ -336,17 +336,17 @@ impl QuorumDriver {
             .node
             .0
             .iter()
-            .fold(self.tries, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
-        let steps = 2 + u32::try_from(position).unwrap_or(0).min(8) + self.tries.min(4);
-        pace.step * steps + pace.step * (spread % 64) / 64
+            .fold(self.election_attempts, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
+        let steps = 2 + u32::try_from(position).unwrap_or(0).min(8) + self.election_attempts.min(4);
+        timeouts.rank_delay * steps + timeouts.rank_delay * (spread % 64) / 64
     }
 
-    /// Asks all voters whether they would vote for this node, which stands for election only if it could win. An
-    /// election that it cannot win would raise the term, and so depose a leader that others hear.
+    /// Runs a pre-vote round, so that this node campaigns only if it can win. A hopeless election would raise the term,
+    /// and so depose a healthy leader.
     fn pre_vote(&mut self, metrics: &Metrics, voters: BTreeSet<NodeId>) {
         let shared = Arc::clone(&self.shared);
         let configs = configs(metrics).to_vec();
-        let time_limit = shared.config.pace.step * 2;
+        let time_limit = shared.config.timeouts.rank_delay * 2;
         self.work.spawn(async move {
             let node = shared.config.node;
             let last = shared.store.last();
@@ -356,27 +356,28 @@ impl QuorumDriver {
             };
             let mut answers: FuturesUnordered<_> =
                 voters.iter().filter(|voter| **voter != node).map(|to| ask(*to)).collect();
-            let (mut answered, mut willing) = (1, BTreeSet::from([node]));
+            let (mut answered, mut granted) = (1, BTreeSet::from([node]));
             while let Some((by, answer)) = answers.next().await {
                 let Ok(Ok(QuorumAnswer::PreVote(is_willing))) = answer else { continue };
                 answered += 1;
                 if is_willing {
-                    willing.insert(by);
+                    granted.insert(by);
                 }
             }
             drop(answers);
             *shared.voters_answering.lock() = Some(answered);
-            let can_win = configs.iter().all(|config| config.intersection(&willing).count() * 2 > config.len());
+            let can_win = configs.iter().all(|config| config.intersection(&granted).count() * 2 > config.len());
             BackgroundOutcome::PreVoted { can_win }
         });
     }
 
-    fn stand(&mut self, now: Instant, lease: Duration) {
+    fn campaign(&mut self, now: Instant, lease: Duration) {
         let shared = &self.shared;
         if shared.store.disk_full().is_some() {
             return;
         }
-        let election = shared.rpc.lease.stand_unless_heard(now, lease, || shared.raft.trigger().elect().now_or_never());
+        let election =
+            shared.rpc.lease.campaign_if_leader_silent(now, lease, || shared.raft.trigger().elect().now_or_never());
         if election.is_some() {
             tracing::info!(node = %shared.config.node, "standing for election");
         }

@@ -16,7 +16,7 @@ pub enum QuorumError {
         /// The directory.
         place: String,
     },
-    /// A file could not be read or written. No other node relies on what the failed call was to write.
+    /// A file could not be read or written. The failed write was not acknowledged to any node.
     #[error("{place}: {source}")]
     Io {
         /// The file.
@@ -24,7 +24,7 @@ pub enum QuorumError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// A file has content that this node has not written. Nothing was changed.
+    /// A file is corrupt. Nothing was changed.
     #[error(
         "{place} is damaged ({what}): this node has acknowledged its contents to others, so it must not vote without \
          it: restore the directory, or start the node as a new one with another --data-dir; a cluster with other \
@@ -44,8 +44,8 @@ pub enum QuorumError {
         /// The node that wrote it.
         node: NodeId,
     },
-    /// The node already has a log, so it cannot found a new cluster.
-    #[error("this node already belongs to a cluster, so it cannot found another one")]
+    /// The node already has a log, so it cannot bootstrap a new cluster.
+    #[error("this node already belongs to a cluster, so it cannot bootstrap a new one")]
     NotNew,
     /// The settings contradict each other or are out of range.
     #[error("quorum settings: {0}")]
@@ -74,7 +74,7 @@ pub enum ProposeError {
     /// Too few voters have answered in time. The entry may still be added later.
     #[error("no quorum: too few voters have answered in time")]
     NoQuorum,
-    /// The leader's disk is full. The entry may still be added once it has room.
+    /// The leader's disk is full. The entry may still be added once there is free space.
     #[error("the leader's disk is full; try again once it has free space: {0}")]
     Full(String),
     /// The node has stopped. The entry may have been added.

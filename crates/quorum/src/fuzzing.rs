@@ -1,4 +1,4 @@
-//! The messages of other voters and the files of this one, with any content.
+//! Fuzz targets for Raft messages and for the stored files.
 
 use openraft::{CommittedLeaderId, EntryPayload};
 use starling_core::ids::NodeId;

@@ -1,4 +1,4 @@
-//! The messages between voters against their golden file.
+//! Checks the wire format of Raft messages against its golden file.
 
 use starling_core::protocol::LedgerState;
 use starling_layouts::{assert_layouts, layout_of};

@@ -1,9 +1,9 @@
-//! The times that decide who leads: the leader's lease, and the wait of its followers.
+//! The leader lease, and the matching wait of followers.
 //!
-//! A leader leads at a moment if a quorum has answered requests of its term that it sent less than a lease before. A
-//! node that has answered neither votes nor stands for election for somewhat longer than a lease. Any two quorums have
-//! a node in common, so no other leader is elected in that time. The common node may be the leader itself: its lease
-//! ends when it votes for another node.
+//! A leader holds the lease while a quorum has acknowledged requests of its term that were sent less than one lease
+//! duration ago. A node that has acknowledged one neither votes nor campaigns for somewhat longer than that. Any two
+//! quorums intersect, so no other leader can be elected meanwhile. The common node may be the leader itself, whose
+//! lease ends when it votes for another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,27 +12,27 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use tokio::time::Instant;
 
-/// The times of the answers that this node got as a leader, and of the leader's requests that it got as a follower.
+/// Tracks when followers acknowledged this node as a leader, and when it heard from a leader as a follower.
 pub(crate) struct LeaderLease(Mutex<LeaseState>);
 
 struct LeaseState {
-    /// The highest term in which this node has voted, or answered a leader.
+    /// The highest term in which this node has voted, or acknowledged a leader.
     promised: u64,
     /// The term that the times in `answered` belong to.
     term: u64,
-    /// For each node, the time at which the last request was sent that it has answered in `term`.
+    /// For each node, the send time of the last request that it acknowledged in `term`.
     answered: BTreeMap<NodeId, Instant>,
-    /// The time at which a leader was last heard, or at which this node started.
+    /// When this node last heard from a leader, or when it started.
     leader_heard: Instant,
-    /// The time at which a leader last said that it has a quorum.
+    /// When a leader last reported that it has a quorum.
     quorum_reported: Option<Instant>,
-    /// The number of a leader's requests that are being answered.
+    /// The number of leader requests that are being handled.
     requests_in_progress: usize,
 }
 
 impl LeaderLease {
-    /// The state of a node that starts now. It waits as if it had just heard a leader, since it may have heard one
-    /// before it stopped.
+    /// The initial state. The node waits as if it had just heard from a leader, since it may have acknowledged one just
+    /// before it restarted.
     pub(crate) fn new(now: Instant) -> LeaderLease {
         let state = LeaseState {
             promised: 0,
@@ -45,13 +45,13 @@ impl LeaderLease {
         LeaderLease(Mutex::new(state))
     }
 
-    /// Records that this node has voted, or answered a leader, in `term`. That ends its own lease in all earlier terms.
+    /// Records that this node has voted, or acknowledged a leader, in `term`. That ends its lease in all earlier terms.
     pub(crate) fn promise(&self, term: u64) {
         let mut state = self.state();
         state.promised = state.promised.max(term);
     }
 
-    /// Records that a node has answered a request of `term`, which was sent at `sent`.
+    /// Records that a node has acknowledged a request of `term`, which was sent at `sent`.
     pub(crate) fn record_answer(&self, term: u64, by: NodeId, sent: Instant) {
         let mut state = self.state();
         if term > state.term {
@@ -64,8 +64,7 @@ impl LeaderLease {
         }
     }
 
-    /// Returns whether the node `node` holds the lease of `term`: a quorum of each set of voters has answered it within
-    /// `lease`.
+    /// Returns whether `node` holds the lease of `term`: a quorum of each voter set has acknowledged it within `lease`.
     pub(crate) fn holds(
         &self,
         term: u64,
@@ -83,7 +82,7 @@ impl LeaderLease {
         state.promised <= term && !configs.is_empty() && configs.iter().all(is_quorum)
     }
 
-    /// The number of nodes of `of` that have answered the leader of `term` within `lease`.
+    /// The number of nodes in `of` that have acknowledged the leader of `term` within `lease`.
     pub(crate) fn count_answered(&self, term: u64, of: &BTreeSet<NodeId>, now: Instant, lease: Duration) -> usize {
         let state = self.state();
         let recent = |voter: &&NodeId| {
@@ -92,40 +91,45 @@ impl LeaderLease {
         if state.term == term { of.iter().filter(recent).count() } else { 0 }
     }
 
-    /// Returns whether the node `by` has answered the leader of `term` within `lease`.
+    /// Returns whether the node `by` has acknowledged the leader of `term` within `lease`.
     pub(crate) fn has_answered(&self, term: u64, by: NodeId, now: Instant, lease: Duration) -> bool {
         self.count_answered(term, &BTreeSet::from([by]), now, lease) == 1
     }
 
-    /// Begins the answer to a leader's request. This node does not stand for election until the answer is complete.
-    pub(crate) fn begin_hearing(&self) -> Hearing<'_> {
+    /// Marks a leader's request as in progress. This node does not campaign until the guard is dropped.
+    pub(crate) fn begin_leader_request(&self) -> LeaderRequestGuard<'_> {
         self.state().requests_in_progress += 1;
-        Hearing { lease: self, is_refused: false }
+        LeaderRequestGuard { lease: self, is_refused: false }
     }
 
-    /// The time since a leader was last heard. Zero while a leader's request is being answered.
+    /// The time since this node last heard from a leader. Zero while a leader's request is in progress.
     pub(crate) fn leader_silence(&self, now: Instant) -> Duration {
         let state = self.state();
         if state.requests_in_progress > 0 { Duration::ZERO } else { now.saturating_duration_since(state.leader_heard) }
     }
 
-    /// Records that a leader has said that it has a quorum.
+    /// Records that a leader has reported that it has a quorum.
     pub(crate) fn leader_has_quorum(&self, now: Instant) {
         self.state().quorum_reported = Some(now);
     }
 
-    /// Returns whether a leader has said within `lease` that it has a quorum. A leader that is heard may be cut off
-    /// from the others.
+    /// Returns whether a leader has reported a quorum within `lease`. A leader that reaches this node may still be
+    /// partitioned from the others.
     pub(crate) fn leader_had_quorum(&self, now: Instant, lease: Duration) -> bool {
         self.state().quorum_reported.is_some_and(|led| now.saturating_duration_since(led) <= lease)
     }
 
-    /// Calls `stand`, which starts an election, unless a leader was heard within `lease`. A leader's request that
-    /// arrives meanwhile is answered after the election has started.
-    pub(crate) fn stand_unless_heard<T>(&self, now: Instant, lease: Duration, stand: impl FnOnce() -> T) -> Option<T> {
+    /// Calls `campaign`, which starts an election, unless this node heard from a leader within `lease`. A leader's
+    /// request that arrives meanwhile is handled after the election has started.
+    pub(crate) fn campaign_if_leader_silent<T>(
+        &self,
+        now: Instant,
+        lease: Duration,
+        campaign: impl FnOnce() -> T,
+    ) -> Option<T> {
         let state = self.state();
         let is_quiet = state.requests_in_progress == 0 && now.saturating_duration_since(state.leader_heard) >= lease;
-        is_quiet.then(stand)
+        is_quiet.then(campaign)
     }
 
     fn state(&self) -> MutexGuard<'_, LeaseState> {
@@ -133,25 +137,25 @@ impl LeaderLease {
     }
 }
 
-/// A leader's request that is being answered. If it is dropped without a result, the leader counts as heard.
-pub(crate) struct Hearing<'l> {
+/// A leader's request in progress. If it is dropped without a result, it counts as accepted.
+pub(crate) struct LeaderRequestGuard<'l> {
     lease: &'l LeaderLease,
     is_refused: bool,
 }
 
-impl Hearing<'_> {
-    /// Records that the leader was heard. It can rely on this node for a lease.
-    pub(crate) fn heard(self) {
+impl LeaderRequestGuard<'_> {
+    /// Records that the request was accepted. The leader can rely on this node for one lease duration.
+    pub(crate) fn accepted(self) {
         drop(self);
     }
 
-    /// Records that the request was refused, because its sender leads no longer.
+    /// Records that the request was refused, because its sender is a stale leader.
     pub(crate) fn refused(mut self) {
         self.is_refused = true;
     }
 }
 
-impl Drop for Hearing<'_> {
+impl Drop for LeaderRequestGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.lease.state();
         state.requests_in_progress = state.requests_in_progress.saturating_sub(1);
@@ -209,19 +213,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_stands_while_a_leader_is_heard_or_has_just_been() {
+    async fn no_election_starts_during_or_just_after_a_leader_request() {
         let lease = LeaderLease::new(Instant::now());
-        let stand = || lease.stand_unless_heard(Instant::now(), LEASE, || ());
-        assert_eq!(stand(), None, "it may have heard one before it started");
+        let campaign = || lease.campaign_if_leader_silent(Instant::now(), LEASE, || ());
+        assert_eq!(campaign(), None, "it may have heard one before it started");
         advance(LEASE).await;
-        let hearing = lease.begin_hearing();
-        assert_eq!((stand(), lease.leader_silence(Instant::now())), (None, Duration::ZERO));
-        hearing.refused();
-        assert_eq!((stand(), lease.leader_silence(Instant::now())), (Some(()), LEASE));
-        lease.begin_hearing().heard();
+        let request_guard = lease.begin_leader_request();
+        assert_eq!((campaign(), lease.leader_silence(Instant::now())), (None, Duration::ZERO));
+        request_guard.refused();
+        assert_eq!((campaign(), lease.leader_silence(Instant::now())), (Some(()), LEASE));
+        lease.begin_leader_request().accepted();
         advance(LEASE / 2).await;
-        assert_eq!((stand(), lease.leader_silence(Instant::now())), (None, LEASE / 2));
-        drop(lease.begin_hearing());
+        assert_eq!((campaign(), lease.leader_silence(Instant::now())), (None, LEASE / 2));
+        drop(lease.begin_leader_request());
         assert_eq!(lease.leader_silence(Instant::now()), Duration::ZERO, "nobody knows what came of it");
     }
 }

@@ -1,28 +1,25 @@
 //! Leader election, and the replicated log of the cluster's ledger.
 //!
-//! Of a cluster's nodes 1, 3 or 5 are voters. They elect one leader a term by Raft (`openraft`) and agree on the
-//! entries of the [`Ledger`](starling_core::ledger::Ledger), which outlives each of them. A [`Quorum`] is one node's
-//! part in this; a [`View`] is the state of the whole as that node sees it.
+//! A cluster has 1, 3 or 5 voters. They use Raft (`openraft`) to elect one leader per term and to replicate the
+//! [`Ledger`](starling_core::ledger::Ledger), the cluster's durable state. A [`Quorum`] is one Raft node; a [`View`] is
+//! the state of the Raft group as that node sees it.
 //!
 //! The crate guarantees:
 //!
-//! - **One leader a term.** A term never has two leaders. A node that restarts does not go on leading in its old term.
-//! - **One leader at a time.** A leader leads while a quorum has answered it within its lease. Followers neither vote
-//!   nor stand for election for a tenth longer than that. [`Quorum::still_leads`] reads the monotonic clock, which runs
-//!   on while a process is stopped. It may stand still while a machine is suspended; then only the terms keep two
-//!   leaders apart.
-//! - **Agreed entries stay.** [`Quorum::propose`] returns once a quorum has the entry on disk. A node whose files are
-//!   damaged does not start.
-//! - **A node that cannot win does not stand.** It asks the voters first, so it does not depose a leader that others
-//!   hear.
+//! - **One leader per term.** A term never has two leaders. A restarted node does not resume leading in its old term.
+//! - **One leader at a time.** A leader holds a lease that a quorum renews. Followers neither vote nor campaign for 10%
+//!   longer than the lease. [`Quorum::still_leads`] reads the monotonic clock, which keeps running while a process is
+//!   paused. The clock may stop while a machine is suspended; then only the terms fence off a stale leader.
+//! - **Committed entries are durable.** [`Quorum::propose`] returns once a quorum has the entry on disk. A node with
+//!   corrupt files does not start.
+//! - **Pre-vote.** A node campaigns only if it can win, so it does not depose a healthy leader.
 //!
 //! The crate opens no connections, since the mesh implements [`Transport`], and it decides nothing about tasks.
 //!
-//! - `node`: [`Quorum`]. `shared`: its state, from which it makes its [`View`]. `driver`: heartbeats, elections,
-//!   changes of members. `answer`: answers to requests of other voters. `lease`: the times that decide who leads.
-//! - `store`: the files, over a [`Disk`]. `record`: the format of their records. `log`, `machine`: the interfaces that
-//!   openraft calls.
-//! - `wire`, `network`: the requests, their checks, and the way they are sent. `members`: the choice of voters and
+//! - `node`: [`Quorum`]. `shared`: its state, from which it derives its [`View`]. `driver`: heartbeats, elections and
+//!   membership changes. `answer`: the RPC handlers. `lease`: the leader lease.
+//! - `store`: the files, on a [`Disk`]. `record`: their record format. `log`, `machine`: openraft's storage traits.
+//! - `wire`, `network`: the RPC messages, their validation, and the RPC client. `members`: the choice of voters and
 //!   learners.
 
 mod answer;
@@ -47,7 +44,7 @@ mod store;
 mod view;
 mod wire;
 
-pub use config::{Pace, QuorumConfig};
+pub use config::{QuorumConfig, RaftTimeouts};
 pub use disk::{Disk, Folder, Memory};
 pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;

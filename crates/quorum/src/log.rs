@@ -1,4 +1,4 @@
-//! The interface to the log that openraft calls. [`QuorumStore`] does the work.
+//! Implements openraft's log storage traits on top of [`QuorumStore`].
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -56,7 +56,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        // A leader that restarts leads no longer: the state in which it led was lost with its process.
+        // A restarted leader must not resume its term: its leader state was lost with the process.
         let uncommit =
             |vote: Vote| Vote { committed: vote.committed && vote.leader_id.voted_for != Some(self.0.node), ..vote };
         Ok(self.0.promise().vote.map(uncommit))

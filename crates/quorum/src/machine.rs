@@ -1,4 +1,4 @@
-//! The state machine that openraft applies agreed entries to: the ledger.
+//! The Raft state machine, which applies committed entries to the ledger.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::error::QuorumError;
 use crate::raft::{LogId, RaftEntry, RaftSnapshot, SnapshotMeta, StorageError, StoredMembership, Types};
-use crate::store::{QuorumStore, SNAPSHOT, SavedSnapshot, Urgency};
+use crate::store::{QuorumStore, SNAPSHOT, SavedSnapshot, WritePriority};
 
 /// The ledger with all entries that this node has applied.
 pub(crate) struct AppliedLedger {
@@ -89,7 +89,7 @@ impl RaftSnapshotBuilder<Types> for LedgerMachine {
             snapshot_id: format!("{}-{}", state.last.map_or(0, |id| id.leader_id.term), state.count()),
             last_membership: state.membership,
         };
-        let saved = self.store.save_snapshot(Urgency::Background, meta.clone(), Arc::clone(&bytes)).await;
+        let saved = self.store.save_snapshot(WritePriority::Background, meta.clone(), Arc::clone(&bytes)).await;
         saved.map_err(|error| failed(&error))?;
         {
             let mut state = self.applied.state();
@@ -147,12 +147,12 @@ impl RaftStateMachine<Types> for LedgerMachine {
     ) -> Result<(), StorageError> {
         let bytes = Arc::new(snapshot.into_inner());
         let state = AppliedState::of(meta.clone(), Arc::clone(&bytes)).map_err(|error| {
-            self.store.give_up(format!("a snapshot that cannot be read: {error}"));
+            self.store.mark_failed(format!("a snapshot that cannot be read: {error}"));
             StorageIOError::read_snapshot(Some(meta.signature()), &error)
         })?;
         let required = self.store.require_protocol(state.ledger.protocol()).await;
         required.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
-        let saved = self.store.save_snapshot(Urgency::Blocking, meta.clone(), bytes).await;
+        let saved = self.store.save_snapshot(WritePriority::Blocking, meta.clone(), bytes).await;
         saved.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
         self.applied.count.send_replace(state.count());
         *self.applied.state() = state;

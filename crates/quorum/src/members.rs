@@ -1,4 +1,4 @@
-//! Changes of the quorum's members, which the leader makes: who votes, and who holds the log without a vote.
+//! Membership changes: the leader's choice of voters and learners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,24 +11,24 @@ use tokio::time::timeout;
 use crate::node::configs;
 use crate::raft::{Metrics, Raft};
 
-/// A node that lacks more entries than this does not become a voter.
+/// A node that lags by more entries than this does not become a voter.
 pub(crate) const LAG_ENTRIES_MAX: u64 = 8;
 
-/// The largest number of nodes that hold the log.
+/// The maximum number of voters and learners together.
 const MEMBERS_MAX: usize = 32;
 
-/// One change of the members. The next one starts after it has ended.
+/// A membership change. Only one is in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     /// Makes exactly these nodes the voters.
     ReplaceVoters(BTreeSet<NodeId>),
-    /// Gives these nodes the log, without a vote.
+    /// Adds these nodes as learners.
     AddLearners(BTreeSet<NodeId>),
-    /// Stops sending the log to these nodes.
+    /// Stops replicating to these nodes.
     RemoveMembers(BTreeSet<NodeId>),
 }
 
-/// The next change that is due, if any. Nodes are removed only once the mesh has named the live ones.
+/// The next change that is due, if any. Nodes are removed only once the mesh has reported the live ones.
 pub(crate) fn next_change(
     metrics: &Metrics,
     live: &[(NodeId, Rank)],
@@ -63,7 +63,7 @@ pub(crate) fn next_change(
     (!leaving.is_empty()).then_some(MembershipChange::RemoveMembers(leaving))
 }
 
-/// Makes the change, or gives up after `time_limit`. The driver then decides again.
+/// Applies the change, or times out after `time_limit`. The driver then decides again.
 pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, time_limit: Duration) {
     let changes = match change {
         MembershipChange::ReplaceVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
@@ -74,7 +74,7 @@ pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, time_lim
     };
     match timeout(time_limit, raft.change_membership(changes, true)).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::info!(%error, "the quorum's members did not change"),
-        Err(_) => tracing::info!("the quorum's members did not change: no quorum"),
+        Ok(Err(error)) => tracing::info!(%error, "the membership change failed"),
+        Err(_) => tracing::info!("the membership change failed: no quorum"),
     }
 }

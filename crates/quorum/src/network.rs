@@ -1,4 +1,4 @@
-//! Requests to other voters.
+//! The Raft RPC client, and openraft's network traits on top of a [`Transport`].
 
 use std::future::Future;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ pub trait Transport: Send + Sync + 'static {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
-/// Sends requests, and records who has answered and which problems came up.
+/// Sends RPCs, and records acknowledgements for the lease and problems for the operator.
 pub(crate) struct QuorumRpc {
     pub(crate) store: Arc<QuorumStore>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) lease: LeaderLease,
-    /// The time within which a small request must be answered.
+    /// The timeout of a small request.
     pub(crate) request_timeout: Duration,
     /// The pause before an unreachable node is tried again.
     pub(crate) retry_pause: Duration,
@@ -50,7 +50,7 @@ pub(crate) enum CallError {
     Failed(String),
 }
 
-/// The slowest transfer that a request's time limit allows for.
+/// The lowest bandwidth that a request's timeout allows for.
 const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
 impl QuorumRpc {
@@ -66,7 +66,7 @@ impl QuorumRpc {
         let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
         match wire::decode_answer(&answer) {
             Some(QuorumAnswer::Refused(refusal)) => {
-                self.note_refusal(to, &refusal);
+                self.report_refusal(to, &refusal);
                 Err(CallError::Failed(format!("refused: {refusal:?}")))
             }
             Some(answer) => Ok(answer),
@@ -74,7 +74,7 @@ impl QuorumRpc {
         }
     }
 
-    fn note_refusal(&self, by: NodeId, refusal: &QuorumRefusal) {
+    fn report_refusal(&self, by: NodeId, refusal: &QuorumRefusal) {
         let text = match refusal {
             QuorumRefusal::OtherCluster => {
                 format!(
@@ -90,12 +90,12 @@ impl QuorumRpc {
             }
             QuorumRefusal::NoCluster | QuorumRefusal::Stopped => return,
         };
-        self.note(text);
+        self.report_problem(text);
     }
 
-    /// Records a problem that an operator should know of, and logs it if it is new. A problem that recurs with each
-    /// heartbeat is not replaced, so that two of them do not fill the log by turns.
-    pub(crate) fn note(&self, text: String) {
+    /// Records a problem for the operator, and logs it if it is new. A problem that recurs with each heartbeat is not
+    /// replaced, so that two alternating problems do not flood the log.
+    pub(crate) fn report_problem(&self, text: String) {
         let mut problem = self.problem.lock();
         match &*problem {
             Some((_, last)) if *last == text => {}
@@ -106,10 +106,10 @@ impl QuorumRpc {
     }
 }
 
-/// Makes the [`RaftPeer`] through which openraft reaches a node.
+/// Creates the [`RaftPeer`] through which openraft reaches a node.
 pub(crate) struct RaftPeerFactory(pub(crate) Arc<QuorumRpc>);
 
-/// Openraft's way to one other node.
+/// Openraft's client for one other node.
 pub(crate) struct RaftPeer {
     rpc: Arc<QuorumRpc>,
     node: NodeId,

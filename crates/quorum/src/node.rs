@@ -1,4 +1,4 @@
-//! One node's part in the quorum: [`Quorum`].
+//! The public handle of a Raft node: [`Quorum`].
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,36 +32,35 @@ use crate::store::{ClusterId, QuorumStore};
 use crate::view::View;
 use crate::wire::{QuorumAnswer, QuorumRequest};
 
-/// The number of times that a voter is asked if it does not answer in time.
-const VOTING_TRIES: usize = 3;
+/// The number of attempts to reach a voter that times out.
+const PROBE_ATTEMPTS: usize = 3;
 
-/// One node's part in the quorum. Clones stand for the same node. When the last one is dropped, the node stops as if it
-/// had crashed.
+/// A Raft node. Clones refer to the same node. When the last one is dropped, the node stops as if it had crashed.
 #[derive(Clone)]
 pub struct Quorum {
     shared: Arc<QuorumShared>,
     driver: Arc<DriverHandle>,
 }
 
-/// Stops the driver, and all waiting for room on the disk, when the last handle is dropped.
+/// Stops the driver, and cancels all waits for disk space, when the last handle is dropped.
 struct DriverHandle(JoinHandle<()>, Arc<QuorumStore>);
 
 impl Drop for DriverHandle {
     fn drop(&mut self) {
         self.0.abort();
-        self.1.stop_waiting_for_room();
+        self.1.cancel_disk_waits();
     }
 }
 
 impl Quorum {
-    /// Starts a node on the files in its directory. A node without a log waits until it [founds](Quorum::found) a
+    /// Starts a node from the files in its directory. A node without a log waits until it [bootstraps](Quorum::found) a
     /// cluster, or until the leader of a cluster sends it the log. A leader does so for each of its
     /// [candidates](Quorum::candidates).
     ///
     /// # Errors
-    /// Each names the file and the remedy.
+    /// Each error names the file and the remedy.
     pub async fn start(config: QuorumConfig, transport: Arc<dyn Transport>) -> Result<Quorum, QuorumError> {
-        Quorum::starting(config, transport, None).await
+        Quorum::start_boxed(config, transport, None).await
     }
 
     /// Starts a node on the files of `disk`, and ignores `config.data`.
@@ -70,10 +69,10 @@ impl Quorum {
         transport: Arc<dyn Transport>,
         disk: Box<dyn Disk>,
     ) -> Result<Quorum, QuorumError> {
-        Quorum::starting(config, transport, Some(disk)).await
+        Quorum::start_boxed(config, transport, Some(disk)).await
     }
 
-    async fn start_here(
+    async fn start_raft(
         config: QuorumConfig,
         transport: Arc<dyn Transport>,
         disk: Option<Box<dyn Disk>>,
@@ -85,12 +84,12 @@ impl Quorum {
         if ![1, 3, 5].contains(&config.voters_max) {
             return Err(QuorumError::Config("the number of voters must be 1, 3 or 5"));
         }
-        if !config.pace.is_sound() {
+        if !config.timeouts.is_valid() {
             return Err(QuorumError::Config(
-                "the lease must be at least two heartbeats and at most an hour, heartbeat and step at least 10 ms",
+                "the lease must be at least two heartbeats and at most an hour, heartbeat and rank_delay at least 10 ms",
             ));
         }
-        let (node, pace, is_fast) = (config.node, config.pace, disk.is_fast());
+        let (node, timeouts, is_fast) = (config.node, config.timeouts, disk.is_fast());
         let open = move || {
             let (store, snapshot) = QuorumStore::open(node, disk)?;
             let applied = AppliedLedger::new(&store, snapshot)?;
@@ -102,8 +101,8 @@ impl Quorum {
             store: Arc::clone(&store),
             transport,
             lease: LeaderLease::new(Instant::now()),
-            request_timeout: pace.heartbeat * 2,
-            retry_pause: pace.heartbeat,
+            request_timeout: timeouts.heartbeat * 2,
+            retry_pause: timeouts.heartbeat,
             problem: Mutex::new(None),
         });
         let machine = LedgerMachine { store: Arc::clone(&store), applied: Arc::clone(&applied) };
@@ -127,7 +126,7 @@ impl Quorum {
             wake: tokio::sync::Notify::new(),
             handing_over: Mutex::new(None),
             voters_answering: Mutex::new(None),
-            founding: tokio::sync::Mutex::new(()),
+            bootstrap_lock: tokio::sync::Mutex::new(()),
             incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
             config,
         });
@@ -142,20 +141,20 @@ impl Quorum {
         self.shared.store.is_new()
     }
 
-    /// Founds a cluster in which this node votes alone, and waits until it leads.
+    /// Bootstraps a cluster with this node as the only voter, and waits until it is the leader.
     pub async fn found(&self) -> Result<(), QuorumError> {
         let shared = &self.shared;
-        // The future lives until the problem is read, since dropping it ends the wait for room, which is the problem.
-        let mut founding = self.founding();
-        let founded = timeout(shared.config.pace.lease * 8, founding.as_mut()).await;
+        // Read the problem before dropping the future: that cancels the wait for disk space, which clears the problem.
+        let mut bootstrap = self.found_boxed();
+        let founded = timeout(shared.config.timeouts.lease * 8, bootstrap.as_mut()).await;
         let why = || shared.problem().unwrap_or_else(|| "this node was not elected in time".to_owned());
         founded.unwrap_or_else(|_| Err(QuorumError::Stopped(why())))
     }
 
-    async fn found_and_lead(&self) -> Result<(), QuorumError> {
+    async fn bootstrap_and_lead(&self) -> Result<(), QuorumError> {
         let shared = &self.shared;
         {
-            let _founding = shared.founding.lock().await;
+            let _founding = shared.bootstrap_lock.lock().await;
             if !self.is_new() {
                 return Err(QuorumError::NotNew);
             }
@@ -168,7 +167,7 @@ impl Quorum {
             })?;
         }
         let mut view = self.view();
-        let leads = timeout(shared.config.pace.lease * 4, view.wait_for(|view| view.is_leader)).await;
+        let leads = timeout(shared.config.timeouts.lease * 4, view.wait_for(|view| view.is_leader)).await;
         match leads {
             Ok(Ok(_)) => Ok(()),
             _ => Err(QuorumError::Stopped(
@@ -177,10 +176,10 @@ impl Quorum {
         }
     }
 
-    /// The voters of `of` that take part: they answer, and can write to their files. All other nodes count as gone. The
-    /// call asks each of them, and waits a moment for the answers. `None` if this node belongs to no cluster yet.
+    /// The voters in `of` that are healthy: they respond, and can write to their files. The call probes each of them
+    /// with a short timeout. `None` if this node belongs to no cluster yet.
     pub async fn voting(&self, of: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        self.asking(of).await
+        self.voting_boxed(of).await
     }
 
     async fn ask_voters(&self, of: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
@@ -194,8 +193,8 @@ impl Quorum {
         if node == shared.config.node {
             return shared.problem().is_none();
         }
-        for _ in 0..VOTING_TRIES {
-            // The question changes nothing on the node that is asked.
+        for _ in 0..PROBE_ATTEMPTS {
+            // The probe has no effect on the receiver.
             match shared.rpc.ask(node, QuorumRequest::PreVote(None)).await {
                 Err(CallError::TimedOut(_)) => {}
                 answer => return matches!(answer, Ok(QuorumAnswer::PreVote(_))),
@@ -204,10 +203,10 @@ impl Quorum {
         false
     }
 
-    /// Answers a request that the node `from` has sent. The transport must have proved the sender's identity. A request
+    /// Handles a request from the node `from`. The transport must have authenticated the sender. A request
     /// that cannot be decoded is refused.
     pub async fn answer(&self, from: NodeId, request: Bytes) -> Bytes {
-        self.answering(from, request).await
+        self.answer_boxed(from, request).await
     }
 
     /// The state of the quorum as this node sees it, and its changes. The fields about leadership may be out of date by
@@ -217,13 +216,14 @@ impl Quorum {
         self.shared.view.subscribe()
     }
 
-    /// The term in which this node leads at this moment. No other node leads then, in any term. `None` if this node
-    /// does not lead, or cannot be sure that it does.
+    /// The term in which this node currently holds the leader lease. No other node leads meanwhile, in any term. `None`
+    /// if this node is not the leader, or its lease has expired.
     pub fn still_leads(&self) -> Option<Term> {
         self.shared.still_leads(Instant::now())
     }
 
-    /// The ledger with all entries that this node has applied. Only a leader's ledger surely has all agreed entries.
+    /// The ledger with all entries that this node has applied. Only on the leader is it sure to have all committed
+    /// entries.
     pub fn ledger(&self) -> Arc<LedgerState> {
         self.shared.applied.ledger()
     }
@@ -241,7 +241,7 @@ impl Quorum {
     /// # Errors
     /// [`ProposeError`] says for each case whether the entry may still be added.
     pub async fn propose(&self, entry: impl Into<LedgerEntry>) -> Result<(), ProposeError> {
-        self.proposing(entry.into()).await
+        self.propose_boxed(entry.into()).await
     }
 
     async fn add(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
@@ -253,9 +253,9 @@ impl Quorum {
         if self.still_leads().is_none() {
             return Err(shared.why_not_leading());
         }
-        let time_limit = shared.config.pace.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));
+        let time_limit = shared.config.timeouts.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));
         // An entry that is not proposed in time must not be added later.
-        if timeout(time_limit, shared.store.wait_for_room()).await.is_err() {
+        if timeout(time_limit, shared.store.wait_for_disk_space()).await.is_err() {
             return Err(shared.store.disk_full().map_or(ProposeError::NoQuorum, ProposeError::Full));
         }
         match timeout(time_limit, shared.raft.client_write(entry)).await {
@@ -269,9 +269,9 @@ impl Quorum {
         }
     }
 
-    /// Sets the live nodes that could vote, as the mesh sees them. A leader sends all of them the log and makes voters
-    /// of the best; followers stand for election in the order of their ranks. Call this whenever the nodes change. This
-    /// node itself may be left out.
+    /// Sets the live nodes that could vote, as the mesh sees them. The leader replicates to all of them and promotes
+    /// the highest-ranked to voters; followers campaign in order of rank. Call this whenever the nodes change. This
+    /// node itself may be omitted.
     ///
     /// Every node named here gets heartbeats and the log, so name only nodes that may become schedulers, dozens at
     /// most.
@@ -279,17 +279,17 @@ impl Quorum {
         self.shared.set_candidates(live);
     }
 
-    /// Tells this node that the mesh has lost another node. If that was the leader, its followers stand for election as
+    /// Reports that the mesh has lost another node. If that was the leader, its followers start an election as
     /// soon as its lease is over. The node counts as live again once it is among the [candidates](Quorum::candidates).
     pub fn is_down(&self, node: NodeId) {
         self.shared.set_down(node);
     }
 
-    /// Stops the node. When this returns, nothing of it runs any more and its directory is free. Other handles see a
-    /// stopped node.
+    /// Stops the node. When this returns, all its tasks have finished and its directory is unlocked. Other handles see
+    /// a stopped node.
     pub async fn shutdown(self) {
         self.driver.0.abort();
-        self.shared.store.stop_waiting_for_room();
+        self.shared.store.cancel_disk_waits();
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "openraft did not stop cleanly");
         }
@@ -298,39 +298,39 @@ impl Quorum {
     }
 }
 
-/// The work of the public methods, so that the crates that await them need not compile it.
+/// Boxed futures of the public methods, so that they are compiled in this crate and not in the caller's.
 impl Quorum {
     #[inline(never)]
-    fn starting(
+    fn start_boxed(
         config: QuorumConfig,
         transport: Arc<dyn Transport>,
         disk: Option<Box<dyn Disk>>,
     ) -> BoxFuture<'static, Result<Quorum, QuorumError>> {
-        Box::pin(Quorum::start_here(config, transport, disk))
+        Box::pin(Quorum::start_raft(config, transport, disk))
     }
 
     #[inline(never)]
-    fn founding(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
-        Box::pin(self.found_and_lead())
+    fn found_boxed(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
+        Box::pin(self.bootstrap_and_lead())
     }
 
     #[inline(never)]
-    fn asking<'a>(&'a self, of: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Option<BTreeSet<NodeId>>> {
+    fn voting_boxed<'a>(&'a self, of: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Option<BTreeSet<NodeId>>> {
         Box::pin(self.ask_voters(of))
     }
 
     #[inline(never)]
-    fn answering(&self, from: NodeId, request: Bytes) -> BoxFuture<'_, Bytes> {
+    fn answer_boxed(&self, from: NodeId, request: Bytes) -> BoxFuture<'_, Bytes> {
         Box::pin(async move { self.shared.answer(from, &request).await })
     }
 
     #[inline(never)]
-    fn proposing(&self, entry: LedgerEntry) -> BoxFuture<'_, Result<(), ProposeError>> {
+    fn propose_boxed(&self, entry: LedgerEntry) -> BoxFuture<'_, Result<(), ProposeError>> {
         Box::pin(self.add(entry))
     }
 }
 
-/// Opens the files in a directory, or makes a disk in memory if there is none.
+/// Opens the files in a directory, or creates in-memory storage if there is none.
 async fn open_disk(data: Option<PathBuf>) -> Result<Box<dyn Disk>, QuorumError> {
     let Some(path) = data else { return Ok(Box::new(Memory::new())) };
     let opened = tokio::task::spawn_blocking(move || open(&path)).await;
@@ -349,12 +349,12 @@ fn open(path: &Path) -> Result<Folder, QuorumError> {
 /// Openraft's settings. The driver starts elections, heartbeats and snapshots, so openraft's own timers are off.
 fn raft_config(config: &QuorumConfig) -> openraft::Config {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let pace = config.pace;
+    let timeouts = config.timeouts;
     openraft::Config {
         cluster_name: "starling".to_owned(),
         // The lease that voters grant a leader, which is also the time limit of a request for votes.
-        election_timeout_max: millis(pace.follower_lease()),
-        election_timeout_min: millis(pace.lease / 2),
+        election_timeout_max: millis(timeouts.follower_lease()),
+        election_timeout_min: millis(timeouts.lease / 2),
         // Upper limits only: the time limits of `QuorumRpc` end small requests sooner.
         heartbeat_interval: 60_000,
         install_snapshot_timeout: 60_000,
@@ -368,7 +368,7 @@ fn raft_config(config: &QuorumConfig) -> openraft::Config {
     }
 }
 
-/// The sets of voters that are in force: one, or two while the voters change.
+/// The effective voter sets: one, or two during joint consensus.
 pub(crate) fn configs(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
     metrics.membership_config.membership().get_joint_config()
 }

@@ -1,4 +1,4 @@
-//! The types that openraft is used with.
+//! The openraft type configuration, and aliases for its generic types.
 
 use std::io::Cursor;
 

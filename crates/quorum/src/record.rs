@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 /// The number of bytes before a record's content: its length and its CRC-32, both little endian.
-const HEAD: usize = 8;
+const HEADER_BYTES: usize = 8;
 
-/// Makes a record of this content. `None` if the content is larger than 4 GiB.
+/// Encodes the content as a record. `None` if it is larger than 4 GiB.
 pub(crate) fn frame(content: &[u8]) -> Option<Vec<u8>> {
     let len = u32::try_from(content.len()).ok()?;
-    let mut record = Vec::with_capacity(HEAD + content.len());
+    let mut record = Vec::with_capacity(HEADER_BYTES + content.len());
     record.extend_from_slice(&len.to_le_bytes());
     record.extend_from_slice(&checksum(len, content).to_le_bytes());
     record.extend_from_slice(content);
@@ -22,7 +22,7 @@ pub(crate) fn content(file: &[u8], at: usize) -> Option<Range<usize>> {
         bytes.try_into().ok().map(u32::from_le_bytes)
     };
     let (len, crc) = (word(at)?, word(at.checked_add(4)?)?);
-    let start = at + HEAD;
+    let start = at + HEADER_BYTES;
     let range = start..start.checked_add(usize::try_from(len).ok()?)?;
     let content = file.get(range.clone())?;
     (checksum(len, content) == crc).then_some(range)
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_back_and_what_is_torn_or_changed_is_not() {
+    fn records_round_trip_and_torn_or_corrupt_ones_are_rejected() {
         let mut file = frame(b"one").unwrap();
         let second = file.len();
         file.extend(frame(b"").unwrap());
@@ -52,9 +52,9 @@ mod tests {
         for torn in 0..second {
             assert_eq!(content(&file[..torn], 0), None);
         }
-        for place in 0..second {
+        for offset in 0..second {
             let mut changed = file.clone();
-            changed[place] ^= 4;
+            changed[offset] ^= 4;
             assert_eq!(content(&changed, 0), None);
         }
         assert_eq!(content(&[0; 64], 0), None);

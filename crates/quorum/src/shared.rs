@@ -1,4 +1,4 @@
-//! The state that the handles of a node share with its driver, and the [`View`] made of it.
+//! The state that a node's handles share with its driver, and the [`View`] derived from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::store::QuorumStore;
 use crate::view::View;
 
 /// The time for which a problem with another node is shown.
-const PROBLEM_LASTS: Duration = Duration::from_secs(60);
+const PROBLEM_TTL: Duration = Duration::from_secs(60);
 
 /// The state that the handles of a node share with its driver.
 pub(crate) struct QuorumShared {
@@ -38,10 +38,10 @@ pub(crate) struct QuorumShared {
     pub(crate) wake: Notify,
     /// The time until which this leader waits for a pinned voter to be elected. `None` unless it is handing over.
     pub(crate) handing_over: Mutex<Option<Instant>>,
-    /// The number of voters, including this node, that answered the last time it asked for their votes.
+    /// The number of voters, including this node, that responded in its last pre-vote round.
     pub(crate) voters_answering: Mutex<Option<usize>>,
-    /// Locked while the node founds or joins a cluster.
-    pub(crate) founding: tokio::sync::Mutex<()>,
+    /// Locked while the node bootstraps or joins a cluster.
+    pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
 }
 
@@ -95,20 +95,20 @@ impl QuorumShared {
     /// Returns whether a quorum has answered this leader within its lease.
     pub(crate) fn has_lease(&self, metrics: &Metrics, now: Instant) -> bool {
         let (term, node) = (metrics.current_term, self.config.node);
-        self.rpc.lease.holds(term, node, configs(metrics), now, self.config.pace.lease)
+        self.rpc.lease.holds(term, node, configs(metrics), now, self.config.timeouts.lease)
     }
 
     /// Returns whether this node is the only voter.
-    pub(crate) fn is_alone(&self, metrics: &Metrics) -> bool {
+    pub(crate) fn is_only_voter(&self, metrics: &Metrics) -> bool {
         let configs = configs(metrics);
         let is_own = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&self.config.node);
         !configs.is_empty() && configs.iter().all(is_own)
     }
 
-    /// Returns whether a write that other voters rely on waits for room on the disk. An only voter has nobody who
-    /// relies on it, so it goes on leading, but adds no entries.
-    pub(crate) fn waits_for_room(&self, metrics: &Metrics) -> bool {
-        self.store.disk_full().is_some() && !self.is_alone(metrics)
+    /// Returns whether a write that other voters rely on is waiting for disk space. A single voter remains the leader
+    /// in that case, but adds no entries.
+    pub(crate) fn is_blocked_on_disk(&self, metrics: &Metrics) -> bool {
+        self.store.disk_full().is_some() && !self.is_only_voter(metrics)
     }
 
     pub(crate) fn still_leads(&self, now: Instant) -> Option<Term> {
@@ -119,7 +119,7 @@ impl QuorumShared {
             && self.handing_over.lock().is_none()
             && self.has_lease(&metrics, now)
             && self.store.broken().is_none()
-            && !self.waits_for_room(&metrics);
+            && !self.is_blocked_on_disk(&metrics);
         leads.then_some(Term(term))
     }
 
@@ -137,20 +137,20 @@ impl QuorumShared {
         }
     }
 
-    /// Returns whether this node has heard its leader within the follower's lease.
+    /// Returns whether this node has heard from its leader within the follower's lease.
     pub(crate) fn follows(&self, metrics: &Metrics, now: Instant) -> bool {
-        let is_others = metrics.current_leader.is_some_and(|leader| leader != self.config.node);
-        is_others && self.rpc.lease.leader_silence(now) <= self.config.pace.follower_lease()
+        let is_other_leader = metrics.current_leader.is_some_and(|leader| leader != self.config.node);
+        is_other_leader && self.rpc.lease.leader_silence(now) <= self.config.timeouts.follower_lease()
     }
 
-    /// The reason why this node does not take part, if it does not.
+    /// The reason why this node cannot participate, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
         if let Some(broken) = self.store.broken() {
             return Some(format!("this node neither votes nor leads until it is started again: {broken}"));
         }
         if let Some(full) = self.store.disk_full() {
             let metrics = self.metrics();
-            let what = match self.is_alone(&metrics) {
+            let what = match self.is_only_voter(&metrics) {
                 true => "nothing new is stored until there is disk space",
                 false => "this node neither votes nor leads until there is disk space",
             };
@@ -180,12 +180,13 @@ impl QuorumShared {
         let stopped = self.problem();
         let is_elected = self.is_elected(&metrics);
         let leads = self.still_leads(now);
-        let hears = stopped.is_none() && self.follows(&metrics, now);
-        let follows = hears && self.rpc.lease.leader_had_quorum(now, self.config.pace.follower_lease());
+        let is_following = stopped.is_none() && self.follows(&metrics, now);
+        let follows = is_following && self.rpc.lease.leader_had_quorum(now, self.config.timeouts.follower_lease());
         let has_quorum = stopped.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };
         let leader = if follows { metrics.current_leader } else { leads.map(|_| self.config.node) };
         let is_lost = !has_quorum && voters.contains(&self.config.node);
-        let without_quorum = || is_lost.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, hears, now));
+        let without_quorum =
+            || is_lost.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
         let problem = stopped.or_else(|| self.recent_problem(now)).or_else(without_quorum);
         View {
             term: Term(metrics.current_term),
@@ -200,7 +201,7 @@ impl QuorumShared {
 
     fn recent_problem(&self, now: Instant) -> Option<String> {
         let problem = self.rpc.problem.lock();
-        let recent = problem.as_ref().filter(|(since, _)| now.saturating_duration_since(*since) < PROBLEM_LASTS);
+        let recent = problem.as_ref().filter(|(since, _)| now.saturating_duration_since(*since) < PROBLEM_TTL);
         recent.map(|(_, text)| text.clone())
     }
 
@@ -209,15 +210,18 @@ impl QuorumShared {
         metrics: &Metrics,
         voters: &[NodeId],
         is_elected: bool,
-        hears: bool,
+        is_following: bool,
         now: Instant,
     ) -> String {
         let others = || {
             let voters = voters.iter().copied().filter(|voter| *voter != self.config.node).collect();
-            self.rpc.lease.count_answered(metrics.current_term, &voters, now, self.config.pace.lease)
+            self.rpc.lease.count_answered(metrics.current_term, &voters, now, self.config.timeouts.lease)
         };
-        let answering =
-            if is_elected { 1 + others() } else { self.voters_answering.lock().unwrap_or(1 + usize::from(hears)) };
+        let answering = if is_elected {
+            1 + others()
+        } else {
+            self.voters_answering.lock().unwrap_or(1 + usize::from(is_following))
+        };
         if answering * 2 > voters.len() {
             format!("no leader yet: {answering} of {} voters answer", voters.len())
         } else {

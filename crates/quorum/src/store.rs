@@ -1,15 +1,15 @@
-//! The promises of a node to the other voters, in three files:
+//! Raft's persistent state, in three files:
 //!
 //! - `vote`: the node's last vote, its cluster, the last log entry that it has acknowledged, and the protocol that the
 //!   other two files need.
 //! - `log`: a header and the entries. Records are appended and synced before they are acknowledged.
 //! - `snapshot`: the ledger up to some entry, which allows the log to drop the entries before.
 //!
-//! `vote` and `snapshot` are replaced as a whole. After a crash the files hold at least everything that was
-//! acknowledged; otherwise the node does not start, since it must not act as if it had promised less.
+//! `vote` and `snapshot` are replaced atomically. After a crash the files hold at least everything that was
+//! acknowledged; otherwise the node refuses to start, since a lost vote or entry would break Raft's safety.
 //!
-//! When the disk is full, a write is repeated from its beginning until it fits. After any other error the content of
-//! the files is unknown, so the node stops taking part in the quorum.
+//! When the disk is full, a write is retried from its beginning until it succeeds. After any other error the content of
+//! the files is unknown, so the node stops participating in the quorum.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,9 +37,9 @@ pub(crate) const SNAPSHOT: &str = "snapshot";
 /// The version of the file format. Files of another version are refused.
 pub(crate) const FORMAT: u32 = 2;
 
-/// The pause before a write to a full disk is tried again. It grows from the first value to the second.
-const ROOM_RETRY_MIN: Duration = Duration::from_millis(100);
-const ROOM_RETRY_MAX: Duration = Duration::from_secs(2);
+/// The range of the backoff between attempts to write to a full disk.
+const DISK_FULL_RETRY_MIN: Duration = Duration::from_millis(100);
+const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// The random id of the cluster that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +48,11 @@ pub(crate) struct ClusterId(pub(crate) [u8; 16]);
 /// The content of `snapshot`: the position in the log that it covers, and the encoded ledger.
 pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
 
-/// The content of `vote`.
+/// The content of `vote`: Raft's hard state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Promise {
-    /// [`FORMAT`], or the [protocol of the log](Promise::log_protocol). So a release that cannot read the log refuses the
-    /// directory. It would otherwise read a snapshot without the fields that it does not know.
+    /// [`FORMAT`], or the [protocol of the log](Promise::log_protocol). So a release that cannot read the log refuses
+    /// the directory. It would otherwise read a snapshot without the fields that it does not know.
     format: u32,
     /// The node that wrote the file.
     node: NodeId,
@@ -80,26 +80,26 @@ struct LogHeader {
 /// The files of a node, with a copy of its log in memory.
 pub(crate) struct QuorumStore {
     pub(crate) node: NodeId,
-    /// The path of the files, for messages to people.
+    /// The path of the files, for error messages.
     place: String,
     is_fast: bool,
     /// Locked during a write, so callers that must not wait do not lock it.
     disk: Mutex<Box<dyn Disk>>,
     status: Mutex<StoreStatus>,
     log: Mutex<CachedLog>,
-    /// The last entry that the snapshot on disk covers. Watchers are also woken when the store breaks or ends.
+    /// The last entry that the snapshot on disk covers. Watchers are also woken when the store fails or shuts down.
     snapshot_end: watch::Sender<Option<u64>>,
 }
 
-/// The promises on disk, and the state of the disk.
+/// The persisted hard state, and the health of the disk.
 struct StoreStatus {
     promise: Promise,
     /// The error after which nothing is written any more, since the content of the files is unknown.
     broken: Option<String>,
-    /// The number of blocking writes that wait for room, and the disk's last error. `None` if there are none.
+    /// The number of blocking writes that wait for disk space, and the disk's last error. `None` if there are none.
     full: Option<(usize, String)>,
-    /// True if the node is stopping. Writes then fail instead of waiting for room.
-    is_ending: bool,
+    /// True if the node is stopping. Writes then fail instead of waiting for disk space.
+    is_stopping: bool,
 }
 
 /// The copy of the log in memory.
@@ -110,12 +110,12 @@ struct CachedLog {
     purged: Option<LogId>,
     /// The length of the valid part of the file, in bytes.
     len: u64,
-    /// True if truncated entries follow the valid part. After a crash they count again.
+    /// True if truncated entries follow the valid part. They reappear after a crash.
     has_stale_tail: bool,
 }
 
 impl QuorumStore {
-    /// Reads the files, and gives the snapshot with the store.
+    /// Reads the files, and returns the store and its snapshot.
     pub(crate) fn open(
         node: NodeId,
         mut disk: Box<dyn Disk>,
@@ -130,14 +130,14 @@ impl QuorumStore {
         }
         let is_fast = disk.is_fast();
         let place = disk.place("").trim_end_matches('/').to_owned();
-        let status = Mutex::new(StoreStatus { promise, broken: None, full: None, is_ending: false });
+        let status = Mutex::new(StoreStatus { promise, broken: None, full: None, is_stopping: false });
         let snapshot_end = watch::Sender::new(snapshot_end.map(|id| id.index));
         let store =
             QuorumStore { node, place, is_fast, disk: Mutex::new(disk), status, log: Mutex::new(log), snapshot_end };
         Ok((store, snapshot))
     }
 
-    /// Returns whether this node has neither a log nor a vote, and so has promised nothing.
+    /// Returns whether this node has neither a log nor a vote.
     pub(crate) fn is_new(&self) -> bool {
         let promise = self.promise();
         promise.vote.is_none() && promise.acknowledged.is_none() && self.last().is_none()
@@ -147,14 +147,14 @@ impl QuorumStore {
         self.status().promise.clone()
     }
 
-    /// The path of the files, for messages to people.
+    /// The path of the files, for error messages.
     pub(crate) fn place(&self) -> &str {
         &self.place
     }
 
     /// Closes the files, so that another store can open them.
     pub(crate) fn close(&self) {
-        self.give_up("it was stopped".to_owned());
+        self.mark_failed("it was stopped".to_owned());
         *self.disk() = Box::new(Memory::new());
     }
 
@@ -162,27 +162,27 @@ impl QuorumStore {
         self.status().broken.clone()
     }
 
-    /// The disk's error, while a write that other voters rely on waits for room.
+    /// The disk's error, while a write that other voters rely on waits for disk space.
     pub(crate) fn disk_full(&self) -> Option<String> {
         self.status().full.as_ref().map(|(_, why)| why.clone())
     }
 
-    /// Makes all writes fail that wait for room, now or later. Openraft does not stop before its write has ended.
-    pub(crate) fn stop_waiting_for_room(&self) {
-        self.status().is_ending = true;
+    /// Fails all current and future writes that wait for disk space. Openraft cannot stop while a write is pending.
+    pub(crate) fn cancel_disk_waits(&self) {
+        self.status().is_stopping = true;
         // Each waiting write tries once more.
         self.snapshot_end.send_modify(|_| ());
     }
 
-    /// Returns whether a write that failed with this error is repeated.
+    /// Returns whether a write that failed with this error is retried.
     fn retries_after(&self, error: &io::Error) -> bool {
-        is_full(error) && !self.status().is_ending
+        is_full(error) && !self.status().is_stopping
     }
 
-    /// Waits until no write needs room on the disk, or until the store is broken.
-    pub(crate) async fn wait_for_room(&self) {
+    /// Waits until no write is blocked on disk space, or until the store has failed.
+    pub(crate) async fn wait_for_disk_space(&self) {
         while self.disk_full().is_some() && self.broken().is_none() {
-            sleep(ROOM_RETRY_MIN).await;
+            sleep(DISK_FULL_RETRY_MIN).await;
         }
     }
 
@@ -202,8 +202,7 @@ impl QuorumStore {
         (log.len, log.entries.len() as u64)
     }
 
-    /// The entries with indexes from `from` to before `to`, as many as fit into about `bytes_max` bytes, but at least
-    /// one if there is one.
+    /// The entries in `from..to`, limited to about `bytes_max` bytes, but at least one if the range has any.
     pub(crate) fn entries(&self, from: u64, to: u64, bytes_max: u64) -> Vec<RaftEntry> {
         let log = self.log();
         if from >= to {
@@ -214,18 +213,20 @@ impl QuorumStore {
         near.map(|(_, (entry, _))| entry.clone()).collect()
     }
 
-    /// Writes down the node's cluster.
+    /// Persists the node's cluster id.
     pub(crate) async fn save_cluster(self: &Arc<QuorumStore>, cluster: ClusterId) -> io::Result<()> {
-        self.run(Urgency::Blocking, move |store, disk| {
+        self.run(WritePriority::Blocking, move |store, disk| {
             store.update_promise(disk, |promise| promise.cluster = Some(cluster))
         })
         .await
     }
 
-    /// Writes down the node's vote.
+    /// Persists the node's vote.
     pub(crate) async fn save_vote(self: &Arc<QuorumStore>, vote: Vote) -> io::Result<()> {
-        self.run(Urgency::Blocking, move |store, disk| store.update_promise(disk, |promise| promise.vote = Some(vote)))
-            .await
+        self.run(WritePriority::Blocking, move |store, disk| {
+            store.update_promise(disk, |promise| promise.vote = Some(vote))
+        })
+        .await
     }
 
     /// Raises the [protocol of the log](Promise::log_protocol). Call this before data of that protocol is stored.
@@ -233,7 +234,7 @@ impl QuorumStore {
         if protocol < V11 || self.promise().log_protocol() >= Some(protocol) {
             return Ok(());
         }
-        self.run(Urgency::Blocking, move |store, disk| {
+        self.run(WritePriority::Blocking, move |store, disk| {
             store.update_promise(disk, |promise| promise.format = promise.format.max(protocol))
         })
         .await
@@ -252,12 +253,12 @@ impl QuorumStore {
             )));
         }
         let mut records = Vec::new();
-        let mut places = Vec::with_capacity(entries.len());
+        let mut offsets = Vec::with_capacity(entries.len());
         for entry in &entries {
             if let EntryPayload::Normal(change) = &entry.payload {
                 self.require_protocol(change.protocol()).await?;
             }
-            places.push(records.len() as u64);
+            offsets.push(records.len() as u64);
             records.extend(encode(entry)?);
         }
         let added = records.len() as u64;
@@ -265,7 +266,7 @@ impl QuorumStore {
             let log = self.log();
             (log.len, log.has_stale_tail)
         };
-        self.run(Urgency::Blocking, move |store, disk| {
+        self.run(WritePriority::Blocking, move |store, disk| {
             if has_stale_tail {
                 if store.promise().acknowledged > last {
                     store.update_promise(disk, |promise| promise.acknowledged = last)?;
@@ -279,7 +280,7 @@ impl QuorumStore {
         })
         .await?;
         let mut log = self.log();
-        log.entries.extend(entries.into_iter().zip(places).map(|(entry, at)| (entry.log_id.index, (entry, len + at))));
+        log.entries.extend(entries.into_iter().zip(offsets).map(|(entry, at)| (entry.log_id.index, (entry, len + at))));
         (log.len, log.has_stale_tail) = (len + added, false);
         Ok(())
     }
@@ -312,7 +313,7 @@ impl QuorumStore {
         }
         let len = file.len() as u64;
         let end = remaining.last_key_value().map_or(upto.index, |(index, _)| *index);
-        self.run(Urgency::Blocking, move |store, disk| {
+        self.run(WritePriority::Blocking, move |store, disk| {
             if store.promise().acknowledged > Some(end) {
                 store.update_promise(disk, |promise| promise.acknowledged = Some(end))?;
             }
@@ -323,11 +324,11 @@ impl QuorumStore {
         Ok(())
     }
 
-    /// Replaces the snapshot, unless the one on disk covers more. That one may have come while this one waited for
-    /// room.
+    /// Replaces the snapshot, unless the one on disk is newer. A newer one may have been installed while this write
+    /// waited for disk space.
     pub(crate) async fn save_snapshot(
         self: &Arc<QuorumStore>,
-        urgency: Urgency,
+        urgency: WritePriority,
         meta: SnapshotMeta,
         ledger: Arc<Vec<u8>>,
     ) -> io::Result<()> {
@@ -345,20 +346,20 @@ impl QuorumStore {
         .await
     }
 
-    /// Stops all writing, for this reason.
-    pub(crate) fn give_up(&self, why: String) {
+    /// Marks the store as failed for this reason, which stops all writes.
+    pub(crate) fn mark_failed(&self, why: String) {
         self.status().broken.get_or_insert(why);
-        // Wakes those who wait for a snapshot.
+        // Wakes the tasks that wait for a snapshot.
         self.snapshot_end.send_modify(|_| ());
     }
 
-    /// Runs a write, and repeats it while the disk is full. `write` must cope with the remains of an earlier try.
+    /// Runs a write, and retries it while the disk is full. `write` must tolerate a partial earlier attempt.
     async fn run(
         self: &Arc<QuorumStore>,
-        urgency: Urgency,
+        urgency: WritePriority,
         mut write: impl FnMut(&QuorumStore, &mut dyn Disk) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let mut pause = ROOM_RETRY_MIN;
+        let mut pause = DISK_FULL_RETRY_MIN;
         let mut waits = None;
         loop {
             let done;
@@ -369,10 +370,10 @@ impl QuorumStore {
                     if waits.is_none() {
                         tracing::warn!(why, "the disk is full; retrying until it has free space");
                     }
-                    waits.get_or_insert_with(|| RoomWait::new(self, urgency, why));
-                    // The channel also changes when the store breaks or ends.
+                    waits.get_or_insert_with(|| DiskSpaceWait::new(self, urgency, why));
+                    // The channel also changes when the store fails or shuts down.
                     drop(timeout(pause, self.snapshot_end.subscribe().changed()).await);
-                    pause = (pause * 2).min(ROOM_RETRY_MAX);
+                    pause = (pause * 2).min(DISK_FULL_RETRY_MAX);
                 }
                 done => {
                     if waits.is_some() && done.is_ok() {
@@ -399,7 +400,7 @@ impl QuorumStore {
             if let Err(error) = &done
                 && !store.retries_after(error)
             {
-                store.give_up(format!("{}: {error}", store.place));
+                store.mark_failed(format!("{}: {error}", store.place));
             }
             (write, done)
         };
@@ -429,29 +430,29 @@ impl QuorumStore {
 
 /// The importance of a write to the other voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// The node does not take part until the write is done.
+pub(crate) enum WritePriority {
+    /// The node does not participate until the write is done.
     Blocking,
-    /// The node goes on meanwhile. Only the log grows.
+    /// The node continues meanwhile. Only the log grows.
     Background,
 }
 
-/// Counts a blocking write that waits for room, until this value is dropped.
-struct RoomWait(Option<Arc<QuorumStore>>);
+/// Counts a blocking write that waits for disk space, until this value is dropped.
+struct DiskSpaceWait(Option<Arc<QuorumStore>>);
 
-impl RoomWait {
-    fn new(store: &Arc<QuorumStore>, urgency: Urgency, why: String) -> RoomWait {
-        if urgency == Urgency::Background {
-            return RoomWait(None);
+impl DiskSpaceWait {
+    fn new(store: &Arc<QuorumStore>, urgency: WritePriority, why: String) -> DiskSpaceWait {
+        if urgency == WritePriority::Background {
+            return DiskSpaceWait(None);
         }
         let mut status = store.status();
         let count = status.full.take().map_or(0, |(count, _)| count);
         status.full = Some((count + 1, why));
-        RoomWait(Some(Arc::clone(store)))
+        DiskSpaceWait(Some(Arc::clone(store)))
     }
 }
 
-impl Drop for RoomWait {
+impl Drop for DiskSpaceWait {
     fn drop(&mut self) {
         if let Some(store) = &self.0 {
             let mut status = store.status();
@@ -460,7 +461,7 @@ impl Drop for RoomWait {
     }
 }
 
-/// Returns whether the error may go away by itself: the disk is full, or the process has no free file descriptor.
+/// Returns whether the error may be transient: the disk is full, or the process has no free file descriptor.
 fn is_full(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
@@ -477,7 +478,7 @@ fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     record::frame(&content).ok_or_else(|| io::Error::other("the record is larger than 4 GiB"))
 }
 
-fn damaged(disk: &dyn Disk, name: &str, what: impl Into<String>) -> QuorumError {
+fn corruption_error(disk: &dyn Disk, name: &str, what: impl Into<String>) -> QuorumError {
     QuorumError::Damaged { place: disk.place(name), what: what.into() }
 }
 
@@ -486,17 +487,17 @@ fn read(disk: &mut dyn Disk, name: &str) -> Result<Option<Vec<u8>>, QuorumError>
 }
 
 /// Decodes a file that consists of one record.
-fn read_whole<T: for<'a> Deserialize<'a>>(disk: &mut dyn Disk, name: &str) -> Result<Option<T>, QuorumError> {
+fn read_single_record<T: for<'a> Deserialize<'a>>(disk: &mut dyn Disk, name: &str) -> Result<Option<T>, QuorumError> {
     let Some(file) = read(disk, name)? else { return Ok(None) };
     let whole = record::content(&file, 0).filter(|range| range.end == file.len());
     let value = whole.and_then(|range| postcard::from_bytes(&file[range]).ok());
-    value.map(Some).ok_or_else(|| damaged(disk, name, "its checksum or its content is wrong"))
+    value.map(Some).ok_or_else(|| corruption_error(disk, name, "its checksum or its content is wrong"))
 }
 
 fn read_promise(node: NodeId, disk: &mut dyn Disk) -> Result<Promise, QuorumError> {
-    if let Some(promise) = read_whole::<Promise>(disk, VOTE)? {
+    if let Some(promise) = read_single_record::<Promise>(disk, VOTE)? {
         if promise.format != FORMAT && promise.log_protocol().is_none() {
-            return Err(damaged(disk, VOTE, "another version of the program wrote it"));
+            return Err(corruption_error(disk, VOTE, "another version of the program wrote it"));
         }
         if promise.node != node {
             return Err(QuorumError::OtherNode { place: disk.place(VOTE), node: promise.node });
@@ -505,7 +506,7 @@ fn read_promise(node: NodeId, disk: &mut dyn Disk) -> Result<Promise, QuorumErro
     }
     for name in [LOG, SNAPSHOT] {
         if read(disk, name)?.is_some() {
-            return Err(damaged(disk, VOTE, format!("it is missing, although {name} exists")));
+            return Err(corruption_error(disk, VOTE, format!("it is missing, although {name} exists")));
         }
     }
     let promise = Promise { format: FORMAT, node, ..Promise::default() };
@@ -515,19 +516,19 @@ fn read_promise(node: NodeId, disk: &mut dyn Disk) -> Result<Promise, QuorumErro
 }
 
 fn read_snapshot(disk: &mut dyn Disk) -> Result<Option<SavedSnapshot>, QuorumError> {
-    let Some((format, meta, ledger)) = read_whole::<(u32, SnapshotMeta, Vec<u8>)>(disk, SNAPSHOT)? else {
+    let Some((format, meta, ledger)) = read_single_record::<(u32, SnapshotMeta, Vec<u8>)>(disk, SNAPSHOT)? else {
         return Ok(None);
     };
     match format {
         FORMAT => Ok(Some((meta, ledger))),
-        _ => Err(damaged(disk, SNAPSHOT, "another version of the program wrote it")),
+        _ => Err(corruption_error(disk, SNAPSHOT, "another version of the program wrote it")),
     }
 }
 
 fn read_log(disk: &mut dyn Disk, promise: &Promise) -> Result<CachedLog, QuorumError> {
     let Some(file) = read(disk, LOG)? else {
         if promise.acknowledged.is_some() {
-            return Err(damaged(disk, LOG, "it is missing"));
+            return Err(corruption_error(disk, LOG, "it is missing"));
         }
         let head = encode(&LogHeader { format: FORMAT, purged: None });
         let written = head.and_then(|head| disk.replace(LOG, &head).map(|()| head.len() as u64));
@@ -537,7 +538,11 @@ fn read_log(disk: &mut dyn Disk, promise: &Promise) -> Result<CachedLog, QuorumE
     let head = record::content(&file, 0)
         .and_then(|range| Some((range.end, postcard::from_bytes::<LogHeader>(&file[range]).ok()?)));
     let Some((mut at, head)) = head.filter(|(_, head)| head.format == FORMAT) else {
-        return Err(damaged(disk, LOG, "its first record is wrong, or another version of the program wrote it"));
+        return Err(corruption_error(
+            disk,
+            LOG,
+            "its first record is wrong, or another version of the program wrote it",
+        ));
     };
     let mut entries = BTreeMap::new();
     let mut next = head.purged.map_or(0, |id| id.index + 1);
@@ -550,7 +555,11 @@ fn read_log(disk: &mut dyn Disk, promise: &Promise) -> Result<CachedLog, QuorumE
         (at, next) = (end, next + 1);
     }
     if promise.acknowledged.is_some_and(|end| next <= end) {
-        return Err(damaged(disk, LOG, format!("entry {next} is missing or wrong, at byte {at} of {}", file.len())));
+        return Err(corruption_error(
+            disk,
+            LOG,
+            format!("entry {next} is missing or wrong, at byte {at} of {}", file.len()),
+        ));
     }
     if at < file.len() {
         let place = disk.place(LOG);
@@ -572,12 +581,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_snapshot_that_was_written_late_does_not_take_the_place_of_a_later_one() {
+    async fn a_delayed_snapshot_does_not_replace_a_newer_one() {
         let (node, disk) = (NodeId([1; 32]), Memory::new());
         let (store, _) = QuorumStore::open(node, Box::new(disk.clone())).unwrap();
         let (store, ledger) = (Arc::new(store), Arc::new(Vec::new()));
         let upto = |index| Some(LogId::new(CommittedLeaderId::new(1, node), index));
-        for (urgency, index) in [(Urgency::Background, 3), (Urgency::Blocking, 9), (Urgency::Background, 5)] {
+        for (urgency, index) in
+            [(WritePriority::Background, 3), (WritePriority::Blocking, 9), (WritePriority::Background, 5)]
+        {
             let meta = SnapshotMeta { last_log_id: upto(index), ..SnapshotMeta::default() };
             store.save_snapshot(urgency, meta, Arc::clone(&ledger)).await.unwrap();
         }

@@ -7,13 +7,12 @@ use starling_core::ids::{NodeId, Term};
 pub struct View {
     /// The latest term that this node knows of; 0 before the first.
     pub term: Term,
-    /// The current leader: this node itself, or the leader that it has heard within a lease. `None` if it knows of
-    /// none.
+    /// The current leader: this node itself, or the leader that it has heard from within one lease duration.
     pub leader: Option<NodeId>,
     /// True if this node leads: it was elected, a quorum has answered it within the lease, and it has applied all
     /// entries of earlier leaders.
     pub is_leader: bool,
-    /// True if entries can be agreed on, as far as this node knows.
+    /// True if entries can be committed, as far as this node knows.
     pub has_quorum: bool,
     /// The voters, in order of their ids. During a change of voters both the old and the new ones.
     pub voters: Vec<NodeId>,

@@ -1,4 +1,4 @@
-//! The messages between voters, and the checks on those that arrive.
+//! The Raft RPC messages, and the validation of incoming requests.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,15 +36,15 @@ pub(crate) enum QuorumRequest {
     Append(AppendRequest),
     /// Asks for the node's vote.
     Vote(VoteRequest),
-    /// Sends a piece of a snapshot.
+    /// Sends a chunk of a snapshot.
     Snapshot(SnapshotRequest),
-    /// Says that the sender, which got this vote, leads.
+    /// Asserts the leadership of the sender, which was elected with this vote.
     Heartbeat {
         vote: Vote,
         /// True if a quorum has answered the leader within its lease.
         has_quorum: bool,
     },
-    /// Asks whether the node would vote for the sender, whose last log entry is given. The question changes nothing.
+    /// Asks whether the node would vote for the sender, whose last log entry is given. Has no side effects.
     PreVote(Option<LogId>),
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum QuorumAnswer {
     Append(AppendResponse),
     Vote(VoteResponse),
     Snapshot(SnapshotResponse),
-    /// A piece is missing, so all pieces must be sent again.
+    /// A chunk is missing, so all chunks must be sent again.
     SnapshotMismatch,
     Heartbeat(AppendResponse),
     PreVote(bool),
@@ -94,22 +94,22 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
         return None;
     }
     let envelope: RequestEnvelope = postcard::from_bytes(bytes).ok()?;
-    let is_sound = matches!(envelope.protocol, PROTOCOL | V11..=PROTOCOL_VERSION)
+    let is_valid = matches!(envelope.protocol, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
-            QuorumRequest::Append(append) => is_leaders(&append.vote, from) && is_consecutive(append),
+            QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
             QuorumRequest::Vote(request) => !request.vote.committed && request.vote.leader_id.voted_for == Some(from),
             QuorumRequest::Snapshot(piece) => {
                 let end = piece.offset.checked_add(piece.data.len() as u64);
-                is_leaders(&piece.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
+                is_leader_vote(&piece.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
             }
-            QuorumRequest::Heartbeat { vote, .. } => is_leaders(vote, from),
+            QuorumRequest::Heartbeat { vote, .. } => is_leader_vote(vote, from),
             QuorumRequest::PreVote(_) => true,
         };
-    is_sound.then_some(envelope)
+    is_valid.then_some(envelope)
 }
 
-/// Returns whether the vote says that the sender leads.
-fn is_leaders(vote: &Vote, from: NodeId) -> bool {
+/// Returns whether the vote names the sender as the leader.
+fn is_leader_vote(vote: &Vote, from: NodeId) -> bool {
     vote.committed && vote.leader_id.term > 0 && vote.leader_id.voted_for == Some(from)
 }
 

@@ -1,4 +1,4 @@
-//! Elections while nodes die and links break.
+//! Elections under node failures and network partitions.
 
 mod common;
 
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use common::{Net, config, id, jobs, rank, until};
 use starling_core::ids::{JobId, Term};
-use starling_quorum::{Memory, Pace, ProposeError, QuorumConfig, QuorumError, Rank};
+use starling_quorum::{Memory, ProposeError, QuorumConfig, QuorumError, RaftTimeouts, Rank};
 use tokio::time::{Instant, advance, sleep};
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_leads_alone_and_starts_again_with_its_ledger_in_a_later_term() {
+async fn a_single_node_restarts_with_its_ledger_in_a_later_term() {
     let (net, disk) = (Net::default(), Memory::new());
     let node = net.start(1, Box::new(disk.clone())).await.unwrap();
     assert!(node.is_new() && node.still_leads().is_none());
@@ -37,11 +37,11 @@ async fn two_nodes_have_one_voter_and_the_third_makes_it_three() {
     net.start(1, Box::new(Memory::new())).await.unwrap();
     net.node(1).found().await.unwrap();
     net.start(2, Box::new(Memory::new())).await.unwrap();
-    net.tell();
+    net.announce_candidates();
     let view = net.until(2, |view| view.leader == Some(id(1))).await;
     assert_eq!((view.voters, view.learners), (vec![id(1)], vec![id(2)]));
     net.start(3, Box::new(Memory::new())).await.unwrap();
-    net.tell();
+    net.announce_candidates();
     for number in 1..=3 {
         let view = net.until(number, |view| view.voters.len() == 3).await;
         assert_eq!((view.leader, view.term, view.is_leader), (Some(id(1)), Term(1), number == 1));
@@ -59,7 +59,7 @@ async fn a_dead_leader_is_followed_by_the_best_of_the_others_within_two_leases()
     let dead = Instant::now();
     net.kill(1);
     net.until(3, |view| view.is_leader).await;
-    assert!(dead.elapsed() < Pace::default().lease * 2, "it took {:?}", dead.elapsed());
+    assert!(dead.elapsed() < RaftTimeouts::default().lease * 2, "it took {:?}", dead.elapsed());
     assert_eq!((net.node(3).ledger().jobs_below, net.leaders().len()), (JobId(9), 1));
     net.until(2, |view| view.leader == Some(id(3))).await;
     net.node(3).propose(jobs(10)).await.unwrap();
@@ -67,7 +67,7 @@ async fn a_dead_leader_is_followed_by_the_best_of_the_others_within_two_leases()
 
 #[tokio::test(start_paused = true)]
 async fn a_hint_that_the_leader_is_down_makes_it_faster_and_never_faster_than_the_lease() {
-    let pace = Pace::default();
+    let timeouts = RaftTimeouts::default();
     let mut took = Vec::new();
     for is_told in [false, true] {
         let net = Net::default();
@@ -81,7 +81,7 @@ async fn a_hint_that_the_leader_is_down_makes_it_faster_and_never_faster_than_th
         net.until(3, |view| view.is_leader).await;
         took.push(dead.elapsed());
     }
-    assert!(took[1] < took[0] && took[1] > pace.lease - pace.heartbeat, "{took:?}");
+    assert!(took[1] < took[0] && took[1] > timeouts.lease - timeouts.heartbeat, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -98,7 +98,7 @@ async fn a_leader_without_a_quorum_stops_leading_before_another_leads_and_says_s
         assert_eq!(old.still_leads(), None, "two lead at once");
     };
     both.await;
-    assert!(cut.elapsed() < Pace::default().lease * 2);
+    assert!(cut.elapsed() < RaftTimeouts::default().lease * 2);
     let view = net.until(1, |view| !view.has_quorum).await;
     assert_eq!((view.is_leader, view.leader), (false, None));
     assert_eq!(view.problem.as_deref(), Some("no quorum: 1 of 3 voters answers"));
@@ -126,7 +126,7 @@ async fn a_follower_that_hears_a_leader_without_a_quorum_knows_that_nobody_leads
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_follower_does_not_depose_the_leader_when_it_comes_back() {
+async fn a_partitioned_follower_does_not_depose_the_leader_when_it_rejoins() {
     let net = Net::default();
     net.cluster(3).await;
     net.isolate(3);
@@ -141,7 +141,7 @@ async fn a_cut_follower_does_not_depose_the_leader_when_it_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_only_hears_or_only_speaks_is_replaced_and_there_is_one_in_the_end() {
+async fn an_asymmetric_partition_ends_with_one_leader() {
     for is_mute in [true, false] {
         let net = Net::default();
         net.cluster(3).await;
@@ -152,7 +152,7 @@ async fn a_leader_that_only_hears_or_only_speaks_is_replaced_and_there_is_one_in
         if is_mute {
             net.until_one_leads(&[2, 3]).await;
         } else {
-            // Its followers still hear it and stay with it, so nobody leads until the link is healed.
+            // Its followers still receive its heartbeats, so there is no leader until the link is healed.
             net.until(1, |view| !view.is_leader).await;
         }
         assert!(started.elapsed() < Duration::from_secs(5));
@@ -164,7 +164,7 @@ async fn a_leader_that_only_hears_or_only_speaks_is_replaced_and_there_is_one_in
 }
 
 #[tokio::test(start_paused = true)]
-async fn five_voters_live_through_two_deaths_and_not_three() {
+async fn five_voters_survive_two_failures_but_not_three() {
     let net = Net::default();
     net.cluster(5).await;
     net.kill(1);
@@ -180,11 +180,11 @@ async fn five_voters_live_through_two_deaths_and_not_three() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_stays_away_is_replaced_and_one_that_is_away_shortly_is_not() {
+async fn a_voter_is_replaced_only_after_a_long_absence() {
     let net = Net::default();
     net.cluster(3).await;
     net.start(4, Box::new(Memory::new())).await.unwrap();
-    net.tell();
+    net.announce_candidates();
     net.until(1, |view| view.learners == [id(4)]).await;
     net.isolate(2);
     sleep(Duration::from_secs(20)).await;
@@ -192,10 +192,10 @@ async fn a_voter_that_stays_away_is_replaced_and_one_that_is_away_shortly_is_not
     sleep(Duration::from_secs(20)).await;
     assert_eq!(net.node(1).view().borrow().voters, [id(1), id(2), id(3)]);
     net.kill(2);
-    net.tell();
+    net.announce_candidates();
     let gone = Instant::now();
     net.until(1, |view| view.voters == [id(1), id(3), id(4)]).await;
-    assert!(gone.elapsed() >= Pace::default().patience - Pace::default().heartbeat * 2);
+    assert!(gone.elapsed() >= RaftTimeouts::default().replace_voter_after - RaftTimeouts::default().heartbeat * 2);
     net.until(1, |view| view.learners.is_empty()).await;
 }
 
@@ -204,7 +204,7 @@ async fn a_pinned_voter_gets_the_lead_and_keeps_it() {
     let net = Net::default();
     net.cluster(3).await;
     let pinned = Rank { pinned: true, ..Rank::default() };
-    net.tell_ranks(vec![(id(1), rank(1)), (id(2), pinned), (id(3), rank(3))]);
+    net.announce_ranks(vec![(id(1), rank(1)), (id(2), pinned), (id(3), rank(3))]);
     let lost = async {
         while net.node(1).still_leads().is_some() {
             sleep(Duration::from_millis(10)).await;
@@ -213,45 +213,45 @@ async fn a_pinned_voter_gets_the_lead_and_keeps_it() {
     };
     let lost = lost.await;
     let view = net.until(2, |view| view.is_leader).await;
-    assert!(lost.elapsed() < Pace::default().lease * 2, "it took {:?}", lost.elapsed());
+    assert!(lost.elapsed() < RaftTimeouts::default().lease * 2, "it took {:?}", lost.elapsed());
     sleep(Duration::from_secs(60)).await;
     assert_eq!(net.node(2).still_leads(), Some(view.term));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_process_was_stopped_for_a_lease_does_not_lead_when_it_goes_on() {
+async fn a_leader_that_was_paused_loses_its_lease() {
     let net = Net::default();
     net.cluster(3).await;
     let leader = net.node(1);
     assert!(leader.still_leads().is_some());
-    advance(Pace::default().lease).await;
+    advance(RaftTimeouts::default().lease).await;
     // The view has had no time to change.
     assert_eq!(leader.still_leads(), None);
     assert_eq!(leader.propose(jobs(1)).await, Err(ProposeError::NoQuorum));
-    // All nodes were stopped, so none was elected in the meantime, and the old leader leads on.
+    // All nodes were paused, so none was elected in the meantime, and the old leader continues.
     until(&leader, |view| !view.is_leader).await;
     until(&leader, |view| view.is_leader && view.term == Term(1)).await;
     leader.propose(jobs(1)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_and_strangers_propose_nothing_and_say_who_leads() {
+async fn non_leaders_refuse_proposals_and_name_the_leader() {
     let net = Net::default();
     net.cluster(3).await;
     net.until(2, |view| view.leader.is_some()).await;
     assert_eq!(net.node(2).propose(jobs(1)).await, Err(ProposeError::NotLeader { leader: Some(id(1)) }));
-    let stranger = net.start(9, Box::new(Memory::new())).await.unwrap();
-    assert_eq!(stranger.propose(jobs(1)).await, Err(ProposeError::NotLeader { leader: None }));
-    stranger.clone().shutdown().await;
-    assert_eq!(stranger.propose(jobs(1)).await, Err(ProposeError::Closed));
+    let non_member = net.start(9, Box::new(Memory::new())).await.unwrap();
+    assert_eq!(non_member.propose(jobs(1)).await, Err(ProposeError::NotLeader { leader: None }));
+    non_member.clone().shutdown().await;
+    assert_eq!(non_member.propose(jobs(1)).await, Err(ProposeError::Closed));
 }
 
 #[tokio::test(start_paused = true)]
-async fn settings_that_make_no_sense_are_refused() {
+async fn invalid_settings_are_refused() {
     let net = Net::default();
     let even = QuorumConfig { voters_max: 2, ..config(1) };
-    let hasty = Pace { lease: Duration::from_millis(300), ..Pace::default() };
-    for bad in [even, QuorumConfig { pace: hasty, ..config(1) }] {
+    let too_short = RaftTimeouts { lease: Duration::from_millis(300), ..RaftTimeouts::default() };
+    for bad in [even, QuorumConfig { timeouts: too_short, ..config(1) }] {
         let started = net.start_with(bad, Box::new(Memory::new())).await;
         assert!(matches!(started.err(), Some(QuorumError::Config(_))));
     }

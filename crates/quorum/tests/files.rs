@@ -1,4 +1,4 @@
-//! The files of a node after crashes, after damage and on full disks.
+//! Persistence under crashes, corruption and full disks.
 
 #![allow(clippy::unwrap_used, reason = "all of it is tests")]
 
@@ -32,8 +32,8 @@ async fn start(net: &Net, path: &Path) -> Result<Quorum, QuorumError> {
     panic!("the directory stays in use");
 }
 
-/// Founds a cluster in the directory, proposes three entries, and drops the node without a shutdown.
-async fn crashed(path: &Path) {
+/// Bootstraps a cluster in the directory, proposes three entries, and drops the node without a shutdown.
+async fn write_and_crash(path: &Path) {
     let net = Net::default();
     let node = start(&net, path).await.unwrap();
     node.found().await.unwrap();
@@ -42,7 +42,7 @@ async fn crashed(path: &Path) {
     }
 }
 
-async fn restarted(path: &Path) -> Result<Quorum, QuorumError> {
+async fn restart(path: &Path) -> Result<Quorum, QuorumError> {
     let node = start(&Net::default(), path).await?;
     until(&node, |view| view.is_leader).await;
     Ok(node)
@@ -59,9 +59,9 @@ fn assert_damaged(started: Result<Quorum, QuorumError>, file: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_crashed_node_starts_again_with_all_it_has_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
-    crashed(folder.path()).await;
+    write_and_crash(folder.path()).await;
     for term in 2..5 {
-        let node = restarted(folder.path()).await.unwrap();
+        let node = restart(folder.path()).await.unwrap();
         assert_eq!((node.ledger().jobs_below, node.still_leads()), (JobId(30), Some(Term(term))));
     }
 }
@@ -81,26 +81,26 @@ async fn a_directory_has_one_node() {
 #[tokio::test(start_paused = true)]
 async fn a_torn_record_at_the_end_that_was_never_acknowledged_is_cut_off() {
     let folder = tempfile::tempdir().unwrap();
-    crashed(folder.path()).await;
-    restarted(folder.path()).await.unwrap().shutdown().await;
+    write_and_crash(folder.path()).await;
+    restart(folder.path()).await.unwrap().shutdown().await;
     let path = folder.path().join("log");
     for torn in [&[1, 2, 3][..], &[200, 0, 0, 0, 1, 2, 3, 4, 9], &[0; 40]] {
         let whole = fs::read(&path).unwrap();
         fs::write(&path, [&whole[..], torn].concat()).unwrap();
-        let node = restarted(folder.path()).await.unwrap();
+        let node = restart(folder.path()).await.unwrap();
         assert_eq!(node.ledger().jobs_below, JobId(30));
         node.propose(jobs(30)).await.unwrap();
         node.shutdown().await;
-        // The records that were written after the cut are intact.
-        restarted(folder.path()).await.unwrap().shutdown().await;
+        // The records that were written after the truncation are intact.
+        restart(folder.path()).await.unwrap().shutdown().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_lacks_what_was_acknowledged_does_not_start() {
+async fn a_node_with_missing_acknowledged_entries_does_not_start() {
     let folder = tempfile::tempdir().unwrap();
-    crashed(folder.path()).await;
-    drop(restarted(folder.path()).await.unwrap());
+    write_and_crash(folder.path()).await;
+    drop(restart(folder.path()).await.unwrap());
     sleep(Duration::from_millis(50)).await;
     let path = folder.path().join("log");
     let whole = fs::read(&path).unwrap();
@@ -115,15 +115,15 @@ async fn a_log_that_lacks_what_was_acknowledged_does_not_start() {
     fs::remove_file(&path).unwrap();
     assert_damaged(start(&Net::default(), folder.path()).await, "log");
     fs::write(&path, whole).unwrap();
-    assert_eq!(restarted(folder.path()).await.unwrap().ledger().jobs_below, JobId(30));
+    assert_eq!(restart(folder.path()).await.unwrap().ledger().jobs_below, JobId(30));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_vote_that_is_damaged_or_missing_does_not_start() {
     let folder = tempfile::tempdir().unwrap();
-    crashed(folder.path()).await;
+    write_and_crash(folder.path()).await;
     let path = folder.path().join("vote");
-    let _ = restarted(folder.path()).await.unwrap().shutdown().await;
+    let _ = restart(folder.path()).await.unwrap().shutdown().await;
     let mut changed = fs::read(&path).unwrap();
     changed[9] ^= 1;
     fs::write(&path, changed).unwrap();
@@ -140,7 +140,7 @@ async fn files_of_another_node_are_left_alone() {
     assert!(matches!(started.err(), Some(QuorumError::OtherNode { node, .. }) if node == id(1)));
 }
 
-/// An entry of about so many bytes.
+/// An entry of approximately this size.
 fn large(name: &str, bytes: usize) -> Entry {
     Entry::Keep(Arc::new(KeptEntry {
         name: KeptName::DataSet(name.to_owned()),
@@ -170,14 +170,14 @@ async fn a_long_log_becomes_a_snapshot_from_which_nodes_start_and_others_catch_u
     node.shutdown().await;
     net.kill(1);
 
-    let node = restarted(folder.path()).await.unwrap();
+    let node = restart(folder.path()).await.unwrap();
     assert_eq!(node.ledger(), ledger);
     node.shutdown().await;
 
     let node = start(&net, folder.path()).await.unwrap();
     net.add(1, node.clone());
     let second = net.start(2, Box::new(Memory::new())).await.unwrap();
-    net.tell();
+    net.announce_candidates();
     net.until(2, |view| view.learners == [id(2)]).await;
     let mut applied = second.applied();
     applied.wait_for(|_| second.ledger() == ledger).await.unwrap();
@@ -201,17 +201,17 @@ async fn the_largest_entry_fits_and_a_larger_one_is_refused() {
     assert_eq!(net.node(1).ledger().kept.len(), 1);
 }
 
-/// A disk with room for a number of writes. It takes half of the next append, and nothing after that.
-struct Filling(Memory, Arc<AtomicUsize>);
+/// A disk with space for a limited number of writes. It accepts half of the next append, and nothing after that.
+struct LimitedDisk(Memory, Arc<AtomicUsize>);
 
-impl Filling {
+impl LimitedDisk {
     fn take(&self) -> io::Result<()> {
         let left = self.1.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         left.map(drop).map_err(|_| io::ErrorKind::StorageFull.into())
     }
 }
 
-impl Disk for Filling {
+impl Disk for LimitedDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         self.0.read(name)
     }
@@ -244,20 +244,19 @@ impl Disk for Filling {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_is_full_says_so_another_leads_with_all_that_was_agreed_on_and_it_follows_once_there_is_room()
- {
+async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
     let net = Net::default();
-    let (disk, room) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
-    let full = net.start(1, Box::new(Filling(disk.clone(), Arc::clone(&room)))).await.unwrap();
+    let (disk, writes_left) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
+    let full = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
     full.found().await.unwrap();
     for number in 2..=3 {
         net.start(number, Box::new(Memory::new())).await.unwrap();
     }
-    net.tell();
+    net.announce_candidates();
     net.until(2, |view| view.voters.len() == 3).await;
     sleep(Duration::from_secs(1)).await;
     full.propose(jobs(50)).await.unwrap();
-    room.store(0, Ordering::SeqCst);
+    writes_left.store(0, Ordering::SeqCst);
     let refused = full.propose(jobs(60)).await;
     assert!(matches!(&refused, Err(ProposeError::Full(why)) if why.contains("/full")), "{refused:?}");
     let view = until(&full, |view| view.problem.is_some()).await;
@@ -275,8 +274,8 @@ async fn a_leader_whose_disk_is_full_says_so_another_leads_with_all_that_was_agr
     let voting = net.node(next).voting(&voters).await.unwrap();
     assert_eq!(voting, BTreeSet::from([id(2), id(3)]), "it answers, and does not vote");
 
-    // Once the disk has room, the node takes part again by itself.
-    room.store(usize::MAX, Ordering::SeqCst);
+    // Once the disk has space, the node rejoins automatically.
+    writes_left.store(usize::MAX, Ordering::SeqCst);
     net.node(next).propose(jobs(70)).await.unwrap();
     let mut applied = full.applied();
     applied.wait_for(|_| full.ledger().jobs_below == JobId(70)).await.unwrap();
@@ -284,7 +283,7 @@ async fn a_leader_whose_disk_is_full_says_so_another_leads_with_all_that_was_agr
     assert_eq!(net.node(next).voting(&voters).await.unwrap(), voters);
 
     // A node whose disk was full restarts from its files, which end with half a record.
-    room.store(0, Ordering::SeqCst);
+    writes_left.store(0, Ordering::SeqCst);
     net.node(next).propose(jobs(80)).await.unwrap();
     until(&full, |view| view.problem.is_some()).await;
     net.kill(1);
@@ -298,15 +297,15 @@ async fn a_leader_whose_disk_is_full_says_so_another_leads_with_all_that_was_agr
 
 /// A disk that becomes full when the flag is set. The next append then waits at the barrier at its beginning and its
 /// end.
-struct Slow(Memory, Arc<AtomicBool>, Arc<Barrier>);
+struct BlockingDisk(Memory, Arc<AtomicBool>, Arc<Barrier>);
 
-impl Slow {
+impl BlockingDisk {
     fn take(&self) -> io::Result<()> {
         if self.1.load(Ordering::SeqCst) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
 
-impl Disk for Slow {
+impl Disk for BlockingDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         self.0.read(name)
     }
@@ -335,9 +334,9 @@ impl Disk for Slow {
 }
 
 #[tokio::test]
-async fn a_node_that_is_stopped_while_it_writes_ends_though_there_is_no_room() {
+async fn a_node_can_shut_down_during_a_write_to_a_full_disk() {
     let (is_full, barrier) = (Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(2)));
-    let disk = Slow(Memory::new(), Arc::clone(&is_full), Arc::clone(&barrier));
+    let disk = BlockingDisk(Memory::new(), Arc::clone(&is_full), Arc::clone(&barrier));
     let node = Net::default().start(1, Box::new(disk)).await.unwrap();
     node.found().await.unwrap();
     let meet = || {
@@ -356,15 +355,15 @@ async fn a_node_that_is_stopped_while_it_writes_ends_though_there_is_no_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_leader_whose_disk_is_full_leads_on_and_keeps_things_again_when_there_is_room() {
+async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
     let net = Net::default();
-    let (disk, room) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
-    let node = net.start(1, Box::new(Filling(disk.clone(), Arc::clone(&room)))).await.unwrap();
+    let (disk, writes_left) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
+    let node = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
     node.found().await.unwrap();
     node.propose(jobs(10)).await.unwrap();
     for round in 1..3 {
-        // The disk has room for no write in the first round and for one in the second. An entry takes two.
-        room.store(round - 1, Ordering::SeqCst);
+        // The disk has space for no write in the first round and for one in the second. An entry needs two.
+        writes_left.store(round - 1, Ordering::SeqCst);
         let refused = node.propose(jobs(10 + round as u32)).await;
         let Err(ProposeError::Full(why)) = &refused else { panic!("round {round}: {refused:?}") };
         assert!(why.contains("/full"), "{why}");
@@ -376,7 +375,7 @@ async fn a_lone_leader_whose_disk_is_full_leads_on_and_keeps_things_again_when_t
         sleep(Duration::from_secs(10_000)).await;
         assert!(matches!(node.propose(jobs(99)).await, Err(ProposeError::Full(_))));
 
-        room.store(usize::MAX, Ordering::SeqCst);
+        writes_left.store(usize::MAX, Ordering::SeqCst);
         until(&node, |view| view.problem.is_none() && view.has_quorum).await;
         assert_eq!(node.still_leads(), Some(Term(1)), "in the same term");
         node.propose(jobs(20 + round as u32)).await.unwrap();
@@ -388,40 +387,40 @@ async fn a_lone_leader_whose_disk_is_full_leads_on_and_keeps_things_again_when_t
     assert_eq!(again.ledger().jobs_below, JobId(22));
     again.shutdown().await;
 
-    // A node that starts on a full disk leads as soon as there is room. A node that is stopped on a full disk ends.
-    room.store(0, Ordering::SeqCst);
-    let node = net.start(1, Box::new(Filling(disk.clone(), Arc::clone(&room)))).await.unwrap();
+    // A node that starts on a full disk leads as soon as there is space, and can be shut down while the disk is full.
+    writes_left.store(0, Ordering::SeqCst);
+    let node = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
     sleep(Duration::from_secs(100)).await;
     assert!(!node.view().borrow().is_leader && node.view().borrow().problem.is_some());
-    room.store(usize::MAX, Ordering::SeqCst);
+    writes_left.store(usize::MAX, Ordering::SeqCst);
     until(&node, |view| view.is_leader).await;
-    room.store(0, Ordering::SeqCst);
+    writes_left.store(0, Ordering::SeqCst);
     assert!(node.propose(jobs(30)).await.is_err());
     node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_without_room_says_so() {
+async fn bootstrap_reports_a_full_disk() {
     let net = Net::default();
-    for room in 0..6 {
-        let disk = Filling(Memory::new(), Arc::new(AtomicUsize::new(room)));
+    for writes_left in 0..6 {
+        let disk = LimitedDisk(Memory::new(), Arc::new(AtomicUsize::new(writes_left)));
         match net.start(1, Box::new(disk)).await {
             Err(error) => assert!(matches!(&error, QuorumError::Io { .. }), "{error}"),
             Ok(node) => {
                 let error = node.found().await.expect_err("it has no room");
-                let told = matches!(error, QuorumError::Io { .. } | QuorumError::Stopped(_));
-                assert!(told && error.to_string().contains("/full"), "room for {room}: {error}");
+                let is_reported = matches!(error, QuorumError::Io { .. } | QuorumError::Stopped(_));
+                assert!(is_reported && error.to_string().contains("/full"), "room for {writes_left}: {error}");
             }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_another_cluster_is_left_alone_and_both_say_what_to_do() {
+async fn a_node_of_another_cluster_is_refused_and_both_sides_report_it() {
     let net = Net::default();
-    let stranger = net.start(2, Box::new(Memory::new())).await.unwrap();
-    stranger.found().await.unwrap();
-    stranger.propose(jobs(5)).await.unwrap();
+    let foreign_node = net.start(2, Box::new(Memory::new())).await.unwrap();
+    foreign_node.found().await.unwrap();
+    foreign_node.propose(jobs(5)).await.unwrap();
     net.start(1, Box::new(Memory::new())).await.unwrap();
     net.node(1).found().await.unwrap();
     net.node(1).candidates(vec![(id(2), common::rank(2))]);
@@ -431,5 +430,5 @@ async fn a_node_of_another_cluster_is_left_alone_and_both_say_what_to_do() {
     assert!(theirs.is_leader);
     let ours = net.until(1, |view| view.problem.is_some()).await;
     assert!(ours.problem.unwrap().contains("belongs to another cluster") && ours.is_leader);
-    assert_eq!((stranger.ledger().jobs_below, net.node(1).ledger().jobs_below), (JobId(5), JobId(0)));
+    assert_eq!((foreign_node.ledger().jobs_below, net.node(1).ledger().jobs_below), (JobId(5), JobId(0)));
 }

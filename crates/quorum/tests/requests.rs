@@ -1,4 +1,4 @@
-//! Malformed, old and foreign requests: a node answers each and goes on.
+//! Malformed, replayed and foreign requests: a node responds to each and keeps running.
 
 #![allow(clippy::unwrap_used, reason = "all of it is tests")]
 
@@ -16,7 +16,7 @@ use starling_core::protocol::LedgerEntry;
 use starling_quorum::{Memory, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError};
 use tokio::time::{sleep, timeout};
 
-/// Passes requests on, and records each with its sender.
+/// Forwards requests, and records each with its sender.
 struct Tap(Arc<dyn Transport>, NodeId, Arc<Mutex<Vec<(NodeId, Bytes)>>>);
 
 impl Transport for Tap {
@@ -26,8 +26,8 @@ impl Transport for Tap {
     }
 }
 
-/// Starts three voters, and gives the requests that they have sent. All kinds of requests are among them.
-async fn tapped(net: &Net) -> Vec<(NodeId, Bytes)> {
+/// Starts three voters, and returns the requests that they have sent, which include every kind.
+async fn record_requests(net: &Net) -> Vec<(NodeId, Bytes)> {
     let seen = Arc::new(Mutex::new(Vec::new()));
     for number in 1..=3 {
         let tap = Tap(net.port(number), id(number), Arc::clone(&seen));
@@ -35,7 +35,7 @@ async fn tapped(net: &Net) -> Vec<(NodeId, Bytes)> {
         net.add(number, quorum);
     }
     net.node(1).found().await.unwrap();
-    net.tell();
+    net.announce_candidates();
     for number in 1..=3 {
         net.until(number, |view| view.voters.len() == 3 && view.learners.is_empty()).await;
     }
@@ -50,7 +50,7 @@ async fn tapped(net: &Net) -> Vec<(NodeId, Bytes)> {
     seen
 }
 
-async fn assert_all_is_well(net: &Net, term: Term) {
+async fn assert_healthy(net: &Net, term: Term) {
     let leader = net.until_one_leads(&[1, 2, 3]).await;
     assert_eq!(net.node(leader).still_leads(), Some(term), "nobody was deposed");
     net.node(leader).propose(jobs(9)).await.unwrap();
@@ -67,7 +67,7 @@ async fn assert_all_is_well(net: &Net, term: Term) {
 #[tokio::test(start_paused = true)]
 async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing() {
     let net = Net::default();
-    let seen = tapped(&net).await;
+    let seen = record_requests(&net).await;
     let term = net.leaders()[0].still_leads().unwrap();
     let mut random = 7u64;
     let mut next = || {
@@ -77,8 +77,8 @@ async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing()
     for (from, request) in seen.iter().take(400) {
         // The cluster's id stays intact. Otherwise every request would be refused by its first check.
         let mut bad = request.to_vec();
-        let place = 20 + next() % (bad.len() - 20);
-        bad.truncate(place);
+        let offset = 20 + next() % (bad.len() - 20);
+        bad.truncate(offset);
         assert!(!net.node(2).answer(*from, bad.into()).await.is_empty());
         assert!(!net.node(3).answer(id(9), request.clone()).await.is_empty(), "it is another's");
     }
@@ -88,20 +88,20 @@ async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing()
     }
     let huge = Bytes::from(vec![1; REQUEST_BYTES_MAX + 1]);
     assert!(!net.node(1).answer(id(2), huge).await.is_empty());
-    assert_all_is_well(&net, term).await;
+    assert_healthy(&net, term).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_requests_that_come_again_in_any_order_change_nothing() {
+async fn replayed_requests_change_nothing() {
     let net = Net::default();
-    let seen = tapped(&net).await;
+    let seen = record_requests(&net).await;
     let term = net.leaders()[0].still_leads().unwrap();
     for (from, request) in seen.iter().rev().chain(&seen) {
         for number in (1..=3).filter(|number| id(*number) != *from) {
             net.node(number).answer(*from, request.clone()).await;
         }
     }
-    assert_all_is_well(&net, term).await;
+    assert_healthy(&net, term).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,7 +119,7 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
         "{problem}"
     );
     net.start(4, Box::new(Memory::new())).await.unwrap();
-    net.tell();
+    net.announce_candidates();
     net.until(1, |view| view.voters == [id(1), id(2), id(4)]).await;
 }
 
@@ -143,7 +143,7 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
         net.set_outdated(number, true);
         net.start(number, Box::new(Memory::new())).await.unwrap();
     }
-    net.tell();
+    net.announce_candidates();
     sleep(Duration::from_secs(60)).await;
     assert_eq!(net.node(1).view().borrow().voters, [id(1)]);
     assert!(net.node(2).is_new() && net.node(3).is_new());

@@ -1,4 +1,4 @@
-//! Nodes in one process that reach each other through memory, on tokio's paused clock.
+//! A simulated network of in-process nodes, on tokio's paused clock.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "all of it is tests")]
@@ -12,7 +12,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId};
 use starling_core::ledger::Entry;
-use starling_quorum::{Disk, Memory, Pace, Quorum, QuorumConfig, QuorumError, Rank, Transport, TransportError, View};
+use starling_quorum::{
+    Disk, Memory, Quorum, QuorumConfig, QuorumError, RaftTimeouts, Rank, Transport, TransportError, View,
+};
 use tokio::time::{sleep, timeout};
 
 /// The first byte of the requests that protocol 10 accepts.
@@ -22,7 +24,7 @@ pub fn id(number: u8) -> NodeId {
     NodeId([number; 32])
 }
 
-/// A rank by room. Nodes with higher numbers are preferred.
+/// A rank by memory size. Nodes with higher numbers are preferred.
 pub fn rank(room: u64) -> Rank {
     Rank { room, ..Rank::default() }
 }
@@ -43,12 +45,12 @@ struct State {
 #[derive(Clone, Default)]
 pub struct Net(Arc<Mutex<State>>);
 
-struct Port {
+struct SimTransport {
     net: Net,
     node: NodeId,
 }
 
-impl Transport for Port {
+impl Transport for SimTransport {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (net, from) = (self.net.clone(), self.node);
         async move {
@@ -75,7 +77,7 @@ impl Net {
     }
 
     pub fn port(&self, number: u8) -> Arc<dyn Transport> {
-        Arc::new(Port { net: self.clone(), node: id(number) })
+        Arc::new(SimTransport { net: self.clone(), node: id(number) })
     }
 
     pub async fn start(&self, number: u8, disk: Box<dyn Disk>) -> Result<Quorum, QuorumError> {
@@ -83,7 +85,7 @@ impl Net {
     }
 
     pub async fn start_with(&self, config: QuorumConfig, disk: Box<dyn Disk>) -> Result<Quorum, QuorumError> {
-        let (node, port) = (config.node, Arc::new(Port { net: self.clone(), node: config.node }));
+        let (node, port) = (config.node, Arc::new(SimTransport { net: self.clone(), node: config.node }));
         let quorum = Quorum::start_on(config, port, disk).await?;
         self.0.lock().unwrap().nodes.insert(node, quorum.clone());
         Ok(quorum)
@@ -112,7 +114,7 @@ impl Net {
         self.0.lock().unwrap().cuts.insert((id(from), id(to)));
     }
 
-    /// Loses all requests from and to this node.
+    /// Drops all requests from and to this node.
     pub fn isolate(&self, number: u8) {
         for other in (1..10).filter(|other| *other != number) {
             self.cut(number, other);
@@ -120,7 +122,7 @@ impl Net {
         }
     }
 
-    /// Makes a node refuse the requests that a node of protocol 10 refuses for their version, or ends that.
+    /// Sets whether a node simulates protocol 10, and refuses requests of later versions.
     pub fn set_outdated(&self, number: u8, is_outdated: bool) {
         let outdated = &mut self.0.lock().unwrap().outdated;
         if is_outdated {
@@ -134,13 +136,13 @@ impl Net {
         self.0.lock().unwrap().cuts.clear();
     }
 
-    /// Names all running nodes to each of them as candidates.
-    pub fn tell(&self) {
+    /// Reports all running nodes to each of them as candidates.
+    pub fn announce_candidates(&self) {
         let nodes: Vec<NodeId> = self.0.lock().unwrap().nodes.keys().copied().collect();
-        self.tell_ranks(nodes.into_iter().map(|node| (node, rank(u64::from(node.0[0])))).collect());
+        self.announce_ranks(nodes.into_iter().map(|node| (node, rank(u64::from(node.0[0])))).collect());
     }
 
-    pub fn tell_ranks(&self, live: Vec<(NodeId, Rank)>) {
+    pub fn announce_ranks(&self, live: Vec<(NodeId, Rank)>) {
         self.all().iter().for_each(|node| node.candidates(live.clone()));
     }
 
@@ -150,7 +152,7 @@ impl Net {
             self.start(number, Box::new(Memory::new())).await.unwrap();
         }
         self.node(1).found().await.unwrap();
-        self.tell();
+        self.announce_candidates();
         for number in 1..=count {
             self.until(number, |view| view.voters.len() == usize::from(count) && view.learners.is_empty()).await;
         }
@@ -159,8 +161,8 @@ impl Net {
     }
 
     /// Waits until the node's view meets the condition.
-    pub async fn until(&self, number: u8, like: impl FnMut(&View) -> bool) -> View {
-        until(&self.node(number), like).await
+    pub async fn until(&self, number: u8, condition: impl FnMut(&View) -> bool) -> View {
+        until(&self.node(number), condition).await
     }
 
     /// The nodes that lead.
@@ -168,7 +170,7 @@ impl Net {
         self.all().into_iter().filter(|node| node.still_leads().is_some()).collect()
     }
 
-    /// Waits until one of these nodes leads, and gives its number.
+    /// Waits until one of these nodes leads, and returns its number.
     pub async fn until_one_leads(&self, of: &[u8]) -> u8 {
         let leads = async {
             loop {
@@ -184,12 +186,12 @@ impl Net {
 }
 
 pub fn config(number: u8) -> QuorumConfig {
-    QuorumConfig { rank: rank(u64::from(number)), pace: Pace::default(), ..QuorumConfig::new(id(number)) }
+    QuorumConfig { rank: rank(u64::from(number)), timeouts: RaftTimeouts::default(), ..QuorumConfig::new(id(number)) }
 }
 
-pub async fn until(node: &Quorum, mut like: impl FnMut(&View) -> bool) -> View {
+pub async fn until(node: &Quorum, mut condition: impl FnMut(&View) -> bool) -> View {
     let mut view = node.view();
-    let waited = timeout(Duration::from_secs(120), view.wait_for(|view| like(view))).await;
+    let waited = timeout(Duration::from_secs(120), view.wait_for(|view| condition(view))).await;
     match waited {
         Ok(seen) => seen.unwrap().clone(),
         Err(_) => panic!("not within two minutes; the view is {:?}", node.view().borrow()),
