@@ -1,4 +1,4 @@
-//! Methods that reduce all items to one result.
+//! Reductions: fold, top-k, custom reductions and statistics.
 
 use std::sync::Arc;
 
@@ -8,16 +8,15 @@ use starling_runtime::task::items::{Buckets, Param, Ref, TaskFn};
 use starling_runtime::value::Data;
 
 use super::plan::{BagStep, StageEnd, StageSource};
-use super::run::Only;
+use super::run::PartitionSelection;
 use super::scalar::{Number, Scalar};
 use super::stage::stage_call;
 use super::statistics::{Moments, PartialSum, Statistic};
-use super::{Bag, BagError, damaged, encode_zero, items};
+use super::{Bag, BagError, codec_failure, encode_zero, items};
 
 impl<T: Data> Bag<T> {
-    /// Folds each partition's items, in order, into a state that begins as `zero`. Then `combine` joins the states of
-    /// the partitions, in order. Each partition starts with `zero`, so combining `zero` with a state must not change
-    /// that state.
+    /// Folds each partition's items in order, starting from `zero`, then merges the per-partition states in order with
+    /// `combine`. Every partition starts from `zero`, so `zero` must be an identity of `combine`.
     pub async fn fold<S: Data, P: Param<Item = T>, Q: Param<Item = S>>(
         &self,
         zero: S,
@@ -25,12 +24,12 @@ impl<T: Data> Bag<T> {
         combine: TaskFn<(S, Q), S>,
     ) -> Result<S, BagError> {
         let end = StageEnd::Fold { op: op.reference()?, zero: Some(encode_zero(&zero)?) };
-        let meet = StageEnd::Fold { op: combine.reference()?, zero: None };
-        match self.combined(&end, &meet).await? {
+        let merge_with = StageEnd::Fold { op: combine.reference()?, zero: None };
+        match self.tree_reduce(&end, &merge_with).await? {
             None => Ok(zero),
             Some(state) => {
                 let mut states = items(&state).map_err(BagError::Items)?;
-                states.pop().ok_or_else(|| BagError::Items(damaged("a fold has no state")))
+                states.pop().ok_or_else(|| BagError::Items(codec_failure("a fold has no state")))
             }
         }
     }
@@ -43,7 +42,7 @@ impl<T: Data> Bag<T> {
         K: Ord + 'static,
     {
         let end = StageEnd::TopK { key: key.reference()?, limit: k as u64 };
-        match self.combined(&end, &end).await? {
+        match self.tree_reduce(&end, &end).await? {
             None => Ok(Vec::new()),
             Some(largest) => items(&largest).map_err(BagError::Items),
         }
@@ -73,22 +72,22 @@ impl<T: Data> Bag<T> {
         Q: Param<Item = Vec<S>>,
         S: Data,
     {
-        let parts: Bag<S> = self.clone().stepped(per_partition.reference(), BagStep::Reduce);
+        let parts: Bag<S> = self.clone().with_closure_step(per_partition.reference(), BagStep::Reduce);
         let aggregate = [BagStep::Reduce(aggregate.reference()?)];
         let mut attempts = Retries::default();
         loop {
-            match parts.reduced_once(&aggregate).await {
+            match parts.try_reduce(&aggregate).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    /// Reduces this bag, which has one item a partition, to one value.
-    async fn reduced_once(&self, aggregate: &[BagStep]) -> Result<T, BagError> {
+    /// Runs one attempt at a tree reduction of this bag, which has one item per partition.
+    async fn try_reduce(&self, aggregate: &[BagStep]) -> Result<T, BagError> {
         const ALL: StageEnd = StageEnd::Collect { limit: u64::MAX };
         let mut run = self.run()?;
-        let mut outputs = run.lower(&self.plan, &ALL, &Only::All).await?;
+        let mut outputs = run.lower(&self.plan, &ALL, &PartitionSelection::All).await?;
         if outputs.is_empty() {
             // An empty bag counts as one partition without items.
             let program = run.program(&self.plan.steps, &ALL);
@@ -103,35 +102,35 @@ impl<T: Data> Bag<T> {
         let values = outputs.first().map(items).transpose().map_err(BagError::Items)?;
         values
             .and_then(|mut values: Vec<T>| values.pop())
-            .ok_or_else(|| BagError::Items(damaged("a reduction has no value")))
+            .ok_or_else(|| BagError::Items(codec_failure("a reduction has no value")))
     }
 
     /// Computes a statistic: `each` of every partition, and `all` of their results. Returns `None` if there are no
     /// partitions.
     async fn statistic<S: DeserializeOwned>(&self, each: Statistic, all: Statistic) -> Result<Option<S>, BagError> {
-        match self.combined(&StageEnd::Statistic(each), &StageEnd::Statistic(all)).await? {
+        match self.tree_reduce(&StageEnd::Statistic(each), &StageEnd::Statistic(all)).await? {
             None => Ok(None),
             Some(output) => Ok(items(&output).map_err(BagError::Items)?.pop()),
         }
     }
 }
 
-/// The least and the greatest of numbers, strings, characters and booleans. For other items use [`topk`](Bag::topk)
-/// with 1.
+/// Minimum and maximum of numbers, strings, characters and booleans. For other items use [`topk`](Bag::topk) with
+/// `k` = 1.
 impl<T: Scalar> Bag<T> {
-    /// The least item; `None` for an empty bag. Among floats NaN wins, and -0.0 is less than 0.0.
+    /// The minimum; `None` for an empty bag. NaN propagates, and -0.0 is less than 0.0.
     pub async fn min(&self) -> Result<Option<T>, BagError> {
         self.statistic(Statistic::Min(T::KIND), Statistic::Min(T::KIND)).await
     }
 
-    /// The greatest item; `None` for an empty bag. Among floats NaN wins, and 0.0 is greater than -0.0.
+    /// The maximum; `None` for an empty bag. NaN propagates, and 0.0 is greater than -0.0.
     pub async fn max(&self) -> Result<Option<T>, BagError> {
         self.statistic(Statistic::Max(T::KIND), Statistic::Max(T::KIND)).await
     }
 }
 
-/// Statistics of integers of at most 64 bits and of floats. Partitions meet in a tree, in order. So the same partitions
-/// give the same result to the last bit.
+/// Statistics of integers of at most 64 bits and of floats. The tree reduction has a fixed order, so the same
+/// partitioning gives a bit-identical result.
 impl<T: Number> Bag<T> {
     /// The sum; 0 for an empty bag. Sums of integers are exact. Sums of floats compensate the rounding error of each
     /// addition (Neumaier).
@@ -157,7 +156,7 @@ impl<T: Number> Bag<T> {
     /// `None` unless there are more items than `ddof`. Use 0 if the bag holds the whole population, and 1 if it holds a
     /// sample.
     ///
-    /// One pass computes it (Welford; Chan, Golub and LeVeque), without the rounding errors of large squares.
+    /// Uses a numerically stable one-pass algorithm (Welford; Chan, Golub and LeVeque).
     ///
     /// ```no_run
     /// # async fn spread(heights: starling_bag::Bag<f64>) -> Result<Option<f64>, starling_bag::BagError> {
@@ -176,7 +175,7 @@ impl<T: Number> Bag<T> {
     }
 }
 
-/// Tests of booleans. Each partition stops at the item that decides.
+/// Boolean reductions. Each partition short-circuits.
 impl Bag<bool> {
     /// Returns true if any item is true; false for an empty bag.
     pub async fn any(&self) -> Result<bool, BagError> {

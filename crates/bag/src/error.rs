@@ -7,8 +7,7 @@ use starling_runtime::value::CodecError;
 use crate::csv_files::CsvError;
 use starling_files::input::ReadError;
 
-/// The reason why a bag has no result. Nothing of the result is stored. If a node was lost, computing the bag again may
-/// help.
+/// An error from computing a bag. No partial result is stored. If a node was lost, a retry may succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum BagError {
     /// A task failed, or the client cannot reach the cluster.
@@ -26,8 +25,8 @@ pub enum BagError {
     /// The workers returned items of another type than the bag's.
     #[error("cannot decode the bag's items: {0}")]
     Items(FailureCause),
-    /// The step needs the items' type, which workers learn only from a closure. Records of files, and persisted or
-    /// regrouped items that are written as JSON or Avro, have none before. Nothing was computed.
+    /// The step needs the item type, which workers learn only from a closure. This affects records read from files, and
+    /// persisted or shuffled items that are written as JSON or Avro. Nothing was computed.
     #[error(
         "the items have no type yet at this step, as after a file was read or a bag persisted: put a \
          map(task!(|item: Item| item)), with their type, before it"
@@ -35,8 +34,8 @@ pub enum BagError {
     Untyped,
     /// Two bags cannot be zipped, since they have different numbers of partitions.
     #[error(
-        "bags of {left} and of {right} partitions cannot be zipped: bring them to the same partitions, as by repartition(1) \
-         before the steps that both have"
+        "bags of {left} and of {right} partitions cannot be zipped: give them the same partitioning, such as repartition(1) \
+         before their common steps"
     )]
     Unaligned {
         /// The number of partitions of the left bag.
@@ -44,7 +43,7 @@ pub enum BagError {
         /// The number of partitions of the right bag.
         right: usize,
     },
-    /// The bag has fewer items than were to be chosen.
+    /// The sample is larger than the bag.
     #[error(
         "{wanted} items cannot be chosen out of {total}: ask for fewer, or sample with replacement (choices) if there \
          are any"
@@ -55,7 +54,7 @@ pub enum BagError {
         /// The number of items in the bag.
         total: u64,
     },
-    /// The bag gave different items when it was computed a second time.
+    /// The bag is not deterministic: it gave different items when recomputed.
     #[error(
         "the bag has different items each time that it is computed: persist it first, and choose from the persisted \
          bag"

@@ -1,25 +1,24 @@
-//! Bags: items spread over a cluster, as Dask's bags are.
+//! Bags: distributed collections of arbitrary items, like `dask.bag`.
 //!
-//! A [`Bag`] is lazy: its methods only describe a computation. A terminal method such as `collect`, `count` or `fold`
-//! submits the tasks and waits for them. Steps that handle each partition by itself (`map`, `filter`, `flat_map`) run
-//! in one task a partition, which passes items from closure to closure as live values. Between tasks items are encoded,
-//! so that tasks which regroup them (`frequencies`, `distinct`, `join`) need no types. This module decides which tasks
-//! a bag needs; it never reads data itself.
+//! A [`Bag`] is lazy: its methods only build a plan. A terminal method such as `collect`, `count` or `fold` submits
+//! the tasks and waits for them. Partition-wise steps (`map`, `filter`, `flat_map`) are fused into one task per
+//! partition, which passes items between closures without serializing them. Between tasks items are encoded, so
+//! shuffle tasks (`frequencies`, `distinct`, `join`) are type-erased. This module plans tasks; it never reads data.
 //!
-//! The modules `reading` and `source` read files, `writing` and `render` write them, and `csv` cuts
-//! CSV files into blocks.
+//! The modules `reading` and `source` read files, `writing` and `render` write them, and `csv_files` splits CSV files
+//! into blocks.
 //!
-//! | method | how partitions meet |
+//! | method | how partitions are combined |
 //! |---|---|
 //! | `map`, `try_map`, `filter`, `remove`, `flat_map`, `flatten`, `starmap`, `pluck`, `map_partitions`, `random_sample`, `concat` | not at all |
 //! | `count`, `collect`, `take` | at the client; `take` computes only as many partitions as it needs |
-//! | `fold`, `reduction`, `topk`, `min`, `max`, `sum`, `mean`, `var`, `std`, `any`, `all` | in a tree on the workers, 8 at a time ([`split_every`](Bag::split_every)), in order |
-//! | `foldby`, `frequencies`, `distinct`, `distinct_by` | each partition groups its own items, then they meet in a tree; with [`parts`](Bag::parts) above 1 each part of the keys has its own tree (a hash shuffle), for many distinct keys |
-//! | `join`, `groupby` | a hash shuffle into as many parts as the cluster has threads, or [`parts`](Bag::parts); `groupby` makes at least as many parts as there are partitions |
+//! | `fold`, `reduction`, `topk`, `min`, `max`, `sum`, `mean`, `var`, `std`, `any`, `all` | an ordered tree reduction on the workers, with a fan-in of 8 ([`split_every`](Bag::split_every)) |
+//! | `foldby`, `frequencies`, `distinct`, `distinct_by` | partial aggregation per partition, then a tree reduction; for many distinct keys, [`parts`](Bag::parts) above 1 adds a hash shuffle with one tree per output partition |
+//! | `join`, `groupby` | a hash shuffle into one partition per cluster thread, or [`parts`](Bag::parts); `groupby` has at least as many output partitions as input partitions |
 //! | `zip` | partition by partition |
 //! | `product` | each partition with each partition of the other bag |
-//! | `repartition` | neighbours in one task, or not at all |
-//! | `accumulate` | one after the other: a partition waits for the last state of the previous one |
+//! | `repartition` | adjacent partitions are merged in one task, or not at all |
+//! | `accumulate` | sequentially: a partition waits for the last state of the previous one |
 //! | `choices`, `sample` | the client counts all items, then computes again only the partitions that hold chosen ones |
 //!
 //! A closure gets constant values as captures: `map(task!([factor: f64] |x: f64| x * factor))`. They go to each worker
@@ -27,9 +26,9 @@
 //!
 //! # Resuming a half-finished job
 //!
-//! The files of a bag get their names only once all of them are whole. So a job of many bags can leave out those whose
-//! files exist. Results of tasks are published one by one, as soon as each is there. Another process finds them by
-//! name, whatever ended the first one.
+//! A bag's output files are renamed into place only once all are complete, so a job of many bags can skip those whose
+//! files exist. Task results can be published one by one as they finish. Another process finds them by name, however
+//! the first process exited.
 //!
 //! ```no_run
 //! # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -64,7 +63,7 @@
 //!     match cluster.data_set(format!("model-{year}")).await {
 //!         Err(ClientError::NoSuchDataSet(name)) => {
 //!             let model = cluster.submit(train(year));
-//!             model.wait().await?; // what has failed is not published, and so the next run tries it again
+//!             model.wait().await?; // a failed result is not published, so the next run retries it
 //!             cluster.publish(name, [&model]).await?;
 //!             Ok(vec![model])
 //!         }
@@ -89,7 +88,6 @@ mod json;
 mod operation_tests;
 #[doc(hidden)]
 pub mod partition_size;
-mod places;
 mod plan;
 mod pluck;
 mod random;
@@ -100,6 +98,7 @@ mod render;
 mod render_avro;
 mod run;
 mod scalar;
+mod select;
 mod source;
 pub mod stackexchange;
 mod stage;
@@ -142,12 +141,12 @@ use starling_runtime::task::items::{
 use starling_runtime::value::{CodecError, Data};
 
 use crate::csv_files::{CsvError, CsvFiles, WantedColumns};
-use plan::{BagPlan, BagStep, Grouping, Source, StageEnd};
-use run::{BagRun, Only, ProgressHook};
+use plan::{BagPlan, BagSource, BagStep, Grouping, StageEnd};
+use run::{BagRun, PartitionSelection, ProgressHook};
 use source::{SourceFiles, Unfit};
 use starling_files::csv_parse::NOT_UTF8;
 
-/// Items of type `T`, spread over a cluster. Cloning costs nothing. Each clone computes the items again, unless
+/// A lazy, partitioned collection of items of type `T`. Cloning is cheap. Each clone recomputes the items, unless
 /// [`persist`](Bag::persist) has stored them.
 ///
 /// # Comparing keys
@@ -179,11 +178,11 @@ pub struct Bag<T> {
     cluster: Cluster,
     plan: BagPlan,
     /// The error of a capture that could not be encoded. Computing the bag returns it.
-    problem: Option<CodecError>,
+    encode_error: Option<CodecError>,
     parts: Option<u32>,
     split_every: Option<usize>,
     progress: Option<ProgressHook>,
-    /// True if written files replace all files that earlier runs wrote to the same place.
+    /// Whether a write replaces all files that earlier runs wrote to the same destination.
     replaces_files: bool,
     item: PhantomData<fn() -> T>,
 }
@@ -193,7 +192,7 @@ impl<T> Clone for Bag<T> {
         Bag {
             cluster: self.cluster.clone(),
             plan: self.plan.clone(),
-            problem: self.problem.clone(),
+            encode_error: self.encode_error.clone(),
             parts: self.parts,
             split_every: self.split_every,
             progress: self.progress.clone(),
@@ -204,11 +203,11 @@ impl<T> Clone for Bag<T> {
 }
 
 impl<T> Bag<T> {
-    fn from_source(cluster: &Cluster, source: Source) -> Bag<T> {
+    fn from_source(cluster: &Cluster, source: BagSource) -> Bag<T> {
         Bag {
             cluster: cluster.clone(),
             plan: BagPlan { source: Arc::new(source), steps: Vec::new() },
-            problem: None,
+            encode_error: None,
             parts: None,
             split_every: None,
             progress: None,
@@ -226,21 +225,21 @@ impl<T> Bag<T> {
     /// A bag of outputs that the cluster holds, one for each partition.
     #[doc(hidden)]
     pub fn of_outputs(cluster: &Cluster, outputs: Vec<Future<Buckets>>) -> Bag<T> {
-        Bag::from_source(cluster, Source::Outputs(outputs))
+        Bag::from_source(cluster, BagSource::Outputs(outputs))
     }
 
     /// Sets the number of partitions for the keys of the next `foldby`, `frequencies`, `distinct`, `distinct_by`,
     /// `join` or `groupby`.
     ///
-    /// For the first four, each part costs one task for every input partition, so about as many parts as the cluster
-    /// has threads are enough. For `join` and `groupby` each part is one task, and should fit into memory.
+    /// For the first four, each output partition costs one task per input partition, so about one per cluster thread is
+    /// enough. For `join` and `groupby` each output partition is one task, and should fit into memory.
     pub fn parts(mut self, parts: u32) -> Bag<T> {
         self.parts = Some(parts.max(1));
         self
     }
 
-    /// Sets how many outputs meet in one task of a tree: at least 2, and 8 by default. Fewer need less memory at once,
-    /// more need fewer tasks.
+    /// Sets the fan-in of tree reductions: at least 2, and 8 by default. A smaller one needs less memory, a larger one
+    /// fewer tasks.
     pub fn split_every(mut self, outputs: usize) -> Bag<T> {
         self.split_every = Some(outputs);
         self
@@ -253,74 +252,74 @@ impl<T> Bag<T> {
         self
     }
 
-    fn stepped<R>(self, function: Result<FnRef, CodecError>, step: fn(FnRef) -> BagStep) -> Bag<R> {
-        let Bag { cluster, mut plan, mut problem, parts, split_every, progress, replaces_files, .. } = self;
+    fn with_closure_step<R>(self, function: Result<FnRef, CodecError>, step: fn(FnRef) -> BagStep) -> Bag<R> {
+        let Bag { cluster, mut plan, mut encode_error, parts, split_every, progress, replaces_files, .. } = self;
         match function {
             Ok(function) => plan.steps.push(step(function)),
-            Err(error) => problem = problem.or(Some(error)),
+            Err(error) => encode_error = encode_error.or(Some(error)),
         }
-        Bag { cluster, plan, problem, parts, split_every, progress, replaces_files, item: PhantomData }
+        Bag { cluster, plan, encode_error, parts, split_every, progress, replaces_files, item: PhantomData }
     }
 
-    fn regrouped<R>(self, source: Result<Source, CodecError>) -> Bag<R> {
-        let mut bag = Bag::from_source(&self.cluster, Source::Items(Vec::new()));
-        bag.problem = self.problem;
+    fn with_source<R>(self, source: Result<BagSource, CodecError>) -> Bag<R> {
+        let mut bag = Bag::from_source(&self.cluster, BagSource::Items(Vec::new()));
+        bag.encode_error = self.encode_error;
         bag.progress = self.progress;
         bag.split_every = self.split_every;
         bag.replaces_files = self.replaces_files;
         match source {
             Ok(source) => bag.plan.source = Arc::new(source),
-            Err(error) => bag.problem = bag.problem.or(Some(error)),
+            Err(error) => bag.encode_error = bag.encode_error.or(Some(error)),
         }
         bag
     }
 
     fn run(&self) -> Result<BagRun<'_>, BagError> {
-        match &self.problem {
+        match &self.encode_error {
             Some(error) => Err(error.clone().into()),
             None => Ok(BagRun::new(&self.cluster, self.progress.clone()).with_fan_in(self.split_every)),
         }
     }
 
     /// Computes all partitions, each up to `end`.
-    async fn computed(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
+    async fn compute_partitions(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
         let mut attempts = Retries::default();
         loop {
-            match self.computed_once(end).await {
+            match self.try_compute_partitions(end).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn computed_once(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
+    async fn try_compute_partitions(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
         let mut run = self.run()?;
-        let outputs = run.lower(&self.plan, end, &Only::All).await?;
+        let outputs = run.lower(&self.plan, end, &PartitionSelection::All).await?;
         run.gather(outputs).await
     }
 
-    /// Computes all partitions up to `end`, and combines their outputs in a tree by `combine`.
-    async fn combined(&self, end: &StageEnd, meet: &StageEnd) -> Result<Option<Buckets>, BagError> {
+    /// Computes all partitions up to `end`, and tree-reduces their outputs with `merge_with`.
+    async fn tree_reduce(&self, end: &StageEnd, merge_with: &StageEnd) -> Result<Option<Buckets>, BagError> {
         let mut attempts = Retries::default();
         loop {
-            match self.combined_once(end, meet).await {
+            match self.try_tree_reduce(end, merge_with).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn combined_once(&self, end: &StageEnd, meet: &StageEnd) -> Result<Option<Buckets>, BagError> {
+    async fn try_tree_reduce(&self, end: &StageEnd, merge_with: &StageEnd) -> Result<Option<Buckets>, BagError> {
         let mut run = self.run()?;
-        let outputs = run.lower(&self.plan, end, &Only::All).await?;
-        let Some(output) = run.stage_tree(outputs, &[], meet) else { return Ok(None) };
+        let outputs = run.lower(&self.plan, end, &PartitionSelection::All).await?;
+        let Some(output) = run.stage_tree(outputs, &[], merge_with) else { return Ok(None) };
         Ok(run.gather(vec![output]).await?.pop())
     }
 
     /// The number of items. Records of CSV files are only counted, not parsed.
     pub async fn count(&self) -> Result<u64, BagError> {
         let mut count = 0;
-        for buckets in self.computed(&StageEnd::Count).await? {
+        for buckets in self.compute_partitions(&StageEnd::Count).await? {
             count += items::<u64>(&buckets).map_err(BagError::Items)?.into_iter().sum::<u64>();
         }
         Ok(count)
@@ -335,7 +334,7 @@ impl Bag<u64> {
         let partitions = (partitions.max(1) as u64).min(count);
         let at = |number: u64| numbers.start + (u128::from(count) * u128::from(number) / u128::from(partitions)) as u64;
         let ranges = (0..partitions).map(|number| at(number)..at(number + 1)).collect();
-        Bag::from_source(cluster, Source::Ranges(ranges))
+        Bag::from_source(cluster, BagSource::Ranges(ranges))
     }
 }
 
@@ -348,7 +347,7 @@ impl<T: Data> Bag<T> {
             items.iter().try_for_each(|item| block.push_value(item)).map(|()| block.finish())
         });
         let blocks = blocks.collect::<Result<Vec<_>, FailureCause>>().map_err(BagError::Items)?;
-        Ok(Bag::from_source(cluster, Source::Items(blocks)))
+        Ok(Bag::from_source(cluster, BagSource::Items(blocks)))
     }
 
     /// Calls `f` on each item. A `Result` that it returns is an item like any other; see [`try_map`](Bag::try_map).
@@ -368,7 +367,7 @@ impl<T: Data> Bag<T> {
     /// # }
     /// ```
     pub fn map<P: Param<Item = T>, R: Data>(self, f: impl TaskClosure<(P,), R>) -> Bag<R> {
-        self.stepped(f.into_task().reference(), BagStep::Map)
+        self.with_closure_step(f.into_task().reference(), BagStep::Map)
     }
 
     /// Calls `f` on each item. The first error fails the computation.
@@ -376,16 +375,16 @@ impl<T: Data> Bag<T> {
     where
         E: 'static + Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        self.stepped(f.into_task().reference(), BagStep::TryMap)
+        self.with_closure_step(f.into_task().reference(), BagStep::TryMap)
     }
 
     /// Keeps the items for which `f` returns true.
     pub fn filter<U: ToOwned<Owned = T> + ?Sized + 'static>(self, f: impl TaskClosure<(Ref<U>,), bool>) -> Bag<T> {
-        self.stepped(f.into_task().reference(), BagStep::Filter)
+        self.with_closure_step(f.into_task().reference(), BagStep::Filter)
     }
 
-    /// Calls `f` on each item and takes all items that it returns. It may return parts of the item, which are not
-    /// copied before they are counted or passed on:
+    /// Calls `f` on each item and flattens the results. `f` may return borrowed slices of the item, which are counted
+    /// or passed on without a copy:
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -397,7 +396,7 @@ impl<T: Data> Bag<T> {
     where
         R: IntoIterator<Item: Data> + 'static,
     {
-        self.stepped(f.into_task().reference(), BagStep::FlatMap)
+        self.with_closure_step(f.into_task().reference(), BagStep::FlatMap)
     }
 
     /// [Folds](Bag::fold) the items of each key. The order of the keys is not specified, but the same each time. Keys
@@ -422,7 +421,7 @@ impl<T: Data> Bag<T> {
         };
         let (group, parts) = (group(), self.parts.unwrap_or(1));
         let input = self.plan.clone();
-        self.regrouped(group.map(|group| Source::Grouped { input, group, parts }))
+        self.with_source(group.map(|group| BagSource::Grouped { input, group, parts }))
     }
 
     /// The distinct items, each with the number of times that it occurs. Items are [compared](#comparing-keys) by their
@@ -432,7 +431,7 @@ impl<T: Data> Bag<T> {
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.regrouped(Ok(Source::Grouped { input, group: Grouping::Frequencies, parts }))
+        self.with_source(Ok(BagSource::Grouped { input, group: Grouping::Frequencies, parts }))
     }
 
     /// The distinct items, [compared](#comparing-keys) by their encoding.
@@ -441,22 +440,22 @@ impl<T: Data> Bag<T> {
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.regrouped(Ok(Source::Grouped { input, group: Grouping::Distinct, parts }))
+        self.with_source(Ok(BagSource::Grouped { input, group: Grouping::Distinct, parts }))
     }
 
     /// All items, in order.
     pub async fn collect(&self) -> Result<Vec<T>, BagError> {
-        let outputs = self.computed(&StageEnd::Collect { limit: u64::MAX }).await?;
+        let outputs = self.compute_partitions(&StageEnd::Collect { limit: u64::MAX }).await?;
         let mut all = Vec::new();
         for (partition, output) in outputs.iter().enumerate() {
-            all.extend(self.decoded(partition, output).await?);
+            all.extend(self.decode_partition(partition, output).await?);
         }
         Ok(all)
     }
 
-    /// The first `count` items, in order. Computes one partition, and then more as long as items are missing.
+    /// The first `count` items, in order. Computes one partition, then more until there are enough items.
     ///
-    /// A step that regroups items, such as `groupby` or `join`, is computed once and in full.
+    /// A shuffle, such as `groupby` or `join`, is computed once and in full.
     pub async fn take(&self, count: usize) -> Result<Vec<T>, BagError> {
         let mut attempts = Retries::default();
         loop {
@@ -473,23 +472,23 @@ impl<T: Data> Bag<T> {
         if count == 0 {
             return Ok(first);
         }
-        let plan = run.settled(&self.plan).await?;
+        let plan = run.materialize_shuffles(&self.plan).await?;
         let partitions = run.partitions(&plan).await?;
-        let (mut at, mut together) = (0, 1);
+        let (mut at, mut batch) = (0, 1);
         while at < partitions && first.len() < count {
-            // The client leaves out misfitting records only when it decodes them, so a limit on the workers could give
-            // too few.
-            let is_sure = self.untyped_records().is_none_or(|files| files.reading.unfit != Unfit::Skip)
+            // Bad records are skipped only when the client decodes them, so a limit on the workers could return
+            // too few items.
+            let can_limit = self.untyped_records().is_none_or(|files| files.reading.unfit != Unfit::Skip)
                 && self.untyped_rows().is_none_or(|(files, _)| !files.skips_bad_rows());
-            let limit = if is_sure { (count - first.len()) as u64 } else { u64::MAX };
+            let limit = if can_limit { (count - first.len()) as u64 } else { u64::MAX };
             let end = StageEnd::Collect { limit };
-            let outputs = run.lower(&plan, &end, &Only::Range(at..at + together)).await?;
+            let outputs = run.lower(&plan, &end, &PartitionSelection::Range(at..at + batch)).await?;
             for (output, partition) in run.gather(outputs).await?.iter().zip(at..) {
-                first.extend(self.decoded(partition, output).await?);
+                first.extend(self.decode_partition(partition, output).await?);
             }
             run = self.run()?;
-            at += together;
-            together *= 2;
+            at += batch;
+            batch *= 2;
         }
         first.truncate(count);
         Ok(first)
@@ -505,7 +504,7 @@ impl<T: Data> Bag<T> {
     /// The workers store encoded items without their type. So [`to_json_lines`](Bag::to_json_lines) on the returned bag
     /// needs a closure before it.
     pub async fn persist(&self) -> Result<Bag<T>, BagError> {
-        Ok(Bag::from_source(&self.cluster, Source::Outputs(self.outputs().await?)))
+        Ok(Bag::from_source(&self.cluster, BagSource::Outputs(self.outputs().await?)))
     }
 
     /// Submits the tasks and returns a future of each partition's items.
@@ -514,18 +513,18 @@ impl<T: Data> Bag<T> {
         if self.untyped_rows().is_some() || self.untyped_records().is_some() {
             return Err(BagError::Untyped);
         }
-        self.submitted(&StageEnd::Collect { limit: u64::MAX }).await
+        self.submit_partitions(&StageEnd::Collect { limit: u64::MAX }).await
     }
 
     /// Submits the tasks and returns a future of each partition's output, computed up to `end`.
-    async fn submitted(&self, end: &StageEnd) -> Result<Vec<Future<Buckets>>, BagError> {
-        self.run()?.lower(&self.plan, end, &Only::All).await
+    async fn submit_partitions(&self, end: &StageEnd) -> Result<Vec<Future<Buckets>>, BagError> {
+        self.run()?.lower(&self.plan, end, &PartitionSelection::All).await
     }
 
     /// The files and wanted columns, if the items are CSV records that no closure has given a type.
     fn untyped_rows(&self) -> Option<(&CsvFiles, WantedColumns)> {
         match &*self.plan.source {
-            Source::Csv { files, wanted } if self.plan.is_untyped() => Some((files, *wanted)),
+            BagSource::Csv { files, wanted } if self.plan.is_untyped() => Some((files, *wanted)),
             _ => None,
         }
     }
@@ -534,13 +533,13 @@ impl<T: Data> Bag<T> {
     /// among them.
     fn untyped_records(&self) -> Option<&SourceFiles> {
         match &*self.plan.source {
-            Source::Files(files) if self.plan.is_untyped() => Some(files),
+            BagSource::Files(files) if self.plan.is_untyped() => Some(files),
             _ => None,
         }
     }
 
     /// Decodes the collected output of the partition with this number.
-    async fn decoded(&self, partition: usize, output: &Buckets) -> Result<Vec<T>, BagError> {
+    async fn decode_partition(&self, partition: usize, output: &Buckets) -> Result<Vec<T>, BagError> {
         if let Some(files) = self.untyped_records() {
             return self.records(files, partition, output).await;
         }
@@ -616,7 +615,7 @@ fn items<T: DeserializeOwned>(output: &Buckets) -> Result<Vec<T>, FailureCause> 
     Ok(all)
 }
 
-fn damaged(message: &str) -> FailureCause {
+fn codec_failure(message: &str) -> FailureCause {
     FailureCause::Codec { message: message.to_owned() }
 }
 

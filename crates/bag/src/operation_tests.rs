@@ -1,4 +1,4 @@
-//! Compares the operations of bags with plain iterators, over one partition, many, empty ones and none.
+//! Tests bag operations against the equivalent iterator code, with zero, one, many and empty partitions.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ async fn removing_is_the_opposite_of_filtering() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closure_of_several_arguments_takes_tuples_apart() {
+async fn starmap_unpacks_tuples() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let pairs = bag.map(task!(|n: u64| (n, n.to_string())));
@@ -65,7 +65,7 @@ async fn a_closure_of_several_arguments_takes_tuples_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_are_mapped_as_a_whole() {
+async fn map_partitions_sees_entire_partitions() {
     let cluster = cluster().await;
     let lengths = bag(&cluster, &[5, 6, 7, 8, 9], 2).map_partitions(task!(|items: &[u64]| [items.len()]));
     assert_eq!(lengths.collect().await.unwrap(), [3, 2]);
@@ -145,7 +145,7 @@ async fn fields_of_json_values_are_plucked_with_and_without_a_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reduction_meets_in_a_tree_in_order() {
+async fn reduction_is_an_ordered_tree() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         for every in [None, Some(0), Some(3)] {
@@ -163,7 +163,7 @@ async fn a_reduction_meets_in_a_tree_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn numbers_are_summed_up_as_a_plain_loop_would() {
+async fn statistics_match_a_loop() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         assert_eq!(bag.sum().await.unwrap(), items.iter().sum::<u64>());
@@ -243,7 +243,7 @@ async fn a_random_sample_depends_on_the_seed_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn items_are_chosen_by_their_places_whatever_the_partitions() {
+async fn sample_is_independent_of_partitioning() {
     let cluster = cluster().await;
     let all: Vec<u64> = (0..100).collect();
     let mut before = None;
@@ -270,7 +270,7 @@ async fn items_are_chosen_by_their_places_whatever_the_partitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn items_that_differ_each_time_are_not_chosen_from() {
+async fn sampling_a_nondeterministic_bag_fails() {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let cluster = cluster().await;

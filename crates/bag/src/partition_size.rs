@@ -1,12 +1,11 @@
-//! The largest size of a partition that a worker's thread can hold.
+//! Derives the maximum partition size from the memory limit per worker thread.
 
 use starling_client::Cluster;
 
-/// The memory that a worker's process itself takes. It is not available for data.
+/// The baseline memory of a worker process, which is not available for data.
 const PROCESS_BYTES: u64 = 24 << 20;
 
-/// A partition takes at most this fraction of a thread's memory. A task holds its input and its output, besides its own
-/// data.
+/// A partition may use at most 1/N of a thread's memory, since a task holds its input, output and working data.
 const PARTITION_PART: u64 = 8;
 
 /// The size in bytes that a partition should not exceed; `None` if no worker has a memory limit.

@@ -1,7 +1,7 @@
-//! The description of a bag before it is computed: a source, and the steps that its items go through.
+//! The logical plan of a bag: a source, and the steps applied to its items.
 //!
-//! The client holds a [`BagPlan`]. It sends a [`StageSource`], a [`Program`] or a [`MergeSpec`] to each worker. None of
-//! them knows a type: a closure is an id and its encoded captures.
+//! The client holds a [`BagPlan`], and sends a [`StageSource`], a [`Program`] or a [`MergeSpec`] to each worker. All
+//! are type-erased: a closure is an id plus its encoded captures.
 
 use std::ops;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use starling_files::csv_parse::{CsvLayout, Given};
 /// The source and steps of a bag, without the type of its items.
 #[derive(Clone)]
 pub(crate) struct BagPlan {
-    pub(crate) source: Arc<Source>,
+    pub(crate) source: Arc<BagSource>,
     pub(crate) steps: Vec<BagStep>,
 }
 
@@ -31,20 +31,20 @@ impl BagPlan {
     pub(crate) fn is_untyped(&self) -> bool {
         let is_closure = |step: &BagStep| !matches!(step, BagStep::Sample(_));
         let is_of_client = match &*self.source {
-            Source::Csv { .. } => true,
-            Source::Files(files) => files.is_untyped(),
+            BagSource::Csv { .. } => true,
+            BagSource::Files(files) => files.is_untyped(),
             _ => false,
         };
         is_of_client && !self.steps.iter().any(is_closure)
     }
 
-    /// Returns true if the last stage ends in encoded items whose type only the client knows. So it is with persisted,
-    /// scattered and regrouped items until a closure takes them.
-    pub(crate) fn ends_in_bytes(&self) -> bool {
+    /// Returns true if the last stage yields encoded items whose type only the client knows. This holds for persisted,
+    /// scattered and shuffled items until a closure consumes them.
+    pub(crate) fn ends_in_encoded_items(&self) -> bool {
         let is_closure = |step: &BagStep| !matches!(step, BagStep::Sample(_));
         let is_in_bytes = match &*self.source {
-            Source::Files(_) | Source::Values(_) => false,
-            Source::Concat(plans) => plans.iter().any(BagPlan::ends_in_bytes),
+            BagSource::Files(_) | BagSource::Values(_) => false,
+            BagSource::Concat(plans) => plans.iter().any(BagPlan::ends_in_encoded_items),
             _ => true,
         };
         is_in_bytes && !self.steps.iter().any(is_closure)
@@ -52,7 +52,7 @@ impl BagPlan {
 }
 
 /// The origin of a bag's items.
-pub(crate) enum Source {
+pub(crate) enum BagSource {
     /// Records of CSV files that are cut in blocks.
     Csv { files: CsvFiles, wanted: WantedColumns },
     /// Lines and records of all other files.
@@ -69,12 +69,11 @@ pub(crate) enum Source {
     Joined { left: BagPlan, right: BagPlan, left_key: FnRef, right_key: FnRef, parts: u32 },
     /// The values of other tasks. Each is a partition with one item.
     Values(Vec<Future<Value>>),
-    /// Each key with the list of its items, in `parts` partitions. If `grows` is set and the input has more partitions,
-    /// there are as many as there.
+    /// A `groupby` into `parts` partitions. If `grows` is set, the count rises to match the input's.
     Gathered { input: BagPlan, key: FnRef, parts: u32, grows: bool },
-    /// The pairs of two bags' items at the same places.
+    /// The items of two bags, paired by position.
     Zipped { left: BagPlan, right: BagPlan },
-    /// The pairs of each item of one bag with each item of the other.
+    /// The Cartesian product of two bags.
     Product { left: BagPlan, right: BagPlan },
     /// The items of several bags, one bag after the other.
     Concat(Vec<BagPlan>),
@@ -93,7 +92,7 @@ pub(crate) enum Repartition {
     Bytes(u64),
 }
 
-/// The operation on the items of each key. A plan has one for each grouping, so its size does not matter.
+/// A per-key aggregation. A plan holds few of these, so the enum's size does not matter.
 #[allow(clippy::large_enum_variant)]
 pub(crate) enum Grouping {
     FoldBy { key: FnRef, zero: Vec<u8>, op: FnRef, combine: FnRef },
@@ -136,8 +135,8 @@ impl BagStep {
         }
     }
 
-    /// The same step for a part of a bag, whose first partition has the number `base` in the whole bag. A random sample
-    /// depends on these numbers.
+    /// Adapts the step to one input of a concatenation, whose first partition has index `base` in the result. Random
+    /// sampling is seeded by partition index.
     pub(crate) fn numbered_from(&self, base: u64) -> BagStep {
         match self {
             BagStep::Sample(sample) => BagStep::Sample(RandomSample { first: sample.first + base, ..sample.clone() }),
@@ -155,8 +154,7 @@ pub(crate) struct RandomSample {
     pub(crate) first: u64,
 }
 
-/// The work that all tasks of a stage have in common: the steps for each item, and what becomes of the items at the
-/// end.
+/// What all tasks of a stage share: the fused steps, and the terminal operation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Program {
     pub(crate) steps: Vec<BagStep>,
@@ -192,7 +190,7 @@ pub(crate) struct StagePartition {
     pub(crate) source: StageSource,
     /// The number of the partition in the stage.
     pub(crate) number: u64,
-    /// The places of the items that [`StageEnd::Places`] keeps, in order.
+    /// The sorted indices of the items that [`StageEnd::Places`] keeps.
     pub(crate) places: Vec<u64>,
 }
 
@@ -226,13 +224,13 @@ pub(crate) struct CsvRange {
     pub(crate) range: Range,
     /// The number of columns in the file.
     pub(crate) total: u32,
-    /// The numbers of the wanted columns.
+    /// The indices of the projected columns.
     pub(crate) numbers: Vec<u32>,
     /// The names of the wanted columns.
     pub(crate) names: Vec<String>,
 }
 
-/// The result that a stage makes of its items.
+/// The terminal operation of a stage.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum StageEnd {
     /// The number of items.
@@ -245,13 +243,13 @@ pub(crate) enum StageEnd {
     Fold { op: FnRef, zero: Option<Vec<u8>> },
     /// The state of a fold for each key.
     FoldBy { key: FnRef, zero: Vec<u8>, op: FnRef, buckets: u32 },
-    /// The items, split by key.
+    /// The items, hash-partitioned by key.
     Partition { key: FnRef, buckets: u32 },
     /// The first item of each key, with its key.
     First { key: FnRef, buckets: u32 },
     /// The items with the largest keys.
     TopK { key: FnRef, limit: u64 },
-    /// The items at the places of the task's partition.
+    /// The items at the indices in [`StagePartition::places`].
     Places,
     /// A statistic of the items.
     Statistic(Statistic),
@@ -261,7 +259,7 @@ pub(crate) enum StageEnd {
     Render(Rendering),
 }
 
-/// The way in which keyed outputs of several tasks become one.
+/// How to merge the keyed outputs of several tasks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MergeSpec {
     Frequencies { counted: bool },

@@ -1,4 +1,4 @@
-//! Steps that take fields out of JSON values.
+//! `pluck`: extracts fields from JSON items.
 
 use std::fmt;
 
@@ -16,8 +16,8 @@ use super::scalar::{Scalar, ScalarKind, with_scalar};
 /// The largest number of characters that an error shows of a value.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// A part of a JSON value: a field of an object by its name, an element of an array by its number, or an array of
-/// several parts.
+/// A selector into a JSON value: an object field by name, an array element by index, or several selectors, which
+/// yield an array.
 ///
 /// ```
 /// use starling_bag::Field;
@@ -157,7 +157,7 @@ impl Pluck {
         Pluck { field, default: None, scalar: None, travels: J::TRAVELS }
     }
 
-    /// The type of the step's new items.
+    /// The step's output item type.
     pub(crate) fn gives(&self) -> ItemType {
         match self.scalar {
             None => self.takes(),
@@ -166,12 +166,12 @@ impl Pluck {
         }
     }
 
-    /// The type of the items that the step takes.
+    /// The step's input item type.
     pub(crate) fn takes(&self) -> ItemType {
         if self.travels { ItemType::of::<Json>() } else { ItemType::of::<Value>() }
     }
 
-    /// Puts the step before `next`.
+    /// Creates the step's sink, which feeds `next`.
     pub(crate) fn open(&self, next: AnySink) -> Result<AnySink, FailureCause> {
         if self.travels { self.open_for::<Json>(next) } else { self.open_for::<Value>(next) }
     }
@@ -193,29 +193,29 @@ impl Pluck {
             (None, _) => None,
         };
         let field = self.field.clone();
-        Ok(AnySink::new::<J>(Plucking { field, default, convert, next: next.typed::<R>()? }))
+        Ok(AnySink::new::<J>(PluckSink { field, default, convert, next: next.typed::<R>()? }))
     }
 }
 
 type Convert<R> = fn(Value) -> Result<R, serde_json::Error>;
 
-struct Plucking<R> {
+struct PluckSink<R> {
     field: Field,
     default: Option<Value>,
     convert: Convert<R>,
     next: Box<dyn Sink<R>>,
 }
 
-impl<J: JsonItem, R: 'static> Sink<J> for Plucking<R> {
+impl<J: JsonItem, R: 'static> Sink<J> for PluckSink<R> {
     fn push(&mut self, item: J) -> Result<(), Stop> {
         let failed = |message| Stop::from(FailureCause::Error { message, sources: Vec::new() });
         let item = item.value();
         let part = self.field.of(item, self.default.as_ref()).map_err(|absent| {
-            let item = shown(item);
+            let item = truncate_for_error(item);
             failed(format!("{item} has no {absent}: use pluck_or, or pluck_as::<Option<_>>, if it may be absent"))
         })?;
-        let part =
-            (self.convert)(part).map_err(|error| failed(format!("{} of {}: {error}", self.field, shown(item))))?;
+        let part = (self.convert)(part)
+            .map_err(|error| failed(format!("{} of {}: {error}", self.field, truncate_for_error(item))))?;
         self.next.push(part)
     }
 
@@ -224,8 +224,8 @@ impl<J: JsonItem, R: 'static> Sink<J> for Plucking<R> {
     }
 }
 
-/// The beginning of a value's text, for errors.
-fn shown(value: &Value) -> String {
+/// Formats a value for an error message, truncated.
+fn truncate_for_error(value: &Value) -> String {
     let text = value.to_string();
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),

@@ -1,4 +1,4 @@
-//! Random items. The same seed gives the same items on any workers.
+//! Random sampling. The result depends on the seed, not on the workers.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use starling_runtime::task::items::{Buckets, Gate};
 use starling_runtime::value::Data;
 
 use super::plan::{BagStep, RandomSample, StageEnd};
-use super::run::Only;
+use super::run::PartitionSelection;
 use super::{Bag, BagError, items};
 
 impl RandomSample {
@@ -28,22 +28,22 @@ impl<T: Data> Bag<T> {
     /// Keeps each item with this probability, independently of the others. A probability below 0 counts as 0, and one
     /// above 1 as 1.
     ///
-    /// The choice depends on the seed and on the places of the items in their partitions, not on the workers. So the
-    /// same bag gives the same items each time. The step handles each partition by itself.
+    /// The sample depends on the seed and on each item's position in its partition, not on the workers, so it is
+    /// reproducible. No shuffle is needed.
     pub fn random_sample(self, probability: f64, seed: u64) -> Bag<T> {
         self.with_step(BagStep::Sample(RandomSample { probability, seed, first: 0 }))
     }
 
-    /// Chooses `count` items at random, in random order. An item may be chosen several times. The choice depends on the
-    /// seed and on the order of the items, not on partitions or workers.
+    /// Samples `count` items with replacement, in random order. The sample depends on the seed and on the order of the
+    /// items, not on partitions or workers.
     ///
     /// The client first counts the items. Then it computes the partitions with chosen items again, up to the last
-    /// chosen one. So [`persist`](Bag::persist) a bag that is costly, or that gives other items each time.
+    /// chosen one. So [`persist`](Bag::persist) a bag that is expensive or not deterministic.
     ///
     /// # Errors
     /// [`BagError::TooFew`] if the bag is empty and `count` is not 0.
     pub async fn choices(&self, count: usize, seed: u64) -> Result<Vec<T>, BagError> {
-        self.chosen(|total| {
+        self.fetch_sample(|total| {
             if total == 0 && count > 0 {
                 return Err(BagError::TooFew { wanted: count as u64, total });
             }
@@ -53,13 +53,12 @@ impl<T: Data> Bag<T> {
         .await
     }
 
-    /// Chooses `count` different items at random. Each set of `count` items is equally likely. Order, seed and cost are
-    /// those of [`choices`](Bag::choices).
+    /// Samples `count` items uniformly without replacement. Order, seed and cost are as for [`choices`](Bag::choices).
     ///
     /// # Errors
     /// [`BagError::TooFew`] if the bag has fewer items.
     pub async fn sample(&self, count: usize, seed: u64) -> Result<Vec<T>, BagError> {
-        self.chosen(|total| {
+        self.fetch_sample(|total| {
             let too_few = || BagError::TooFew { wanted: count as u64, total };
             if count as u64 > total {
                 return Err(too_few());
@@ -71,21 +70,21 @@ impl<T: Data> Bag<T> {
         .await
     }
 
-    /// Computes the items at the places that `draw` chooses, in its order. `draw` gets the number of items.
-    async fn chosen(&self, draw: impl Fn(u64) -> Result<Vec<u64>, BagError>) -> Result<Vec<T>, BagError> {
+    /// Fetches the items at the indices that `draw` returns, in that order. `draw` receives the item count.
+    async fn fetch_sample(&self, draw: impl Fn(u64) -> Result<Vec<u64>, BagError>) -> Result<Vec<T>, BagError> {
         let mut attempts = Retries::default();
         loop {
-            match self.chosen_once(&draw).await {
+            match self.try_fetch_sample(&draw).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn chosen_once(&self, draw: &impl Fn(u64) -> Result<Vec<u64>, BagError>) -> Result<Vec<T>, BagError> {
+    async fn try_fetch_sample(&self, draw: &impl Fn(u64) -> Result<Vec<u64>, BagError>) -> Result<Vec<T>, BagError> {
         let mut run = self.run()?;
-        let plan = run.settled(&self.plan).await?;
-        let outputs = run.lower(&plan, &StageEnd::Count, &Only::All).await?;
+        let plan = run.materialize_shuffles(&self.plan).await?;
+        let outputs = run.lower(&plan, &StageEnd::Count, &PartitionSelection::All).await?;
         let counts = run.gather(outputs).await?;
         let counts = counts.iter().map(|count| Ok(items::<u64>(count)?.into_iter().sum()));
         let counts = counts.collect::<Result<Vec<u64>, _>>().map_err(BagError::Items)?;
@@ -94,13 +93,13 @@ impl<T: Data> Bag<T> {
         let mut wanted = drawn.clone();
         wanted.sort_unstable();
         wanted.dedup();
-        let places = places(&counts, &wanted);
+        let places = partition_indices(&counts, &wanted);
         let mut run = self.run()?;
-        let outputs = run.lower(&plan, &StageEnd::Places, &Only::Places(places.clone())).await?;
+        let outputs = run.lower(&plan, &StageEnd::Places, &PartitionSelection::Places(places.clone())).await?;
         let outputs: Vec<Buckets> = run.gather(outputs).await?;
         let mut found = Vec::with_capacity(wanted.len());
         for (&partition, output) in places.keys().zip(&outputs) {
-            found.extend(self.decoded(partition, output).await?);
+            found.extend(self.decode_partition(partition, output).await?);
         }
         if found.len() != wanted.len() {
             return Err(BagError::Unsteady);
@@ -110,8 +109,8 @@ impl<T: Data> Bag<T> {
     }
 }
 
-/// Turns sorted places in the whole bag into places in each partition.
-fn places(counts: &[u64], wanted: &[u64]) -> BTreeMap<usize, Vec<u64>> {
+/// Converts sorted global indices into indices within each partition.
+fn partition_indices(counts: &[u64], wanted: &[u64]) -> BTreeMap<usize, Vec<u64>> {
     let mut places: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
     let (mut partition, mut start) = (0, 0);
     for &place in wanted {

@@ -1,11 +1,11 @@
-//! Bags of files: the options for reading, and the methods for each format.
+//! Reading bags from files: text, CSV, JSON, XML, Avro and Parquet.
 
 use serde::de::DeserializeOwned;
 use starling_client::Cluster;
 use starling_runtime::value::Data;
 
 use super::Bag;
-use super::plan::Source;
+use super::plan::BagSource;
 pub use super::source::TextErrors;
 use super::source::{Reading, SourceFiles, SourceFormat, Unfit};
 use crate::csv_files::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow, WantedColumns};
@@ -26,7 +26,7 @@ pub struct TextOptions {
     pub block_bytes: u64,
     /// The compression of the files. By default it depends on their names.
     pub compression: Compression,
-    /// The treatment of lines that are not UTF-8.
+    /// How to handle lines that are not UTF-8.
     pub not_utf8: TextErrors,
     /// The largest length of a line in bytes, by default 256 MiB. A line must fit into memory, so a longer one fails
     /// the computation.
@@ -61,13 +61,13 @@ impl TextOptions {
     }
 }
 
-/// The treatment of lines that are not valid JSON, such as half-written ones, or that do not fit the items' type.
+/// How to handle lines that are invalid JSON, such as truncated ones, or that do not match the item type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JsonErrors {
     /// The computation fails. The error names the file, the line, the column and the problem.
     #[default]
     Fail,
-    /// Such lines are left out, and their number is logged. [`read_json_lines_kept`](Bag::read_json_lines_kept) makes
+    /// Such lines are skipped, and their number is logged. [`read_json_lines_kept`](Bag::read_json_lines_kept) makes
     /// items of them instead.
     Skip,
 }
@@ -89,7 +89,7 @@ pub struct JsonOptions {
     pub block_bytes: u64,
     /// The compression of the files. By default it depends on their names.
     pub compression: Compression,
-    /// The treatment of lines that do not fit.
+    /// How to handle bad lines.
     pub errors: JsonErrors,
     /// The largest length of a line in bytes, by default 256 MiB. A line must fit into memory, so a longer one fails
     /// the computation.
@@ -120,13 +120,13 @@ fn wanted<T: DeserializeOwned>() -> Option<Vec<String>> {
 
 impl<T> Bag<T> {
     fn of_files(cluster: &Cluster, paths: Paths, reading: Reading) -> Bag<T> {
-        Bag::from_source(cluster, Source::Files(SourceFiles::new(paths, reading)))
+        Bag::from_source(cluster, BagSource::Files(SourceFiles::new(paths, reading)))
     }
 }
 
 impl Bag<String> {
     /// The lines of text files, which must be UTF-8. A line ends with `\n` or `\r\n`, which are not part of the item.
-    /// Files named `.gz`, `.zst`, `.bz2` or `.xz` are unpacked.
+    /// Files named `.gz`, `.zst`, `.bz2` or `.xz` are decompressed.
     ///
     /// ```no_run
     /// # use starling_bag::Bag;
@@ -165,23 +165,22 @@ impl CsvFiles {
     /// A bag of the records. `T` is a struct with a field for each column that it needs. Use `#[serde(rename = "..")]`
     /// where the names differ. Other columns are not parsed.
     pub fn records<T: DeserializeOwned>(&self) -> Bag<T> {
-        Bag::from_source(self.cluster(), Source::Csv { files: self.clone(), wanted: WantedColumns::of::<T>() })
+        Bag::from_source(self.cluster(), BagSource::Csv { files: self.clone(), wanted: WantedColumns::of::<T>() })
     }
 }
 
 impl<T: Data> Bag<T> {
     /// The records of CSV files. For several queries of the same files make a [`CsvFiles`] once.
     ///
-    /// Files are cut in blocks. Compressed files (`.gz`, `.zst`, `.bz2`, `.xz`) and files behind URLs are read from
-    /// start to end, and are one partition each.
+    /// Files are split into blocks. Compressed files (`.gz`, `.zst`, `.bz2`, `.xz`) and URLs are streamed, one
+    /// partition each.
     ///
-    /// The first records of a file show its dialect, as for tables: the delimiter (a comma, semicolon, tab or bar, or
-    /// the one that a first line such as `sep=;` names), the encoding, and a title above the header. A repeated column
-    /// name gets a number (`phone`, `phone_1`). [`read_csv_with`](Bag::read_csv_with) takes options for files that do
-    /// not show their dialect.
+    /// As for tables, the dialect is detected from a file's first records: the delimiter (comma, semicolon, tab, pipe,
+    /// or the one in a first line such as `sep=;`), the encoding, and a title above the header. Duplicate column names
+    /// get a suffix (`phone`, `phone_1`). Use [`read_csv_with`](Bag::read_csv_with) to override detection.
     ///
-    /// White space around a name in the file does not keep a field of `T` from its column. Values keep their white
-    /// space, so a number with spaces around it does not fit.
+    /// Whitespace around column names is ignored when matching fields of `T`. Values are not trimmed, so a number with
+    /// surrounding spaces fails to parse.
     pub fn read_csv(cluster: &Cluster, pattern: &str, options: CsvOptions) -> Bag<T> {
         Bag::read_csv_with(cluster, pattern, options.into())
     }
@@ -192,14 +191,14 @@ impl<T: Data> Bag<T> {
     /// |---|---|---|
     /// | `has_header` | true if the first record holds the column names; otherwise they are `column_1` and so on | `true` |
     /// | `delimiter` | the byte between fields | detected |
-    /// | `quote` | the byte around fields that hold delimiters, quotes or newlines | `"` |
-    /// | `escape` | the byte that makes the next one in a quoted field plain text | detected, if it is a backslash |
-    /// | `comment` | the first byte of lines that are not records | none |
+    /// | `quote` | the quote character | `"` |
+    /// | `escape` | the escape character within quoted fields | detected, if it is a backslash |
+    /// | `comment` | the comment character | none |
     /// | `encoding` | a name such as `windows-1250` | detected |
-    /// | `decimal`, `thousands` | the bytes before the decimals and between the thousands of numbers | a point, or detected; none |
-    /// | `null_values` | strings that stand for no value, besides the empty one | none |
+    /// | `decimal`, `thousands` | the decimal and thousands separators | a point, or detected; none |
+    /// | `null_values` | strings that mean null, besides the empty string | none |
     /// | `truncated_rows` | true if a record may be too short; its missing fields are then empty | `false` |
-    /// | `on_bad_row` | the treatment of a record that does not fit: the computation fails, or the record is left out | it fails |
+    /// | `on_bad_row` | whether a malformed record fails the computation or is skipped | it fails |
     /// | `missing_columns` | true if files may lack columns of `T` | `false` |
     /// | `compression` | the compression of the files | by their names |
     /// | `block_bytes` | the size of a partition in bytes | 16 MiB |
@@ -231,9 +230,9 @@ impl<T: Data> Bag<T> {
         Bag::of_files(cluster, pattern.into(), reading)
     }
 
-    /// The values of files with one JSON value a line. Empty lines and fields that `T` lacks are ignored.
+    /// Reads JSON Lines files. Empty lines and fields that `T` lacks are ignored.
     ///
-    /// A line that is not valid JSON or not a `T` fails the computation, or is left out, as `options.errors` says.
+    /// A line that is not valid JSON or not a `T` fails the computation, or is skipped, depending on `options.errors`.
     /// Without a closure before it, `count` counts all lines with valid JSON, also those that are not a `T`.
     /// [`Json`](super::Json) takes any value.
     ///
@@ -255,9 +254,9 @@ impl<T: Data> Bag<T> {
 
     /// The items of files that are one JSON array each. A file is one partition, and is streamed.
     ///
-    /// An item that is not valid JSON or not a `T` fails the computation with its file and line, or is left out, as
-    /// `options.errors` says. If the item's brackets or quotes do not match, the next item cannot be found, and the
-    /// computation always fails. An item may have at most `options.line_bytes_max` bytes.
+    /// An item that is not valid JSON or not a `T` fails the computation with its file and line, or is skipped,
+    /// depending on `options.errors`. If the item's brackets or quotes do not match, the next item cannot be found, and
+    /// the computation always fails. An item may have at most `options.line_bytes_max` bytes.
     ///
     /// ```no_run
     /// # use starling_bag::Bag;
@@ -293,7 +292,7 @@ impl<T: Data> Bag<T> {
     /// The records of Parquet files. A row group is one partition. Columns that `T` lacks are not read. Dates and times
     /// are numbers in the file's unit. Decimals are strings or numbers, as `T` asks. Needs the feature `parquet`.
     ///
-    /// For much arithmetic over a table a data frame is faster.
+    /// For arithmetic-heavy work, a data frame is faster.
     pub fn read_parquet(cluster: &Cluster, paths: impl Into<Paths>) -> Bag<T> {
         Bag::of_typed(cluster, paths.into(), SourceFormat::Parquet)
     }

@@ -1,4 +1,4 @@
-//! Methods that combine bags or move items to other partitions.
+//! Methods that combine or redistribute bags: join, groupby, zip, product, concat, repartition and accumulate.
 
 use std::hash::Hash;
 
@@ -7,7 +7,7 @@ use starling_runtime::task::Future;
 use starling_runtime::task::items::{Param, Ref, TaskFn};
 use starling_runtime::value::Data;
 
-use super::plan::{BagPlan, BagStep, Grouping, Repartition, Source};
+use super::plan::{BagPlan, BagSource, BagStep, Grouping, Repartition};
 use super::{Bag, BagError, encode_zero};
 use crate::combine::tasks::list_call;
 
@@ -19,10 +19,10 @@ impl<T> Bag<T> {
     }
 
     /// Makes a bag of a source that combines this bag and `other`.
-    fn with_other<B, R>(self, mut other: Bag<B>, source: impl FnOnce(BagPlan, BagPlan) -> Source) -> Bag<R> {
+    fn with_other<B, R>(self, mut other: Bag<B>, source: impl FnOnce(BagPlan, BagPlan) -> BagSource) -> Bag<R> {
         let (left, right) = (self.plan.clone(), other.plan.clone());
-        let mut bag = self.regrouped(Ok(source(left, right)));
-        bag.problem = bag.problem.or(other.problem.take());
+        let mut bag = self.with_source(Ok(source(left, right)));
+        bag.encode_error = bag.encode_error.or(other.encode_error.take());
         bag
     }
 }
@@ -44,13 +44,13 @@ impl<T: Data> Bag<T> {
     {
         let parts = self.parts.unwrap_or_else(|| self.cluster.nthreads().max(1));
         let left = self.plan.clone();
-        let problem = other.problem;
-        let keys = || match problem {
-            Some(problem) => Err(problem),
+        let encode_error = other.encode_error;
+        let keys = || match encode_error {
+            Some(encode_error) => Err(encode_error),
             None => Ok((key.reference()?, other_key.reference()?)),
         };
         let keys = keys();
-        self.regrouped(keys.map(|(left_key, right_key)| Source::Joined {
+        self.with_source(keys.map(|(left_key, right_key)| BagSource::Joined {
             left,
             right: other.plan,
             left_key,
@@ -60,23 +60,27 @@ impl<T: Data> Bag<T> {
     }
 
     /// Keeps the first item of each key. The order of the items is not specified, but the same each time. Keys are
-    /// [compared](#comparing-keys) by their encoding. Partitions meet as for [`distinct`](Bag::distinct).
+    /// [compared](#comparing-keys) by their encoding. Executes like [`distinct`](Bag::distinct).
     pub fn distinct_by<U, K>(self, key: TaskFn<(Ref<U>,), K>) -> Bag<T>
     where
         U: ToOwned<Owned = T> + ?Sized + 'static,
         K: Data + Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.regrouped(key.reference().map(|key| Source::Grouped { input, group: Grouping::DistinctBy { key }, parts }))
+        self.with_source(key.reference().map(|key| BagSource::Grouped {
+            input,
+            group: Grouping::DistinctBy { key },
+            parts,
+        }))
     }
 
     /// Groups the items by key, in their order. The order of the keys is not specified, but the same each time. Keys
     /// are [compared](#comparing-keys) by their encoding.
     ///
-    /// All items travel over the network. Each partition splits its items by key into parts, and one task for each part
-    /// gathers them. There are as many parts as partitions, but at most 1,024, and at least as many as the cluster has
-    /// threads. [`parts`](Bag::parts) sets another number. Each part must fit into memory, and so must all items of one
-    /// key. Other parts may lie on disk. If one state for each key is enough, [`foldby`](Bag::foldby) costs far less.
+    /// This is a full hash shuffle, with one task per output partition. There are as many output partitions as input
+    /// partitions, up to 1,024, and at least one per cluster thread; [`parts`](Bag::parts) overrides the number. Each
+    /// output partition must fit into memory, and so must all items of one key. The rest may be spilled to disk. If one
+    /// state per key is enough, [`foldby`](Bag::foldby) is far cheaper.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -91,32 +95,30 @@ impl<T: Data> Bag<T> {
     {
         let (grows, parts) = (self.parts.is_none(), self.parts.unwrap_or_else(|| self.cluster.nthreads().max(1)));
         let input = self.plan.clone();
-        self.regrouped(key.reference().map(|key| Source::Gathered { input, key, parts, grows }))
+        self.with_source(key.reference().map(|key| BagSource::Gathered { input, key, parts, grows }))
     }
 
-    /// Pairs the items at the same places: the first item of each partition with the first one in the same partition of
-    /// `other`, and so on. Each pair of partitions is one task.
+    /// Pairs items by position within corresponding partitions. Each pair of partitions is one task.
     ///
     /// # Errors
     /// Computing the bag returns [`BagError::Unaligned`] if the bags have different numbers of partitions. It fails if
     /// two partitions have different numbers of items. Bags that `map` made from the same bag always fit.
     pub fn zip<B: Data>(self, other: Bag<B>) -> Bag<(T, B)> {
-        self.with_other(other, |left, right| Source::Zipped { left, right })
+        self.with_other(other, |left, right| BagSource::Zipped { left, right })
     }
 
     /// Pairs each item with each item of `other`. Each pair of partitions is one task and makes one partition.
     pub fn product<B: Data>(self, other: Bag<B>) -> Bag<(T, B)> {
-        self.with_other(other, |left, right| Source::Product { left, right })
+        self.with_other(other, |left, right| BagSource::Product { left, right })
     }
 
     /// Appends the items of `other`. This needs no tasks of its own: later steps run in the tasks that compute the
     /// partitions of both bags.
     pub fn chain(self, other: Bag<T>) -> Bag<T> {
-        self.with_other(other, |left, right| Source::Concat(vec![left, right]))
+        self.with_other(other, |left, right| BagSource::Concat(vec![left, right]))
     }
 
-    /// Joins several bags, one after the other, as [`chain`](Bag::chain) does for two. Without bags the result is
-    /// empty.
+    /// Concatenates several bags, as [`chain`](Bag::chain) does for two. No bags give an empty bag.
     ///
     /// ```no_run
     /// # use starling_bag::Bag;
@@ -125,31 +127,29 @@ impl<T: Data> Bag<T> {
     /// # }
     /// ```
     pub fn concat(cluster: &Cluster, bags: impl IntoIterator<Item = Bag<T>>) -> Bag<T> {
-        let (mut plans, mut problem) = (Vec::new(), None);
+        let (mut plans, mut encode_error) = (Vec::new(), None);
         for bag in bags {
-            problem = problem.or(bag.problem);
+            encode_error = encode_error.or(bag.encode_error);
             plans.push(bag.plan);
         }
-        Bag { problem, ..Bag::from_source(cluster, Source::Concat(plans)) }
+        Bag { encode_error, ..Bag::from_source(cluster, BagSource::Concat(plans)) }
     }
 
-    /// Moves the items, in their order, into `partitions` partitions, at least one. Neighbours are joined, or each
-    /// partition is cut into pieces of about the same length. The workers hold the partitions before this
-    /// step until then.
+    /// Redistributes the items, in order, into `partitions` partitions, at least one. Adjacent partitions are merged,
+    /// or each is split evenly. The workers hold the input partitions until that is done.
     pub fn repartition(self, partitions: usize) -> Bag<T> {
-        self.repartitioned(Repartition::Count(partitions.max(1)))
+        self.with_repartition(Repartition::Count(partitions.max(1)))
     }
 
-    /// Moves the items, in their order, into partitions of at most about `nbytes` bytes of encoded items. Small
-    /// neighbours are joined, and large partitions are cut into pieces of about the same length. The client first waits
-    /// for the sizes of all partitions.
+    /// Redistributes the items, in order, into partitions of at most about `nbytes` encoded bytes. Small adjacent
+    /// partitions are merged, and large ones are split evenly. The client first waits for all partition sizes.
     pub fn repartition_by_size(self, nbytes: u64) -> Bag<T> {
-        self.repartitioned(Repartition::Bytes(nbytes))
+        self.with_repartition(Repartition::Bytes(nbytes))
     }
 
-    fn repartitioned(self, to: Repartition) -> Bag<T> {
+    fn with_repartition(self, to: Repartition) -> Bag<T> {
         let input = self.plan.clone();
-        self.regrouped(Ok(Source::Repartitioned { input, to }))
+        self.with_source(Ok(BagSource::Repartitioned { input, to }))
     }
 
     /// Folds the items and keeps the state after each one. The first item is the first state.
@@ -165,15 +165,16 @@ impl<T: Data> Bag<T> {
     /// ```
     pub fn accumulate<P: Param<Item = T>>(self, op: TaskFn<(T, P), T>) -> Bag<T> {
         let input = self.plan.clone();
-        self.regrouped(op.reference().map(|op| Source::Accumulated { input, op, initial: None }))
+        self.with_source(op.reference().map(|op| BagSource::Accumulated { input, op, initial: None }))
     }
 
     /// As [`accumulate`](Bag::accumulate), but the first state is `initial`. So there is one more state than there are
     /// items.
     pub fn accumulate_from<S: Data, P: Param<Item = T>>(self, initial: S, op: TaskFn<(S, P), S>) -> Bag<S> {
         let input = self.plan.clone();
-        let source = || Ok(Source::Accumulated { input, op: op.reference()?, initial: Some(encode_zero(&initial)?) });
-        self.regrouped(source())
+        let source =
+            || Ok(BagSource::Accumulated { input, op: op.reference()?, initial: Some(encode_zero(&initial)?) });
+        self.with_source(source())
     }
 
     /// A future of each partition's items, for tasks of your own. Returns as soon as the tasks are submitted.
@@ -208,6 +209,6 @@ impl<T: Data> Bag<T> {
         R: IntoIterator<Item = T> + 'static,
     {
         let values = futures.iter().map(Future::untyped).collect();
-        Bag::<V>::from_source(cluster, Source::Values(values)).stepped(f.reference(), BagStep::FlatMap)
+        Bag::<V>::from_source(cluster, BagSource::Values(values)).with_closure_step(f.reference(), BagStep::FlatMap)
     }
 }

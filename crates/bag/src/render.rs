@@ -1,4 +1,4 @@
-//! The end of a stage that turns items into the content of a file.
+//! The sink that serializes a partition into the bytes of an output file.
 
 use std::io::Write;
 
@@ -13,7 +13,7 @@ use super::source::cause;
 use starling_files::input::{Compression, Packer, ReadError};
 
 /// The largest size of an item in a block. Larger contents take several items.
-const PIECE_BYTES_MAX: usize = 1 << 30;
+const CHUNK_BYTES_MAX: usize = 1 << 30;
 
 /// The format, compression and item type of a file to write.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -175,13 +175,13 @@ impl RawSink for Render {
         };
         let mut block = BlockBuilder::default();
         block.push_value(&self.items)?;
-        bytes.chunks(PIECE_BYTES_MAX).try_for_each(|piece| block.push(piece))?;
+        bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|piece| block.push(piece))?;
         Ok(Buckets::one(block.finish()))
     }
 }
 
 /// The number of items in a rendered partition, and the content of its file.
-pub(crate) fn rendered(output: &Buckets) -> Result<(u64, Vec<u8>), String> {
+pub(crate) fn decode_rendered(output: &Buckets) -> Result<(u64, Vec<u8>), String> {
     let bucket = output.0.first().ok_or("its content is empty")?;
     let mut pieces = bucket.items.items().map_err(|error| error.to_string())?;
     let count = pieces.next().ok_or("its content is empty")?;

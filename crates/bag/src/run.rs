@@ -1,4 +1,4 @@
-//! Turns a plan into tasks: the stages, the trees in which their outputs meet, and the progress.
+//! Lowers a bag's plan to tasks: fused stages and tree reductions, with progress reporting.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,19 +13,19 @@ use starling_runtime::task::{ArgList, Call, Future, IntoArg};
 
 use super::BagError;
 use super::plan::{
-    BagPlan, BagStep, CsvRange, Grouping, MergeSpec, Program, Source, StageEnd, StagePartition, StageSource,
+    BagPlan, BagSource, BagStep, CsvRange, Grouping, MergeSpec, Program, StageEnd, StagePartition, StageSource,
 };
 use super::stage::{merge_call, program, stage_call, value_call};
 use crate::combine::tasks::{pick, unkeyed};
-use crate::csv_files::KnownFiles;
+use crate::csv_files::ScanResult;
 
-/// The default number of outputs that meet in one task of a tree.
+/// The default fan-in of a tree reduction.
 const FAN_IN: usize = 8;
 
-/// A block of the client's own items travels in its task's arguments if it has at most this many bytes.
+/// Client-side blocks up to this many bytes are inlined in their task's arguments.
 const INLINE_BYTES_MAX: u64 = 16 << 10;
 
-/// A program travels in the arguments of each task if it has at most this many bytes.
+/// Programs up to this many bytes are inlined in each task's arguments.
 pub(crate) const PROGRAM_BYTES_MAX: u64 = 4 << 10;
 
 /// The program of a stage, as an argument of its tasks.
@@ -48,31 +48,33 @@ impl IntoArg<Program> for &SharedProgram {
 
 /// The partitions to compute.
 #[derive(Clone)]
-pub(crate) enum Only {
+pub(crate) enum PartitionSelection {
     All,
     /// The partitions with these numbers.
     Range(Range<usize>),
-    /// The partitions with these numbers, and the places of the items that [`StageEnd::Places`] keeps of each.
+    /// These partitions, each with the indices of the items that [`StageEnd::Places`] keeps.
     Places(BTreeMap<usize, Vec<u64>>),
 }
 
-impl Only {
+impl PartitionSelection {
     pub(crate) fn has(&self, number: usize) -> bool {
         match self {
-            Only::All => true,
-            Only::Range(range) => range.contains(&number),
-            Only::Places(places) => places.contains_key(&number),
+            PartitionSelection::All => true,
+            PartitionSelection::Range(range) => range.contains(&number),
+            PartitionSelection::Places(places) => places.contains_key(&number),
         }
     }
 
-    /// The same selection for a plan that is a part of the whole one, and has its partitions `base..base + count`.
-    pub(crate) fn within(&self, base: usize, count: usize) -> Only {
+    /// Restricts the selection to the partitions `base..base + count`, renumbered from 0.
+    pub(crate) fn within(&self, base: usize, count: usize) -> PartitionSelection {
         match self {
-            Only::All => Only::All,
-            Only::Range(range) => Only::Range(range.start.saturating_sub(base)..range.end.saturating_sub(base)),
-            Only::Places(places) => {
+            PartitionSelection::All => PartitionSelection::All,
+            PartitionSelection::Range(range) => {
+                PartitionSelection::Range(range.start.saturating_sub(base)..range.end.saturating_sub(base))
+            }
+            PartitionSelection::Places(places) => {
                 let here = places.range(base..base + count);
-                Only::Places(here.map(|(number, places)| (number - base, places.clone())).collect())
+                PartitionSelection::Places(here.map(|(number, places)| (number - base, places.clone())).collect())
             }
         }
     }
@@ -81,7 +83,8 @@ impl Only {
     fn stage_partitions(&self, sources: impl IntoIterator<Item = StageSource>) -> Vec<StagePartition> {
         let numbered = sources.into_iter().enumerate().filter(|(number, _)| self.has(*number));
         let partition = |(number, source)| {
-            let places = if let Only::Places(places) = self { places.get(&number).cloned() } else { None };
+            let places =
+                if let PartitionSelection::Places(places) = self { places.get(&number).cloned() } else { None };
             StagePartition { source, number: number as u64, places: places.unwrap_or_default() }
         };
         numbered.map(partition).collect()
@@ -96,7 +99,7 @@ pub(crate) struct BagRun<'a> {
     cluster: &'a Cluster,
     progress: Option<ProgressHook>,
     fan_in: usize,
-    /// The submitted tasks, if somebody follows the progress.
+    /// The submitted tasks, if there is a progress hook.
     watched: Vec<Future<Buckets>>,
 }
 
@@ -105,7 +108,7 @@ impl<'a> BagRun<'a> {
         BagRun { cluster, progress, fan_in: FAN_IN, watched: Vec::new() }
     }
 
-    /// Sets how many outputs meet in one task of a tree, at least 2.
+    /// Sets the fan-in of tree reductions, at least 2.
     pub(crate) fn with_fan_in(mut self, fan_in: Option<usize>) -> BagRun<'a> {
         self.fan_in = fan_in.unwrap_or(FAN_IN).max(2);
         self
@@ -138,18 +141,18 @@ impl<'a> BagRun<'a> {
         &'b mut self,
         plan: &'b BagPlan,
         end: &'b StageEnd,
-        only: &'b Only,
+        only: &'b PartitionSelection,
     ) -> BoxFuture<'b, Result<Vec<Future<Buckets>>, BagError>> {
         Box::pin(async move {
             let inputs = match &*plan.source {
-                Source::Csv { .. } | Source::Files(_) | Source::Ranges(_) => {
+                BagSource::Csv { .. } | BagSource::Files(_) | BagSource::Ranges(_) => {
                     let sources = self.sources(plan, end).await?;
                     let program = self.program(&plan.steps, end);
                     let partitions = only.stage_partitions(sources).into_iter();
                     let calls = partitions.map(|partition| stage_call(partition, &program, Vec::<Arc<Buckets>>::new()));
                     return Ok(calls.map(|call| self.submit(call)).collect());
                 }
-                Source::Items(blocks) => {
+                BagSource::Items(blocks) => {
                     let program = self.program(&plan.steps, end);
                     let mut futures = Vec::new();
                     for partition in only.stage_partitions(blocks.iter().map(|_| StageSource::Inputs)) {
@@ -158,7 +161,7 @@ impl<'a> BagRun<'a> {
                     }
                     return Ok(futures);
                 }
-                Source::Values(values) => {
+                BagSource::Values(values) => {
                     let program = self.program(&plan.steps, end);
                     let partitions = only.stage_partitions(values.iter().map(|_| StageSource::Inputs)).into_iter();
                     let calls = partitions.map(|partition| {
@@ -167,37 +170,39 @@ impl<'a> BagRun<'a> {
                     });
                     return Ok(calls.map(|call| self.submit(call)).collect());
                 }
-                Source::Concat(plans) => return self.concat(plans, &plan.steps, end, only).await,
-                Source::Zipped { left, right } => {
-                    let inputs = self.zipped(left, right, only).await?;
-                    return Ok(self.staged(inputs, plan, end, only));
+                BagSource::Concat(plans) => return self.concat(plans, &plan.steps, end, only).await,
+                BagSource::Zipped { left, right } => {
+                    let inputs = self.submit_zip(left, right, only).await?;
+                    return Ok(self.submit_stage(inputs, plan, end, only));
                 }
-                Source::Product { left, right } => {
+                BagSource::Product { left, right } => {
                     let inputs = self.product(left, right, only).await?;
-                    return Ok(self.staged(inputs, plan, end, only));
+                    return Ok(self.submit_stage(inputs, plan, end, only));
                 }
-                Source::Outputs(futures) => futures.clone(),
-                Source::Grouped { input, group, parts } => self.grouped(input, group, *parts).await?,
-                Source::Joined { left, right, left_key, right_key, parts } => {
-                    self.joined((left, left_key), (right, right_key), *parts).await?
+                BagSource::Outputs(futures) => futures.clone(),
+                BagSource::Grouped { input, group, parts } => self.submit_aggregation(input, group, *parts).await?,
+                BagSource::Joined { left, right, left_key, right_key, parts } => {
+                    self.submit_join((left, left_key), (right, right_key), *parts).await?
                 }
-                Source::Gathered { input, key, parts, grows } => self.gathered(input, key, *parts, *grows).await?,
-                Source::Repartitioned { input, to } => self.repartitioned(input, *to).await?,
-                Source::Accumulated { input, op, initial } => self.accumulated(input, op, initial).await?,
+                BagSource::Gathered { input, key, parts, grows } => {
+                    self.submit_groupby(input, key, *parts, *grows).await?
+                }
+                BagSource::Repartitioned { input, to } => self.submit_repartition(input, *to).await?,
+                BagSource::Accumulated { input, op, initial } => self.submit_accumulate(input, op, initial).await?,
             };
             let inputs = inputs.into_iter().enumerate().filter(|(number, _)| only.has(*number));
             let inputs = inputs.map(|(_, input)| input).collect();
-            Ok(self.staged(inputs, plan, end, only))
+            Ok(self.submit_stage(inputs, plan, end, only))
         })
     }
 
     /// Submits the plan's steps over `inputs`, which are the outputs for the partitions `only`.
-    fn staged(
+    fn submit_stage(
         &mut self,
         inputs: Vec<Future<Buckets>>,
         plan: &BagPlan,
         end: &StageEnd,
-        only: &Only,
+        only: &PartitionSelection,
     ) -> Vec<Future<Buckets>> {
         if plan.steps.is_empty() && matches!(end, StageEnd::Collect { limit: u64::MAX }) {
             // The inputs already are the result.
@@ -205,9 +210,9 @@ impl<'a> BagRun<'a> {
         }
         let program = self.program(&plan.steps, end);
         let last = match only {
-            Only::All => inputs.len(),
-            Only::Range(range) => range.start.saturating_add(inputs.len()),
-            Only::Places(places) => places.last_key_value().map_or(0, |(number, _)| number + 1),
+            PartitionSelection::All => inputs.len(),
+            PartitionSelection::Range(range) => range.start.saturating_add(inputs.len()),
+            PartitionSelection::Places(places) => places.last_key_value().map_or(0, |(number, _)| number + 1),
         };
         let partitions = only.stage_partitions((0..last).map(|_| StageSource::Inputs));
         let calls =
@@ -217,8 +222,8 @@ impl<'a> BagRun<'a> {
 
     async fn sources(&self, plan: &BagPlan, end: &StageEnd) -> Result<Vec<StageSource>, BagError> {
         match &*plan.source {
-            Source::Csv { files, wanted } => {
-                let KnownFiles { scanned, layouts } = files.known().await?;
+            BagSource::Csv { files, wanted } => {
+                let ScanResult { scanned, layouts } = files.scan_with_layouts().await?;
                 let path = scanned.files.first().map_or("", |(file, _)| &file.path);
                 let selected = wanted.select(&scanned.columns, path, files.missing_columns())?;
                 // Counting records only needs their ends.
@@ -241,11 +246,11 @@ impl<'a> BagRun<'a> {
                 };
                 Ok(ranges.map(source).collect())
             }
-            Source::Files(files) => {
+            BagSource::Files(files) => {
                 let ranges = files.ranges(self.cluster).await?;
                 Ok(ranges.iter().cloned().map(StageSource::Files).collect())
             }
-            Source::Ranges(ranges) => Ok(ranges.iter().cloned().map(StageSource::Numbers).collect()),
+            BagSource::Ranges(ranges) => Ok(ranges.iter().cloned().map(StageSource::Numbers).collect()),
             _ => Ok(Vec::new()),
         }
     }
@@ -266,9 +271,8 @@ impl<'a> BagRun<'a> {
         Ok(self.submit(stage_call(partition, program, vec![input])))
     }
 
-    /// Submits the grouping of a plan's items. Each partition groups its own items. Then all keys meet in one tree, or
-    /// each part of the keys in its own.
-    async fn grouped(
+    /// Submits a per-key aggregation: partial aggregation in each partition, then one tree reduction per hash bucket.
+    async fn submit_aggregation(
         &mut self,
         input: &BagPlan,
         group: &Grouping,
@@ -287,8 +291,8 @@ impl<'a> BagRun<'a> {
             }
             Grouping::DistinctBy { key } => (StageEnd::First { key: key.clone(), buckets: parts }, MergeSpec::First),
         };
-        let outputs = self.lower(input, &end, &Only::All).await?;
-        let parts = self.picked(outputs, parts);
+        let outputs = self.lower(input, &end, &PartitionSelection::All).await?;
+        let parts = self.pick_buckets(outputs, parts);
         let merged: Vec<_> = parts
             .into_iter()
             .filter_map(|outputs| self.tree(outputs, |run, inputs| run.submit(merge_call(merge.clone(), inputs))))
@@ -301,23 +305,23 @@ impl<'a> BagRun<'a> {
     }
 
     /// Picks each bucket of each output, and returns them by bucket.
-    fn picked(&self, outputs: Vec<Future<Buckets>>, parts: u32) -> Vec<Vec<Future<Buckets>>> {
+    fn pick_buckets(&self, outputs: Vec<Future<Buckets>>, parts: u32) -> Vec<Vec<Future<Buckets>>> {
         if parts <= 1 {
             return vec![outputs];
         }
-        // These tasks are not watched: the client fetches small results of watched tasks, and these only cut.
+        // Not watched: the client fetches small results of watched tasks, and these tasks only select a bucket.
         let pick = |output, part| self.cluster.submit(pick::task(output, part));
         (0..parts).map(|part| outputs.iter().map(|output| pick(output, part)).collect()).collect()
     }
 
-    /// Combines outputs by `meet`, a few at a time and in order, until one is left. Returns `None` if there are none.
+    /// Tree-reduces `outputs` in order with `merge_with`. Returns `None` if there are none.
     pub(crate) fn tree(
         &mut self,
         mut outputs: Vec<Future<Buckets>>,
-        mut meet: impl FnMut(&mut BagRun<'a>, Vec<Future<Buckets>>) -> Future<Buckets>,
+        mut merge_with: impl FnMut(&mut BagRun<'a>, Vec<Future<Buckets>>) -> Future<Buckets>,
     ) -> Option<Future<Buckets>> {
         while outputs.len() > 1 {
-            outputs = outputs.chunks(self.fan_in).map(|few| meet(self, few.to_vec())).collect();
+            outputs = outputs.chunks(self.fan_in).map(|few| merge_with(self, few.to_vec())).collect();
         }
         outputs.pop()
     }
@@ -336,8 +340,8 @@ impl<'a> BagRun<'a> {
         })
     }
 
-    /// Waits for the outputs and fetches them. Reports the progress meanwhile. The future is boxed, so that programs with
-    /// bags need not compile it. Others of this crate are boxed for the same reason.
+    /// Waits for the outputs and fetches them, reporting progress. Like other futures in this crate it is boxed, so
+    /// that downstream crates need not compile it.
     #[inline(never)]
     pub(crate) fn gather(self, outputs: Vec<Future<Buckets>>) -> BoxFuture<'a, Result<Vec<Buckets>, BagError>> {
         Box::pin(self.gather_watched(outputs))

@@ -1,4 +1,4 @@
-//! Types of items that workers know without a closure: numbers, strings, characters and booleans.
+//! Scalar item types, which workers handle without a closure: numbers, strings, characters and booleans.
 
 use std::cmp::Ordering;
 
@@ -35,7 +35,7 @@ pub trait Scalar: Data + sealed::Sealed {
     #[doc(hidden)]
     const KIND: ScalarKind;
 
-    /// Returns true if this item replaces `best`. `wanted` says if the greater or the lesser item wins.
+    /// Returns true if this item replaces `best`. `wanted` selects whether the greater or the lesser item wins.
     #[doc(hidden)]
     fn beats(&self, best: &Self, wanted: Ordering) -> bool;
 }

@@ -1,4 +1,4 @@
-//! The tasks that bags consist of. They know no types: they find closures by id and chain their sinks.
+//! Stage execution on workers. The tasks are type-erased: they resolve closures by id and chain their sinks.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use starling_runtime::task::items::{
 use starling_runtime::task::{Call, Entries, Future, IntoArg, Linked, TaskArgs, TaskDef, inventory};
 use starling_runtime::value::Value;
 
-use super::places::{Gated, ItemsAtPlaces};
 use super::plan::{BagStep, CsvRange, MergeSpec, Program, StageEnd, StagePartition, StageSource};
 use super::render::render_sink;
+use super::select::{GatedSink, SelectByIndex};
 use super::source::Skipped;
 use super::statistics::statistic_sink;
-use crate::combine::tasks::firsts;
+use crate::combine::tasks::first_per_key;
 use crate::csv_files::{CsvError, fault};
 use starling_files::csv_parse::{CsvLayout, Given, RowReader};
 
-/// Runs a program over one partition. `inputs` hold its items if the source says so. If the program splits items by
-/// key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
+/// Runs a program over one partition. `inputs` hold its items for [`StageSource::Inputs`]. If the program splits items
+/// by key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
 pub(crate) fn stage_call(
     partition: impl Into<StagePartition>,
     program: impl IntoArg<Program>,
@@ -72,7 +72,7 @@ static VALUE: TaskDef = TaskDef {
         value_entries(|args| {
             let (partition, program) = (args.shared::<StagePartition>(0)?, args.shared::<Program>(1)?);
             let value = args.value(2)?;
-            output(&program, |sink| ended(sink.push_value(&value)), &partition)
+            output(&program, |sink| stop_to_result(sink.push_value(&value)), &partition)
         })
     },
 };
@@ -109,11 +109,11 @@ fn output(
     feed: impl FnOnce(&mut dyn RawSink) -> Result<(), FailureCause>,
     partition: &StagePartition,
 ) -> Result<Value, FailureCause> {
-    let mut sink = chain(&program.steps, &program.end, partition)?;
+    let mut sink = build_chain(&program.steps, &program.end, partition)?;
     feed(&mut *sink)?;
     let buckets = sink.finish()?;
     Ok(match program.end {
-        StageEnd::First { .. } => Value::live(firsts(&[Arc::new(buckets)])?),
+        StageEnd::First { .. } => Value::live(first_per_key(&[Arc::new(buckets)])?),
         StageEnd::Partition { .. } => {
             Value::live(Parts::live(buckets.0.into_iter().map(|bucket| Buckets(vec![bucket]))))
         }
@@ -123,15 +123,15 @@ fn output(
 
 fn feed(sink: &mut dyn RawSink, source: &StageSource, inputs: &[Arc<Buckets>]) -> Result<(), FailureCause> {
     match source {
-        StageSource::Inputs => ended(feed_inputs(sink, inputs)),
+        StageSource::Inputs => stop_to_result(feed_inputs(sink, inputs)),
         StageSource::Csv(range) => feed_csv(sink, range, &Given::default()),
         StageSource::CsvAs(range, given) => feed_csv(sink, range, given),
         StageSource::Files(range) => range.feed(sink),
-        StageSource::Numbers(range) => ended(feed_numbers(sink, range.clone())),
+        StageSource::Numbers(range) => stop_to_result(feed_numbers(sink, range.clone())),
     }
 }
 
-/// The part of a sink chain that is built so far. It takes the items of the step before it.
+/// The downstream part of a sink chain under construction, which consumes the previous step's items.
 enum NextSink {
     /// Takes encoded items.
     Raw(Box<dyn RawSink>),
@@ -142,7 +142,7 @@ enum NextSink {
 }
 
 impl NextSink {
-    /// Turns the chain into a sink for items of this type, which the previous step gives.
+    /// Converts the chain into a sink for `items`, the previous step's output type.
     fn of(self, items: ItemType) -> Result<AnySink, FailureCause> {
         match self {
             NextSink::Raw(raw) => Ok(items.encode(raw)),
@@ -171,7 +171,7 @@ impl NextSink {
     /// Puts a gate before the chain.
     fn gated(self, gate: Gate) -> Result<NextSink, FailureCause> {
         Ok(match self {
-            NextSink::Raw(next) => NextSink::Raw(Box::new(Gated { gate, next })),
+            NextSink::Raw(next) => NextSink::Raw(Box::new(GatedSink { gate, next })),
             NextSink::Typed(typed, items) => NextSink::Typed(items.gate(typed, gate)?, items),
             NextSink::Elements(raw, mut gates) => {
                 gates.push(gate);
@@ -181,8 +181,12 @@ impl NextSink {
     }
 }
 
-/// Builds the whole chain, from its end to its start. It takes the items of the source.
-fn chain(steps: &[BagStep], end: &StageEnd, partition: &StagePartition) -> Result<Box<dyn RawSink>, FailureCause> {
+/// Builds the sink chain from back to front, and returns the sink that the source feeds.
+fn build_chain(
+    steps: &[BagStep],
+    end: &StageEnd,
+    partition: &StagePartition,
+) -> Result<Box<dyn RawSink>, FailureCause> {
     let mut next = end_sink(end, partition)?;
     for (number, step) in steps.iter().enumerate().rev() {
         next = match step {
@@ -190,7 +194,7 @@ fn chain(steps: &[BagStep], end: &StageEnd, partition: &StagePartition) -> Resul
             BagStep::Sample(sample) => next.gated(sample.gate(partition.number, number))?,
             BagStep::Pluck(pluck) => NextSink::Typed(pluck.open(next.of(pluck.gives())?)?, pluck.takes()),
             closure => {
-                let (function, through) = through(closure)?;
+                let (function, through) = step_fns(closure)?;
                 NextSink::Typed((through.open)(&function.captures, next.of(through.gives)?)?, through.takes)
             }
         };
@@ -218,33 +222,33 @@ fn end_sink(end: &StageEnd, partition: &StagePartition) -> Result<NextSink, Fail
             typed(key, (key_fns(key)?.partition)(&key.captures, *buckets)?)
         }
         StageEnd::TopK { key, limit } => {
-            let topk = key.resolve()?.topk.as_ref().ok_or_else(|| unable("order items"))?;
+            let topk = key.resolve()?.topk.as_ref().ok_or_else(|| invalid_plan("order items"))?;
             typed(key, topk(&key.captures, *limit)?)
         }
-        StageEnd::Places => raw(Box::new(ItemsAtPlaces::new(&partition.places))),
+        StageEnd::Places => raw(Box::new(SelectByIndex::new(&partition.places))),
         StageEnd::Statistic(statistic) => {
             let (sink, items) = statistic_sink(*statistic)?;
             Ok(NextSink::Typed(sink, items))
         }
-        StageEnd::Scan { .. } => Err(unable("be the end of a stage")),
+        StageEnd::Scan { .. } => Err(invalid_plan("be the end of a stage")),
     }
 }
 
 /// Wraps a sink for the items that `function` takes.
 fn typed(function: &FnRef, sink: AnySink) -> Result<NextSink, FailureCause> {
-    Ok(NextSink::Typed(sink, function.resolve()?.takes.ok_or_else(|| unable("take items"))?))
+    Ok(NextSink::Typed(sink, function.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))?))
 }
 
 pub(super) fn fold_fns(op: &FnRef) -> Result<&'static FoldFns, FailureCause> {
-    op.resolve()?.fold.as_ref().ok_or_else(|| unable("fold"))
+    op.resolve()?.fold.as_ref().ok_or_else(|| invalid_plan("fold"))
 }
 
 fn key_fns(key: &FnRef) -> Result<&'static KeyFns, FailureCause> {
-    key.resolve()?.key.as_ref().ok_or_else(|| unable("give keys"))
+    key.resolve()?.key.as_ref().ok_or_else(|| invalid_plan("give keys"))
 }
 
-fn through(step: &BagStep) -> Result<(&FnRef, &'static Through), FailureCause> {
-    let function = step.function().ok_or_else(|| unable("do this step"))?;
+fn step_fns(step: &BagStep) -> Result<(&FnRef, &'static Through), FailureCause> {
+    let function = step.function().ok_or_else(|| invalid_plan("do this step"))?;
     let fns = function.resolve()?;
     let through = match step {
         BagStep::Map(_) => &fns.map,
@@ -257,16 +261,16 @@ fn through(step: &BagStep) -> Result<(&FnRef, &'static Through), FailureCause> {
         BagStep::Reduce(_) => &fns.reduce,
         BagStep::Flatten | BagStep::Pluck(_) | BagStep::Sample(_) => &None,
     };
-    Ok((function, through.as_ref().ok_or_else(|| unable("do this step"))?))
+    Ok((function, through.as_ref().ok_or_else(|| invalid_plan("do this step"))?))
 }
 
-/// Bags cannot contain such a plan, since their types rule it out. A plan from elsewhere may.
-pub(super) fn unable(what: &str) -> FailureCause {
+/// The error for an ill-typed plan. The `Bag` API cannot build one, but a received plan may be invalid.
+pub(super) fn invalid_plan(what: &str) -> FailureCause {
     FailureCause::Codec { message: format!("a closure of the plan cannot {what}") }
 }
 
 /// Turns a sink's stop into the task's result. A sink that has enough items is not a failure.
-pub(super) fn ended(outcome: Result<(), Stop>) -> Result<(), FailureCause> {
+pub(super) fn stop_to_result(outcome: Result<(), Stop>) -> Result<(), FailureCause> {
     match outcome {
         Ok(()) | Err(Stop::Enough) => Ok(()),
         Err(Stop::Unfit(message)) => Err(FailureCause::Codec { message: message.into() }),
@@ -343,12 +347,12 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<
             }
             stop => {
                 skipped.log(&file.path);
-                return ended(stop);
+                return stop_to_result(stop);
             }
         }
     }
     skipped.log(&file.path);
-    // The records are the file's content only if nothing wrote to the file meanwhile.
+    // The records are valid only if the file was not modified during the read.
     file.open(0, 0).map(drop).map_err(csv_cause)
 }
 
@@ -359,12 +363,12 @@ fn csv_cause(error: CsvError) -> FailureCause {
 
 fn merge(spec: &MergeSpec, inputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let mut sink: Box<dyn PairSink> = match spec {
-        MergeSpec::First => return firsts(inputs),
+        MergeSpec::First => return first_per_key(inputs),
         MergeSpec::Frequencies { counted } => Box::new(Frequencies::new(1, *counted)),
         MergeSpec::FoldBy { combine } => (fold_fns(combine)?.merge)(&combine.captures, 1)?,
     };
     for bucket in inputs.iter().flat_map(|buckets| &buckets.0) {
-        ended(bucket.pairs()?.try_for_each(|(key, item)| sink.push_pair(key, item)))?;
+        stop_to_result(bucket.pairs()?.try_for_each(|(key, item)| sink.push_pair(key, item)))?;
     }
     sink.finish()
 }

@@ -1,4 +1,4 @@
-//! Statistics of all items of a bag: the result of each partition, and the combination of these results.
+//! Sinks for statistics: per-partition partial results, and their merging.
 
 use std::cmp::Ordering;
 
@@ -59,12 +59,12 @@ impl Moments {
         if self.count == 0 {
             *self = other;
         } else if other.count > 0 {
-            let (here, there) = (self.count as f64, other.count as f64);
-            let apart = other.mean - self.mean;
+            let (own_count, other_count) = (self.count as f64, other.count as f64);
+            let delta = other.mean - self.mean;
             self.count += other.count;
             let all = self.count as f64;
-            self.mean += apart * there / all;
-            self.squares += other.squares + apart * apart * here * there / all;
+            self.mean += delta * other_count / all;
+            self.squares += other.squares + delta * delta * own_count * other_count / all;
         }
     }
 }
@@ -78,10 +78,10 @@ pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType)
                 sum.count += 1;
                 sum.total.add(number.amount());
             };
-            folding::<N, PartialSum>(PartialSum { count: 0, total: N::nothing() }, add)
+            fold_sink::<N, PartialSum>(PartialSum { count: 0, total: N::nothing() }, add)
         }, else return Err(not_a_number())),
         Statistic::Sums => {
-            folding(PartialSum { count: 0, total: Total::Int(0) }, |all: &mut PartialSum, sum: PartialSum| {
+            fold_sink(PartialSum { count: 0, total: Total::Int(0) }, |all: &mut PartialSum, sum: PartialSum| {
                 if all.count == 0 {
                     *all = sum;
                 } else {
@@ -91,17 +91,17 @@ pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType)
             })
         }
         Statistic::Moments(kind) => with_number!(kind, N => {
-            folding::<N, Moments>(Moments::default(), |moments, number| moments.add(number.amount().float()))
+            fold_sink::<N, Moments>(Moments::default(), |moments, number| moments.add(number.amount().float()))
         }, else return Err(not_a_number())),
-        Statistic::AllMoments => folding::<Moments, Moments>(Moments::default(), |all, moments| all.merge(moments)),
-        Statistic::Min(kind) => with_scalar!(kind, S => extreme::<S>(Ordering::Less)),
-        Statistic::Max(kind) => with_scalar!(kind, S => extreme::<S>(Ordering::Greater)),
-        Statistic::Any => deciding(true),
-        Statistic::All => deciding(false),
+        Statistic::AllMoments => fold_sink::<Moments, Moments>(Moments::default(), |all, moments| all.merge(moments)),
+        Statistic::Min(kind) => with_scalar!(kind, S => min_max_sink::<S>(Ordering::Less)),
+        Statistic::Max(kind) => with_scalar!(kind, S => min_max_sink::<S>(Ordering::Greater)),
+        Statistic::Any => short_circuit_sink(true),
+        Statistic::All => short_circuit_sink(false),
     })
 }
 
-fn folding<A: Data, S: Serialize + 'static>(state: S, add: fn(&mut S, A)) -> (AnySink, ItemType) {
+fn fold_sink<A: Data, S: Serialize + 'static>(state: S, add: fn(&mut S, A)) -> (AnySink, ItemType) {
     (AnySink::new::<A>(FoldSink { state, add }), ItemType::of::<A>())
 }
 
@@ -122,17 +122,17 @@ impl<A: 'static, S: Serialize + 'static> Sink<A> for FoldSink<A, S> {
     }
 }
 
-fn extreme<S: Scalar>(wanted: Ordering) -> (AnySink, ItemType) {
-    (AnySink::new::<S>(Extreme::<S> { best: None, wanted }), ItemType::of::<S>())
+fn min_max_sink<S: Scalar>(wanted: Ordering) -> (AnySink, ItemType) {
+    (AnySink::new::<S>(MinMaxSink::<S> { best: None, wanted }), ItemType::of::<S>())
 }
 
 /// Keeps the least or the greatest item. The output is that item, if there is one.
-struct Extreme<S> {
+struct MinMaxSink<S> {
     best: Option<S>,
     wanted: Ordering,
 }
 
-impl<S: Scalar> Sink<S> for Extreme<S> {
+impl<S: Scalar> Sink<S> for MinMaxSink<S> {
     fn push(&mut self, item: S) -> Result<(), Stop> {
         if self.best.as_ref().is_none_or(|best| item.beats(best, self.wanted)) {
             self.best = Some(item);
@@ -145,17 +145,17 @@ impl<S: Scalar> Sink<S> for Extreme<S> {
     }
 }
 
-fn deciding(decisive: bool) -> (AnySink, ItemType) {
-    (AnySink::new::<bool>(Deciding { decisive, outcome: !decisive }), ItemType::of::<bool>())
+fn short_circuit_sink(decisive: bool) -> (AnySink, ItemType) {
+    (AnySink::new::<bool>(ShortCircuitSink { decisive, outcome: !decisive }), ItemType::of::<bool>())
 }
 
-/// Looks for one boolean and stops once it is found. The output is that value if it was found, else the other one.
-struct Deciding {
+/// The short-circuiting sink of `any` and `all`. Outputs `decisive` if an item equals it, otherwise its negation.
+struct ShortCircuitSink {
     decisive: bool,
     outcome: bool,
 }
 
-impl Sink<bool> for Deciding {
+impl Sink<bool> for ShortCircuitSink {
     fn push(&mut self, item: bool) -> Result<(), Stop> {
         if item != self.decisive {
             return Ok(());
@@ -198,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_and_extremes_are_those_of_a_plain_loop(partitions: Vec<Vec<i64>>) {
+        fn sum_min_and_max_match_a_loop(partitions: Vec<Vec<i64>>) {
             let items: Vec<i64> = partitions.concat();
             let sum: PartialSum = tree(Statistic::Sum(ScalarKind::I64), Statistic::Sums, &partitions).unwrap();
             prop_assert_eq!(sum.count, items.len() as u64);
@@ -209,7 +209,7 @@ mod tests {
         }
 
         #[test]
-        fn moments_are_those_of_a_plain_loop(partitions: Vec<Vec<i32>>) {
+        fn moments_match_a_loop(partitions: Vec<Vec<i32>>) {
             let items: Vec<f64> = partitions.concat().into_iter().map(f64::from).collect();
             let of_partition = Statistic::Moments(ScalarKind::I32);
             let moments: Moments = tree(of_partition, Statistic::AllMoments, &partitions).unwrap();
@@ -221,7 +221,7 @@ mod tests {
         }
 
         #[test]
-        fn a_decision_is_that_of_a_plain_loop(partitions: Vec<Vec<bool>>) {
+        fn any_and_all_match_a_loop(partitions: Vec<Vec<bool>>) {
             let items: Vec<bool> = partitions.concat();
             let decided = |statistic| tree::<bool, bool>(statistic, statistic, &partitions);
             prop_assert_eq!(decided(Statistic::Any), Some(items.contains(&true)));
@@ -229,7 +229,7 @@ mod tests {
         }
 
         #[test]
-        fn a_compensated_sum_is_nearer_than_its_items_apart(floats: Vec<i32>) {
+        fn compensated_sum_keeps_small_terms(floats: Vec<i32>) {
             // Quarters of integers add up exactly, even between two large numbers.
             let quarters: Vec<f64> = floats.iter().map(|n| f64::from(*n) / 4.0).collect();
             let partitions = vec![vec![1e18], quarters.clone(), vec![-1e18]];
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_not_added_up() {
+    fn summing_non_numbers_fails() {
         let error = statistic_sink(Statistic::Sum(ScalarKind::String)).err().unwrap();
         assert!(error.to_string().contains("not numbers"), "{error}");
     }

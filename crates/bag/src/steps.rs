@@ -1,30 +1,39 @@
-//! Steps that handle each partition by itself, apart from those in the parent module.
+//! Partition-wise steps: `remove`, `starmap`, `map_partitions` and `flatten`.
 
 use starling_runtime::task::items::{ItemBlock, Param, Params, Ref, TaskClosure};
 use starling_runtime::value::Data;
 use std::sync::Arc;
 
 use super::Bag;
-use super::plan::{BagStep, Source};
+use super::plan::{BagSource, BagStep};
 
 impl<T> Bag<T> {
     /// Adds a step to the bag.
     pub(super) fn with_step<R>(mut self, step: BagStep) -> Bag<R> {
         self.plan.steps.push(step);
-        self.retyped()
+        self.cast_items()
     }
 
     /// Gives the bag's items another type, without a change of the plan.
-    fn retyped<R>(self) -> Bag<R> {
-        let Bag { cluster, plan, problem, parts, split_every, progress, replaces_files, .. } = self;
-        Bag { cluster, plan, problem, parts, split_every, progress, replaces_files, item: std::marker::PhantomData }
+    fn cast_items<R>(self) -> Bag<R> {
+        let Bag { cluster, plan, encode_error, parts, split_every, progress, replaces_files, .. } = self;
+        Bag {
+            cluster,
+            plan,
+            encode_error,
+            parts,
+            split_every,
+            progress,
+            replaces_files,
+            item: std::marker::PhantomData,
+        }
     }
 }
 
 impl<T: Data> Bag<T> {
-    /// Leaves out the items for which `f` returns true.
+    /// Drops the items for which `f` returns true.
     pub fn remove<U: ToOwned<Owned = T> + ?Sized + 'static>(self, f: impl TaskClosure<(Ref<U>,), bool>) -> Bag<T> {
-        self.stepped(f.into_task().reference(), BagStep::Remove)
+        self.with_closure_step(f.into_task().reference(), BagStep::Remove)
     }
 
     /// Calls `f` on each item, a tuple whose parts become the closure's two to five parameters.
@@ -36,11 +45,11 @@ impl<T: Data> Bag<T> {
     /// # }
     /// ```
     pub fn starmap<P: Params<Items = T>, R: Data>(self, f: impl TaskClosure<P, R>) -> Bag<R> {
-        self.stepped(f.into_task().reference(), BagStep::Starmap)
+        self.with_closure_step(f.into_task().reference(), BagStep::Starmap)
     }
 
-    /// Calls `f` on the list of each partition's items, also of an empty partition, and takes the items that it
-    /// returns. A partition must fit into memory.
+    /// Calls `f` on each partition's items as a list, even if it is empty, and flattens the results. A partition must
+    /// fit into memory.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -52,10 +61,10 @@ impl<T: Data> Bag<T> {
     where
         R: IntoIterator<Item: Data> + 'static,
     {
-        self.stepped(f.into_task().reference(), BagStep::Partitions)
+        self.with_closure_step(f.into_task().reference(), BagStep::Partitions)
     }
 
-    /// Takes the elements out of all items, which are lists, sets, maps, arrays or options.
+    /// Flattens items that are lists, sets, maps, arrays or options.
     ///
     /// Workers learn the type of the elements only from a closure. So a step with a closure must come before `flatten`,
     /// such as `map(task!(|list: Vec<u64>| list))`. Only a bag made by [`from_sequence`](Bag::from_sequence) does
@@ -68,11 +77,11 @@ impl<T: Data> Bag<T> {
             // `flat_map` takes the closure's lists apart before they are encoded.
             (Some(BagStep::Map(function)), _) => return self.with_step(BagStep::FlatMap(function)),
             (Some(step), _) => self.plan.steps.push(step),
-            (None, Source::Items(blocks)) => {
+            (None, BagSource::Items(blocks)) => {
                 let elements = blocks.iter().map(|block| ItemBlock::of(block.decode::<T>()?.into_iter().flatten()));
                 if let Ok(blocks) = elements.collect() {
-                    self.plan.source = Arc::new(Source::Items(blocks));
-                    return self.retyped();
+                    self.plan.source = Arc::new(BagSource::Items(blocks));
+                    return self.cast_items();
                 }
             }
             (None, _) => {}

@@ -1,8 +1,8 @@
-//! Decides where a bag's files go, finds files of earlier runs there, and puts the new ones in place.
+//! The output commit of a bag: names the files, detects stale files of earlier runs, and publishes the new ones.
 //!
-//! Readers take all files that a path matches. So after a run only its own files may match. Earlier files that it would
-//! not replace stop it. On nodes' disks the files get their names once all of them are whole (see
-//! [`starling_files::drafts`]). Objects in stores have their names as soon as each is whole.
+//! Readers read every file that a path matches, so after a run only that run's files may match. Stale files that it
+//! would not overwrite fail the run. On local disks the files are renamed into place once all are complete (see
+//! [`starling_files::drafts`]). In object stores each object is visible as soon as it is complete.
 
 use std::collections::HashSet;
 use std::io;
@@ -15,7 +15,7 @@ use starling_macros::task;
 use starling_runtime::task::items::Buckets;
 use starling_runtime::task::{ClientError, Future};
 
-use super::render::rendered;
+use super::render::decode_rendered;
 use super::{Bag, BagError};
 use starling_files::drafts::{
     ByNode, Draft, RunningWrite, WriteCleanup, WriteError, Writes, draft_name, on, publish_all, random, remove_all,
@@ -50,7 +50,7 @@ pub(super) struct Targets {
     is_pattern: bool,
 }
 
-/// The files of earlier runs, which are removed once the new ones are whole.
+/// The files of earlier runs, which are removed once the new ones are complete.
 #[derive(Debug, Default)]
 pub(super) struct EarlierFiles {
     /// The paths, by the nodes that have them. New files may have the same paths, on the same or on other nodes.
@@ -97,9 +97,9 @@ impl Targets {
         number.is_some_and(|number| number.len() >= 5 && number.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
-    /// Returns true if readers would take a file of this name together with the new ones. If the user gave only a
-    /// directory, these are all files that bags write there, in any compression.
-    fn is_among(&self, name: &str) -> bool {
+    /// Returns true if readers would pick up a file of this name along with the new ones. If the user gave only a
+    /// directory, this covers all files that bags write there, in any compression.
+    fn matches_output(&self, name: &str) -> bool {
         if self.is_pattern {
             let is_long = name.len() >= self.before.len() + self.after.len();
             let is_hidden = name.starts_with('.') && !self.before.starts_with('.');
@@ -160,7 +160,7 @@ impl Targets {
             return Ok(EarlierFiles { objects, ..EarlierFiles::default() });
         }
         let ask = |node: String| cluster.submit(on(&node, files_there::task(self.clone())));
-        // While another scheduler takes over, the list of workers may still be empty.
+        // The list of workers may be empty during a scheduler failover.
         let workers = cluster.settled_workers().await?;
         let asked: Vec<_> = workers.into_iter().map(|worker| ask(worker.node.hex())).collect();
         let mut old = EarlierFiles::default();
@@ -173,7 +173,7 @@ impl Targets {
     }
 
     /// Writes the partitions and removes the earlier files. Returns the written files, and the number of files that
-    /// were lost with their nodes before they got their names. If any were lost, all partitions must be written again.
+    /// were lost with their nodes before the commit. If any were lost, all partitions must be written again.
     #[inline(never)]
     pub(super) fn write<'a>(
         &'a self,
@@ -192,7 +192,7 @@ impl Targets {
     ) -> Result<(Vec<WrittenFile>, usize), BagError> {
         let write = random();
         let directory = (!is_url(&self.folder)).then(|| self.folder.clone());
-        let ending = WriteCleanup::new(cluster, write, directory, None);
+        let cleanup = WriteCleanup::new(cluster, write, directory, None);
         let task = |(partition, output)| cluster.submit(write_one::task(output, self.name(partition), write));
         let files: Vec<_> = outputs.into_iter().enumerate().map(task).collect();
         // This waits for all tasks, even after a failure, so that none writes after the error is returned.
@@ -210,7 +210,7 @@ impl Targets {
             Ok::<_, ClientError>((written.into_iter().map(|written| written.file).collect(), lost))
         };
         let outcome = outcome.await;
-        ending.end(matches!(outcome, Ok((_, 0)))).await;
+        cleanup.end(matches!(outcome, Ok((_, 0)))).await;
         Ok(outcome?)
     }
 }
@@ -252,7 +252,7 @@ fn files_there(targets: Targets) -> Result<(String, Vec<String>), ReadError> {
                 let entry = entry.map_err(failed)?;
                 let name = entry.file_name();
                 // Bags write only UTF-8 names, so no bag wrote another one.
-                let Some(name) = name.to_str().filter(|name| targets.is_among(name)) else { continue };
+                let Some(name) = name.to_str().filter(|name| targets.matches_output(name)) else { continue };
                 if !entry.path().is_dir() {
                     paths.push(format!("{}{name}", targets.folder));
                 }
@@ -268,7 +268,7 @@ fn objects_there(targets: Targets) -> Result<Vec<String>, ReadError> {
     #[cfg(feature = "object-store")]
     {
         let mut urls = remote::beside(&targets.name(0))?;
-        urls.retain(|url| url.strip_prefix(&*targets.folder).is_some_and(|name| targets.is_among(name)));
+        urls.retain(|url| url.strip_prefix(&*targets.folder).is_some_and(|name| targets.matches_output(name)));
         Ok(urls)
     }
     #[cfg(not(feature = "object-store"))]
@@ -289,7 +289,7 @@ struct Written {
     file: WrittenFile,
     /// The id of the node.
     node: String,
-    /// The temporary path of the file until it gets its name. Objects in stores have none.
+    /// The file's temporary path until the commit. Objects in stores have none.
     draft: Option<String>,
 }
 
@@ -297,7 +297,7 @@ struct Written {
 #[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn write_one(output: &Buckets, path: String, write: u64) -> Result<Written, ReadError> {
     let format = |message| ReadError::Format { path: path.clone(), format: "a partition's file", message };
-    let (items, bytes) = rendered(output).map_err(format)?;
+    let (items, bytes) = decode_rendered(output).map_err(format)?;
     let here = CurrentNode::get();
     let (node, name) = here.as_ref().map_or_else(Default::default, |node| (node.node().hex(), node.name().to_owned()));
     let file = WrittenFile { path: shown_url(&path), node: name, nbytes: bytes.len() as u64, items };
@@ -348,24 +348,29 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_with_the_new_files_is_in_their_way() {
+    fn output_pattern_matches_stale_files() {
         let pattern = Targets::new("/out/part-*.jsonl", "").unwrap();
         assert_eq!(pattern.name(7), "/out/part-00007.jsonl");
-        for (name, is_among, is_numbered) in [
+        for (name, matches_output, is_numbered) in [
             ("part-00012.jsonl", true, true),
             ("part-notes.jsonl", true, false),
             ("part-7.jsonl", true, false),
             ("part-00012.jsonl.gz", false, false),
             ("notes.jsonl", false, false),
         ] {
-            assert_eq!((pattern.is_among(name), pattern.is_numbered(name)), (is_among, is_numbered), "{name}");
+            assert_eq!(
+                (pattern.matches_output(name), pattern.is_numbered(name)),
+                (matches_output, is_numbered),
+                "{name}"
+            );
         }
-        assert!(!Targets::new("/out/*.txt", "").unwrap().is_among(".hidden.txt"));
+        assert!(!Targets::new("/out/*.txt", "").unwrap().matches_output(".hidden.txt"));
         let directory = Targets::new("/out", ".txt.gz").unwrap();
         assert_eq!(directory.name(0), "/out/00000.txt.gz");
-        for (name, is_among) in [("00001.txt", true), ("00001.txt.zst", true), ("README.txt", false), ("1.txt", false)]
+        for (name, matches_output) in
+            [("00001.txt", true), ("00001.txt.zst", true), ("README.txt", false), ("1.txt", false)]
         {
-            assert_eq!(directory.is_among(name), is_among, "{name}");
+            assert_eq!(directory.matches_output(name), matches_output, "{name}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Compares bags on an embedded cluster with plain iterators.
+//! Tests bags on an embedded cluster against the equivalent iterator code.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -50,7 +50,7 @@ async fn steps_fuse_and_keep_the_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_bag_has_answers() {
+async fn terminal_methods_handle_an_empty_bag() {
     let cluster = cluster().await;
     let bag = Bag::<u64>::from_sequence(&cluster, Vec::new(), 4).unwrap();
     assert_eq!(bag.count().await.unwrap(), 0);
@@ -62,7 +62,7 @@ async fn an_empty_bag_has_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folds_meet_in_a_tree_in_order() {
+async fn fold_is_an_ordered_tree() {
     let cluster = cluster().await;
     let bag = Bag::from_sequence(&cluster, (0..1000_u32).collect(), 77).unwrap();
     let text = bag
@@ -162,7 +162,7 @@ fn csv_file(content: &str) -> (tempfile::TempDir, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_have_the_type_that_they_are_asked_as() {
+async fn records_deserialize_into_the_requested_type() {
     let cluster = cluster().await;
     let (_folder, path) = csv_file("\u{feff}id,other,text\n1,x,\"a\nb\"\n2,,\"\"\"c\"\"\"\n");
     let files = CsvFiles::new(&cluster, &path, CsvOptions::default());
@@ -187,7 +187,7 @@ async fn failure_of<T: starling_runtime::value::Data>(cluster: &Cluster, path: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_files_are_one_line_errors_that_name_the_place() {
+async fn bad_files_give_one_line_errors_with_location() {
     let cluster = cluster().await;
     let padding = "7,some text\n".repeat(1000);
     for (content, expected) in [
@@ -267,7 +267,7 @@ async fn untyped_records_cannot_be_compared_and_say_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_kept_is_written_as_json_only_behind_a_closure_and_says_so_at_once() {
+async fn writing_persisted_items_as_json_without_a_closure_fails_early() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("out");
@@ -295,7 +295,7 @@ async fn a_failing_closure_fails_the_bag_with_its_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kept_bag_is_computed_once_and_progress_reaches_the_end() {
+async fn persisted_bag_is_computed_once_and_progress_completes() {
     let cluster = cluster().await;
     let bag = Bag::from_sequence(&cluster, words(), 3).unwrap().map(task!(|word: String| word.len() as u64));
     let kept = bag.persist().await.unwrap();
@@ -311,7 +311,7 @@ async fn a_kept_bag_is_computed_once_and_progress_reaches_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stray_quotes_are_text_and_have_their_file_read_in_one_piece() {
+async fn stray_quotes_are_literal_and_disable_splitting() {
     let cluster = cluster().await;
     let padding = "7,\"some\ntext\"\n".repeat(1000);
     let options = CsvOptions { block_bytes: 1 << 10, ..CsvOptions::default() };
@@ -328,7 +328,7 @@ async fn stray_quotes_are_text_and_have_their_file_read_in_one_piece() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_that_the_client_finds_unfit_is_told_with_its_own_file() {
+async fn client_side_decode_error_names_its_file() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("a.csv"), format!("id,text\n{}", "1,a\n".repeat(1000))).unwrap();
@@ -363,7 +363,7 @@ async fn a_text_file_that_is_cut_short_after_it_was_found_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn progress_counts_the_tasks_that_work_and_not_those_that_only_cut() {
+async fn progress_excludes_bucket_selection_tasks() {
     let cluster = cluster().await;
     let bag = Bag::from_sequence(&cluster, (0..90_u32).collect(), 9).unwrap().parts(4);
     let seen = Arc::new(Mutex::new((0, 0)));
@@ -376,18 +376,18 @@ async fn progress_counts_the_tasks_that_work_and_not_those_that_only_cut() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn taking_from_a_grouping_groups_once() {
-    static LOOKED_AT: AtomicUsize = AtomicUsize::new(0);
+    static KEY_CALLS: AtomicUsize = AtomicUsize::new(0);
     let cluster = cluster().await;
     let bag = Bag::from_sequence(&cluster, (0..100_u32).collect(), 3).unwrap();
     let seen = bag.map(task!(|n: u32| {
-        LOOKED_AT.fetch_add(1, Ordering::Relaxed);
+        KEY_CALLS.fetch_add(1, Ordering::Relaxed);
         n
     }));
     let distinct = seen.parts(8).distinct().map(task!(|n: u32| n + 1));
     let mut all = distinct.take(1000).await.unwrap();
     all.sort_unstable();
     assert_eq!(all, (1..=100).collect::<Vec<_>>());
-    assert_eq!(LOOKED_AT.load(Ordering::Relaxed), 100);
+    assert_eq!(KEY_CALLS.load(Ordering::Relaxed), 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,8 @@ use starling_client::Cluster;
 
 use crate::Bag;
 
-/// Makes frames from bags of `T`. The only implementation is that for `starling::frame::Row`, so the compiler infers `T`.
+/// Makes frames from bags of `T`. The only implementation is that for `starling::frame::Row`, so the compiler infers
+/// `T`.
 pub trait RowsToFrame<T> {
     /// `starling::frame::Frames`.
     type Frames;

@@ -1,4 +1,4 @@
-//! Methods that write bags to files, one file a partition.
+//! Writing bags to files, one file per partition.
 
 use std::any::TypeId;
 
@@ -12,8 +12,7 @@ use super::{Bag, BagError, Json};
 use starling_files::drafts::WriteError;
 use starling_files::input::{Compression, ReadError};
 
-/// The number of times that all partitions are computed and written, if files are lost with their nodes before they get
-/// their names.
+/// The maximum number of attempts at a write whose files are lost with their nodes before the commit.
 const TRIES: usize = 3;
 
 /// Options for writing files.
@@ -25,7 +24,7 @@ pub struct WriteOptions {
 }
 
 impl Bag<String> {
-    /// Writes the items as lines of text files, one file a partition. `path` is a directory, or has one `*` in its last
+    /// Writes the items as lines of text, one file per partition. `path` is a directory, or has one `*` in its last
     /// part, which the partition's number replaces. It may be a URL in S3, GCS, Azure or HDFS with the feature
     /// `object-store`. Missing directories are created. A newline in an item is written as it is.
     ///
@@ -33,9 +32,9 @@ impl Bag<String> {
     /// there are any, the call fails before anything is computed, unless [`replace_files`](Bag::replace_files) allows
     /// to replace them.
     ///
-    /// On disks the files get their names once all of them are whole, so a failure leaves the earlier files in place.
-    /// In a store each file gets its name as soon as it is whole. Each file lies on the node whose worker wrote it,
-    /// which the result names.
+    /// On disks the files are renamed into place once all are complete, so a failure leaves the earlier files intact.
+    /// In an object store each file appears as soon as it is complete. A local file is on the node whose worker wrote
+    /// it, which the result names.
     ///
     /// # Errors
     /// [`BagError::Read`] if `path` cannot take a file for each partition, holds files that would be read with the new
@@ -117,7 +116,7 @@ impl<T: Data> Bag<T> {
         compression: Compression,
     ) -> Result<Vec<WrittenFile>, BagError> {
         let encoded_item = encoding_of::<T>();
-        if encoded_item == EncodedItem::Unknown && self.plan.ends_in_bytes() {
+        if encoded_item == EncodedItem::Unknown && self.plan.ends_in_encoded_items() {
             return Err(BagError::Untyped);
         }
         let packed = if matches!(form, OutputFormat::Avro { .. }) { "" } else { compression.extension() };
@@ -128,7 +127,7 @@ impl<T: Data> Bag<T> {
         let old = targets.find_earlier(self).await?;
         let (mut attempts, mut tries) = (Retries::default(), 1);
         loop {
-            let outputs = self.submitted(&end).await?;
+            let outputs = self.submit_partitions(&end).await?;
             match targets.write(&self.cluster, &old, outputs).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! Compares bags and partitions that meet with plain iterators.
+//! Tests zip, product, concat, groupby, repartition and accumulate against the equivalent iterator code.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ macro_rules! task {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn zipped_bags_pair_items_at_the_same_places() {
+async fn zip_pairs_items_by_position() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let squares = bag.clone().map(task!(|n: u64| n * n));
@@ -32,7 +32,7 @@ async fn zipped_bags_pair_items_at_the_same_places() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bags_that_do_not_fit_are_not_zipped_and_the_error_says_what_to_do() {
+async fn zip_of_misaligned_bags_fails_with_advice() {
     let cluster = cluster().await;
     let (two, three) = (bag(&cluster, &[1, 2, 3], 2), bag(&cluster, &[1, 2, 3], 3));
     let error = two.clone().zip(three.clone()).count().await.unwrap_err();
@@ -46,7 +46,7 @@ async fn bags_that_do_not_fit_are_not_zipped_and_the_error_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_product_pairs_each_with_each() {
+async fn product_yields_all_pairs() {
     let cluster = cluster().await;
     for (left, bag_of_left) in shapes(&cluster) {
         for right in [vec![], vec!["a".to_owned(), "bb".to_owned(), "c".to_owned()]] {
@@ -62,7 +62,7 @@ async fn a_product_pairs_each_with_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bags_follow_one_another() {
+async fn concat_keeps_order() {
     let cluster = cluster().await;
     assert_eq!(Bag::<u64>::concat(&cluster, []).collect().await.unwrap(), [0_u64; 0]);
     let (expected, bags): (Vec<_>, Vec<_>) = shapes(&cluster).into_iter().unzip();
@@ -83,7 +83,7 @@ async fn bags_follow_one_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_items_of_each_key_come_together_in_order() {
+async fn groupby_keeps_item_order_within_keys() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -103,7 +103,7 @@ async fn the_items_of_each_key_come_together_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_each_key_the_first_item_is_kept() {
+async fn distinct_by_keeps_the_first_item() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let mut expected: BTreeMap<u64, u64> = BTreeMap::new();
@@ -135,7 +135,7 @@ async fn a_range_is_counted_on_the_workers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_are_brought_together_and_cut() {
+async fn repartition_merges_and_splits() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         for partitions in [1, 11, 50] {
@@ -159,7 +159,7 @@ async fn partitions_are_brought_together_and_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_running_fold_goes_from_partition_to_partition() {
+async fn accumulate_carries_state_across_partitions() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let running = |mut state: u64, items: &[u64]| -> Vec<u64> {
@@ -193,7 +193,7 @@ async fn a_running_fold_goes_from_partition_to_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_and_futures_become_one_another() {
+async fn bags_convert_to_and_from_futures() {
     let cluster = cluster().await;
     for (items, bag) in shapes(&cluster) {
         let futures = bag.map(task!(|n: u64| (n, Buffer::from(vec![n as u8; 3])))).to_futures().await.unwrap();
@@ -219,7 +219,7 @@ async fn partitions_and_futures_become_one_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_have_no_type_yet_are_sampled_but_do_not_meet() {
+async fn untyped_records_can_be_sampled_but_not_combined() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("rows.csv");
@@ -244,17 +244,17 @@ async fn records_that_have_no_type_yet_are_sampled_but_do_not_meet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_capture_that_cannot_be_encoded_is_told_whatever_the_bag_is_part_of() {
+async fn capture_encoding_error_propagates_through_combinators() {
     #[derive(Clone, serde::Deserialize)]
-    struct Stubborn;
-    impl serde::Serialize for Stubborn {
+    struct Unserializable;
+    impl serde::Serialize for Unserializable {
         fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
             Err(serde::ser::Error::custom("no"))
         }
     }
     let cluster = cluster().await;
     let fine = bag(&cluster, &[1], 1);
-    let wrong = fine.clone().map(task!([stubborn: Stubborn = Stubborn] |n: u64| {
+    let wrong = fine.clone().map(task!([stubborn: Unserializable = Unserializable] |n: u64| {
         let _ = &stubborn;
         n
     }));
@@ -271,7 +271,7 @@ async fn a_capture_that_cannot_be_encoded_is_told_whatever_the_bag_is_part_of() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grouping_of_more_than_memory_holds_goes_over_the_disk() {
+async fn groupby_larger_than_memory_spills() {
     const LIMIT: u64 = 4 << 20;
     const ITEMS: u64 = 1536;
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Turns a plan into tasks where bags or partitions meet.
+//! Lowers multi-partition operations to tasks: concat, zip, product, join, groupby, repartition and accumulate.
 
 #[cfg(test)]
 mod cluster_tests;
@@ -10,115 +10,123 @@ use starling_runtime::task::items::{Buckets, FnRef};
 
 use crate::BagError;
 use crate::combine::tasks::{accumulate_call, cut_call, gather_call, join_call, pick, product_call, size, zip_call};
-use crate::plan::{BagPlan, BagStep, Repartition, Source, StageEnd, StageSource};
-use crate::run::{BagRun, Only};
+use crate::plan::{BagPlan, BagSource, BagStep, Repartition, StageEnd, StageSource};
+use crate::run::{BagRun, PartitionSelection};
 use crate::stage::stage_call;
 
 /// Keeps all items.
 const ALL: StageEnd = StageEnd::Collect { limit: u64::MAX };
 
-/// The largest number of parts that `groupby` chooses by itself, since each of its tasks takes a part of every input.
-const GROWN_PARTS_MAX: usize = 1024;
+/// The cap on the automatic number of `groupby` output partitions. Each output task reads from every input.
+const GROUPBY_PARTITIONS_MAX: usize = 1024;
 
 impl<'a> BagRun<'a> {
-    /// The number of partitions of the plan. Looks for the plan's files, but computes items only if the number depends
-    /// on their size.
+    /// Counts the plan's partitions. Lists input files, but computes items only if the count depends on their size.
     pub(crate) fn partitions<'b>(&'b mut self, plan: &'b BagPlan) -> BoxFuture<'b, Result<usize, BagError>> {
         Box::pin(async move {
             Ok(match &*plan.source {
-                Source::Csv { files, .. } => {
+                BagSource::Csv { files, .. } => {
                     files.scan().await?.files.iter().map(|(_, split)| split.ranges.len()).sum()
                 }
-                Source::Files(files) => files.ranges(self.cluster()).await?.len(),
-                Source::Items(blocks) => blocks.len(),
-                Source::Ranges(ranges) => ranges.len(),
-                Source::Outputs(futures) => futures.len(),
-                Source::Values(futures) => futures.len(),
-                Source::Grouped { parts, .. } | Source::Joined { parts, .. } => *parts as usize,
-                Source::Gathered { input, parts, grows, .. } => {
+                BagSource::Files(files) => files.ranges(self.cluster()).await?.len(),
+                BagSource::Items(blocks) => blocks.len(),
+                BagSource::Ranges(ranges) => ranges.len(),
+                BagSource::Outputs(futures) => futures.len(),
+                BagSource::Values(futures) => futures.len(),
+                BagSource::Grouped { parts, .. } | BagSource::Joined { parts, .. } => *parts as usize,
+                BagSource::Gathered { input, parts, grows, .. } => {
                     let inputs = if *grows { self.partitions(input).await? } else { 0 };
-                    grown(*parts, inputs) as usize
+                    groupby_partitions(*parts, inputs) as usize
                 }
-                Source::Zipped { left, .. } => self.partitions(left).await?,
-                Source::Product { left, right } => {
+                BagSource::Zipped { left, .. } => self.partitions(left).await?,
+                BagSource::Product { left, right } => {
                     let left = self.partitions(left).await?;
                     left.saturating_mul(self.partitions(right).await?)
                 }
-                Source::Concat(plans) => {
+                BagSource::Concat(plans) => {
                     let mut all = 0;
                     for plan in plans {
                         all += self.partitions(plan).await?;
                     }
                     all
                 }
-                Source::Repartitioned { to: Repartition::Count(count), .. } => *count,
-                Source::Repartitioned { .. } => {
+                BagSource::Repartitioned { to: Repartition::Count(count), .. } => *count,
+                BagSource::Repartitioned { .. } => {
                     let source = BagPlan { source: plan.source.clone(), steps: Vec::new() };
-                    self.lower(&source, &ALL, &Only::All).await?.len()
+                    self.lower(&source, &ALL, &PartitionSelection::All).await?.len()
                 }
-                Source::Accumulated { input, initial, .. } => {
+                BagSource::Accumulated { input, initial, .. } => {
                     self.partitions(input).await?.max(usize::from(initial.is_some()))
                 }
             })
         })
     }
 
-    /// Submits the parts of the plan that regroup items, and replaces them by their outputs. So they are computed once,
-    /// however often the plan is lowered.
-    pub(crate) fn settled<'b>(&'b mut self, plan: &'b BagPlan) -> BoxFuture<'b, Result<BagPlan, BagError>> {
+    /// Submits the plan's shuffles and repartitions and replaces them with their outputs, so that they are computed
+    /// once however often the plan is lowered.
+    pub(crate) fn materialize_shuffles<'b>(
+        &'b mut self,
+        plan: &'b BagPlan,
+    ) -> BoxFuture<'b, Result<BagPlan, BagError>> {
         Box::pin(async move {
             let source = match &*plan.source {
-                Source::Csv { .. }
-                | Source::Files(_)
-                | Source::Items(_)
-                | Source::Ranges(_)
-                | Source::Outputs(_)
-                | Source::Values(_) => return Ok(plan.clone()),
-                Source::Zipped { left, right } => {
-                    Source::Zipped { left: self.settled(left).await?, right: self.settled(right).await? }
-                }
-                Source::Product { left, right } => {
-                    Source::Product { left: self.settled(left).await?, right: self.settled(right).await? }
-                }
-                Source::Concat(plans) => {
+                BagSource::Csv { .. }
+                | BagSource::Files(_)
+                | BagSource::Items(_)
+                | BagSource::Ranges(_)
+                | BagSource::Outputs(_)
+                | BagSource::Values(_) => return Ok(plan.clone()),
+                BagSource::Zipped { left, right } => BagSource::Zipped {
+                    left: self.materialize_shuffles(left).await?,
+                    right: self.materialize_shuffles(right).await?,
+                },
+                BagSource::Product { left, right } => BagSource::Product {
+                    left: self.materialize_shuffles(left).await?,
+                    right: self.materialize_shuffles(right).await?,
+                },
+                BagSource::Concat(plans) => {
                     let mut settled = Vec::new();
                     for plan in plans {
-                        settled.push(self.settled(plan).await?);
+                        settled.push(self.materialize_shuffles(plan).await?);
                     }
-                    Source::Concat(settled)
+                    BagSource::Concat(settled)
                 }
-                Source::Grouped { .. }
-                | Source::Joined { .. }
-                | Source::Gathered { .. }
-                | Source::Repartitioned { .. }
-                | Source::Accumulated { .. } => {
+                BagSource::Grouped { .. }
+                | BagSource::Joined { .. }
+                | BagSource::Gathered { .. }
+                | BagSource::Repartitioned { .. }
+                | BagSource::Accumulated { .. } => {
                     let source = BagPlan { source: plan.source.clone(), steps: Vec::new() };
-                    Source::Outputs(self.lower(&source, &ALL, &Only::All).await?)
+                    BagSource::Outputs(self.lower(&source, &ALL, &PartitionSelection::All).await?)
                 }
             };
             Ok(BagPlan { source: source.into(), steps: plan.steps.clone() })
         })
     }
 
-    /// Submits the plan and returns an output of encoded items for each partition, for tasks that do not know the type.
-    async fn encoded(&mut self, plan: &BagPlan, only: &Only) -> Result<Vec<Future<Buckets>>, BagError> {
+    /// Submits the plan and returns the encoded items of each partition, for type-erased tasks.
+    async fn submit_encoded(
+        &mut self,
+        plan: &BagPlan,
+        only: &PartitionSelection,
+    ) -> Result<Vec<Future<Buckets>>, BagError> {
         if plan.is_untyped() {
             return Err(BagError::Untyped);
         }
         self.lower(plan, &ALL, only).await
     }
 
-    /// Submits the plans one after the other, each with the steps that follow.
+    /// Submits a concatenation, with `steps` appended to each input plan.
     pub(crate) async fn concat(
         &mut self,
         plans: &[BagPlan],
         steps: &[BagStep],
         end: &StageEnd,
-        only: &Only,
+        only: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let (mut outputs, mut base) = (Vec::new(), 0);
         for plan in plans {
-            let plan = self.settled(plan).await?;
+            let plan = self.materialize_shuffles(plan).await?;
             let partitions = self.partitions(&plan).await?;
             let only = only.within(base, partitions);
             let later = steps.iter().map(|step| step.numbered_from(base as u64));
@@ -133,38 +141,42 @@ impl<'a> BagRun<'a> {
     }
 
     /// Submits a task for each pair of partitions with the same number.
-    pub(crate) async fn zipped(
+    pub(crate) async fn submit_zip(
         &mut self,
         left: &BagPlan,
         right: &BagPlan,
-        only: &Only,
+        only: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
-        let (left, right) = (self.settled(left).await?, self.settled(right).await?);
-        let (here, there) = (self.partitions(&left).await?, self.partitions(&right).await?);
-        if here != there {
-            return Err(BagError::Unaligned { left: here, right: there });
+        let (left, right) = (self.materialize_shuffles(left).await?, self.materialize_shuffles(right).await?);
+        let (left_count, right_count) = (self.partitions(&left).await?, self.partitions(&right).await?);
+        if left_count != right_count {
+            return Err(BagError::Unaligned { left: left_count, right: right_count });
         }
-        let numbers: Vec<u64> = (0..here).filter(|&number| only.has(number)).map(|number| number as u64).collect();
-        let (left, right) = (self.encoded(&left, only).await?, self.encoded(&right, only).await?);
+        let numbers: Vec<u64> =
+            (0..left_count).filter(|&number| only.has(number)).map(|number| number as u64).collect();
+        let (left, right) = (self.submit_encoded(&left, only).await?, self.submit_encoded(&right, only).await?);
         let pairs = left.into_iter().zip(right).zip(numbers);
         Ok(pairs.map(|((left, right), number)| self.submit(zip_call(left, right, number))).collect())
     }
 
-    /// Submits a task for each partition of one plan with each partition of the other.
+    /// Submits a Cartesian product: one task per pair of partitions.
     pub(crate) async fn product(
         &mut self,
         left: &BagPlan,
         right: &BagPlan,
-        only: &Only,
+        only: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
-        let (left, right) = (self.encoded(left, &Only::All).await?, self.encoded(right, &Only::All).await?);
+        let (left, right) = (
+            self.submit_encoded(left, &PartitionSelection::All).await?,
+            self.submit_encoded(right, &PartitionSelection::All).await?,
+        );
         let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
         let pairs = pairs.enumerate().filter(|(number, _)| only.has(*number));
         Ok(pairs.map(|(_, (left, right))| self.submit(product_call(left.clone(), right.clone()))).collect())
     }
 
-    /// Submits a join: each partition splits its items by key, and a task for each part joins them.
-    pub(crate) async fn joined(
+    /// Submits a hash join: both sides are hash-partitioned by key, and one task joins each output partition.
+    pub(crate) async fn submit_join(
         &mut self,
         (left, left_key): (&BagPlan, &FnRef),
         (right, right_key): (&BagPlan, &FnRef),
@@ -175,68 +187,68 @@ impl<'a> BagRun<'a> {
         Ok((0..parts).map(|part| self.submit(join_call(left.clone(), right.clone(), part, parts))).collect())
     }
 
-    /// Submits a `groupby`: each partition splits its items by key, and a task for each part gathers them.
-    pub(crate) async fn gathered(
+    /// Submits a `groupby`: items are hash-partitioned by key, and one task groups each output partition.
+    pub(crate) async fn submit_groupby(
         &mut self,
         input: &BagPlan,
         key: &FnRef,
         parts: u32,
         grows: bool,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
-        let input = self.settled(input).await?;
+        let input = self.materialize_shuffles(input).await?;
         let inputs = if grows { self.partitions(&input).await? } else { 0 };
-        let parts = grown(parts, inputs);
+        let parts = groupby_partitions(parts, inputs);
         let outputs = self.split(&input, key, parts).await?;
         Ok((0..parts).map(|part| self.submit(gather_call(outputs.clone(), part, parts))).collect())
     }
 
     async fn split(&mut self, plan: &BagPlan, key: &FnRef, parts: u32) -> Result<Vec<Future<Buckets>>, BagError> {
-        self.lower(plan, &StageEnd::Partition { key: key.clone(), buckets: parts }, &Only::All).await
+        self.lower(plan, &StageEnd::Partition { key: key.clone(), buckets: parts }, &PartitionSelection::All).await
     }
 
-    /// Submits tasks that cut large partitions and join neighbours. The order of the items stays.
-    pub(crate) async fn repartitioned(
+    /// Submits tasks that split large partitions and merge adjacent ones, preserving item order.
+    pub(crate) async fn submit_repartition(
         &mut self,
         input: &BagPlan,
         to: Repartition,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
-        let outputs = self.encoded(input, &Only::All).await?;
+        let outputs = self.submit_encoded(input, &PartitionSelection::All).await?;
         let shape = match to {
-            Repartition::Count(count) => even(outputs.len(), count),
+            Repartition::Count(count) => plan_by_count(outputs.len(), count),
             Repartition::Bytes(limit) => {
                 let sizes: Vec<_> = outputs.iter().map(|output| self.cluster().submit(size::task(output))).collect();
-                by_size(&self.cluster().gather(&sizes).await?, limit)
+                plan_by_size(&self.cluster().gather(&sizes).await?, limit)
             }
         };
         let all = self.program(&[], &ALL);
         let mut outputs = outputs.into_iter();
-        let mut made = Vec::new();
+        let mut result = Vec::new();
         for group in shape {
             match group {
-                Regroup::Together(1) => made.extend(outputs.next()),
-                Regroup::Together(count) => {
+                RepartitionStep::Merge(1) => result.extend(outputs.next()),
+                RepartitionStep::Merge(count) => {
                     let few: Vec<_> = outputs.by_ref().take(count).collect();
-                    made.push(self.submit(stage_call(StageSource::Inputs, &all, few)));
+                    result.push(self.submit(stage_call(StageSource::Inputs, &all, few)));
                 }
-                Regroup::Pieces(pieces) => {
+                RepartitionStep::Split(pieces) => {
                     let Some(output) = outputs.next() else { continue };
                     let cut = self.submit(cut_call(output, pieces as u64));
                     let pick = |piece| self.cluster().submit(pick::task(&cut, piece as u32));
-                    made.extend((0..pieces).map(pick));
+                    result.extend((0..pieces).map(pick));
                 }
             }
         }
-        Ok(made)
+        Ok(result)
     }
 
-    /// Submits a fold that runs from partition to partition and keeps each state.
-    pub(crate) async fn accumulated(
+    /// Submits a prefix scan: each partition continues from the last state of the previous one.
+    pub(crate) async fn submit_accumulate(
         &mut self,
         input: &BagPlan,
         op: &FnRef,
         initial: &Option<Vec<u8>>,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
-        let mut outputs = self.encoded(input, &Only::All).await?;
+        let mut outputs = self.submit_encoded(input, &PartitionSelection::All).await?;
         if outputs.is_empty() && initial.is_some() {
             // A bag without partitions still has the initial state.
             let all = self.program(&[], &ALL);
@@ -254,56 +266,56 @@ impl<'a> BagRun<'a> {
     }
 }
 
-/// As many parts as there are inputs, but at least `parts` and at most [`GROWN_PARTS_MAX`].
-fn grown(parts: u32, inputs: usize) -> u32 {
-    parts.max(inputs.min(GROWN_PARTS_MAX) as u32)
+/// One output partition per input, up to [`GROUPBY_PARTITIONS_MAX`], but at least `parts`.
+fn groupby_partitions(parts: u32, inputs: usize) -> u32 {
+    parts.max(inputs.min(GROUPBY_PARTITIONS_MAX) as u32)
 }
 
-/// The fate of the next partitions.
+/// A repartitioning step, applied to the next input partitions.
 #[derive(Debug, PartialEq, Eq)]
-enum Regroup {
-    /// This many partitions, possibly none, become one.
-    Together(usize),
-    /// One partition is cut into this many.
-    Pieces(usize),
+enum RepartitionStep {
+    /// Merges this many partitions, possibly none, into one.
+    Merge(usize),
+    /// Splits one partition into this many.
+    Split(usize),
 }
 
-/// Turns `before` partitions into `after`, by joining neighbours or cutting each.
-fn even(before: usize, after: usize) -> Vec<Regroup> {
+/// Plans `before` partitions into `after`, by merging adjacent ones or splitting each.
+fn plan_by_count(before: usize, after: usize) -> Vec<RepartitionStep> {
     let share = |number: usize, of: usize, all: usize| (number * all) / of;
     if after <= before || before == 0 {
         return (0..after)
-            .map(|at| Regroup::Together(share(at + 1, after, before) - share(at, after, before)))
+            .map(|at| RepartitionStep::Merge(share(at + 1, after, before) - share(at, after, before)))
             .collect();
     }
     let pieces = |at| match share(at + 1, before, after) - share(at, before, after) {
-        1 => Regroup::Together(1),
-        pieces => Regroup::Pieces(pieces),
+        1 => RepartitionStep::Merge(1),
+        pieces => RepartitionStep::Split(pieces),
     };
     (0..before).map(pieces).collect()
 }
 
-/// Turns partitions with these numbers of items and bytes into ones of at most about `limit` bytes, or of one item.
-fn by_size(sizes: &[(u64, u64)], limit: u64) -> Vec<Regroup> {
+/// Plans partitions of at most about `limit` bytes, or of one item. `sizes` holds (items, bytes) per input partition.
+fn plan_by_size(sizes: &[(u64, u64)], limit: u64) -> Vec<RepartitionStep> {
     let limit = limit.max(1);
-    let mut made = Vec::new();
+    let mut result = Vec::new();
     let (mut together, mut nbytes) = (0, 0_u64);
     for &(count, size) in sizes {
         if together > 0 && nbytes.saturating_add(size) > limit {
-            made.push(Regroup::Together(std::mem::take(&mut together)));
+            result.push(RepartitionStep::Merge(std::mem::take(&mut together)));
             nbytes = 0;
         }
         if size > limit && count > 1 {
-            made.push(Regroup::Pieces(usize::try_from(size.div_ceil(limit).min(count)).unwrap_or(usize::MAX)));
+            result.push(RepartitionStep::Split(usize::try_from(size.div_ceil(limit).min(count)).unwrap_or(usize::MAX)));
         } else {
             together += 1;
             nbytes = nbytes.saturating_add(size);
         }
     }
     if together > 0 {
-        made.push(Regroup::Together(together));
+        result.push(RepartitionStep::Merge(together));
     }
-    made
+    result
 }
 
 #[cfg(test)]
@@ -311,29 +323,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_meet_or_are_cut_evenly() {
-        use Regroup::{Pieces, Together};
-        assert_eq!(even(5, 2), [Together(2), Together(3)]);
-        assert_eq!(even(3, 3), [Together(1), Together(1), Together(1)]);
-        assert_eq!(even(2, 5), [Pieces(2), Pieces(3)]);
-        assert_eq!(even(2, 3), [Together(1), Pieces(2)]);
-        assert_eq!(even(0, 2), [Together(0), Together(0)]);
+    fn repartition_by_count_merges_or_splits_evenly() {
+        use RepartitionStep::{Merge, Split};
+        assert_eq!(plan_by_count(5, 2), [Merge(2), Merge(3)]);
+        assert_eq!(plan_by_count(3, 3), [Merge(1), Merge(1), Merge(1)]);
+        assert_eq!(plan_by_count(2, 5), [Split(2), Split(3)]);
+        assert_eq!(plan_by_count(2, 3), [Merge(1), Split(2)]);
+        assert_eq!(plan_by_count(0, 2), [Merge(0), Merge(0)]);
         for (before, after) in [(1, 7), (7, 1), (10, 3), (3, 10), (0, 4), (8, 8)] {
-            let shape = even(before, after);
-            let made: usize = shape.iter().map(|group| if let Pieces(pieces) = group { *pieces } else { 1 }).sum();
-            let used: usize = shape.iter().map(|group| if let Together(count) = group { *count } else { 1 }).sum();
-            assert_eq!((used, made), (before, after));
+            let shape = plan_by_count(before, after);
+            let result: usize = shape.iter().map(|group| if let Split(pieces) = group { *pieces } else { 1 }).sum();
+            let used: usize = shape.iter().map(|group| if let Merge(count) = group { *count } else { 1 }).sum();
+            assert_eq!((used, result), (before, after));
         }
     }
 
     #[test]
-    fn partitions_meet_as_long_as_they_are_small_and_are_cut_if_they_are_large() {
-        use Regroup::{Pieces, Together};
-        assert_eq!(by_size(&[(1, 10), (2, 20), (3, 30), (9, 100), (1, 5)], 60), [Together(3), Pieces(2), Together(1)]);
-        assert_eq!(by_size(&[(4, 40), (4, 40)], 60), [Together(1), Together(1)]);
-        assert_eq!(by_size(&[(0, 0), (0, 0)], 0), [Together(2)]);
-        assert_eq!(by_size(&[(3, 900), (1, 900), (0, 0)], 1), [Pieces(3), Together(1), Together(1)]);
-        assert_eq!(by_size(&[], 9), []);
-        assert_eq!(by_size(&[(1, u64::MAX), (1, 1)], u64::MAX), [Together(2)]);
+    fn repartition_by_size_merges_small_and_splits_large_partitions() {
+        use RepartitionStep::{Merge, Split};
+        assert_eq!(plan_by_size(&[(1, 10), (2, 20), (3, 30), (9, 100), (1, 5)], 60), [Merge(3), Split(2), Merge(1)]);
+        assert_eq!(plan_by_size(&[(4, 40), (4, 40)], 60), [Merge(1), Merge(1)]);
+        assert_eq!(plan_by_size(&[(0, 0), (0, 0)], 0), [Merge(2)]);
+        assert_eq!(plan_by_size(&[(3, 900), (1, 900), (0, 0)], 1), [Split(3), Merge(1), Merge(1)]);
+        assert_eq!(plan_by_size(&[], 9), []);
+        assert_eq!(plan_by_size(&[(1, u64::MAX), (1, 1)], u64::MAX), [Merge(2)]);
     }
 }

@@ -1,5 +1,5 @@
-//! Tasks that bring partitions together without a closure. They know no types. The encoding of a pair is the encodings
-//! of its parts in order. The encoding of a list is its length and then its elements.
+//! Type-erased tasks for join, groupby, zip, product, repartition and accumulate. They work on encoded items: a pair is
+//! the concatenation of its fields' encodings, and a list is its length followed by its elements.
 
 use std::sync::Arc;
 
@@ -12,21 +12,21 @@ use starling_runtime::value::{Encoded, Value};
 
 use crate::plan::{Program, StageEnd};
 use crate::run::SharedProgram;
-use crate::stage::{ended, entries, feed_inputs, fold_fns, unable};
+use crate::stage::{entries, feed_inputs, fold_fns, invalid_plan, stop_to_result};
 
-/// Joins part `part` of the items of two lists of outputs that are split by key.
+/// Joins hash partition `part` of the left and right shuffle outputs.
 pub(crate) fn join_call(left: Vec<Future<Buckets>>, right: Vec<Future<Buckets>>, part: u32, of: u32) -> Call<Buckets> {
     let call = Call::new(&JOIN).arg::<Vec<Arc<Buckets>>>(left).arg::<Vec<Arc<Buckets>>>(right);
     call.arg::<u32>(part).part(part as usize, of as usize, 0)
 }
 
-/// Gathers the items of each key in part `part` of outputs that are split by key.
+/// Groups hash partition `part` of the shuffle outputs by key.
 pub(crate) fn gather_call(outputs: Vec<Future<Buckets>>, part: u32, of: u32) -> Call<Buckets> {
     let call = Call::new(&GATHER).arg::<Vec<Arc<Buckets>>>(outputs);
     call.arg::<u32>(part).part(part as usize, of as usize, 0)
 }
 
-/// Pairs the items at the same places. Errors name the partition's `number`.
+/// Pairs items by position. `number` is the partition index, for error messages.
 pub(crate) fn zip_call(left: Future<Buckets>, right: Future<Buckets>, number: u64) -> Call<Buckets> {
     Call::new(&ZIP).arg::<Buckets>(left).arg::<Buckets>(right).arg::<u64>(number)
 }
@@ -141,12 +141,12 @@ inventory::submit! { Linked(&CUT) }
 inventory::submit! { Linked(&ACCUMULATE) }
 inventory::submit! { Linked(&LIST) }
 
-/// An item's encoding in two halves.
-type Halves<'a> = (&'a [u8], &'a [u8]);
+/// An encoded item as two slices to concatenate.
+type ItemSlices<'a> = (&'a [u8], &'a [u8]);
 
-/// The encoding of each item in two halves: a key and its value, or an item and nothing.
-fn halves(buckets: &Buckets) -> Result<impl Iterator<Item = Halves<'_>>, FailureCause> {
-    let mut all: Vec<Box<dyn Iterator<Item = Halves<'_>> + '_>> = Vec::new();
+/// Iterates over the encoded items: (key, value) if the bucket is keyed, otherwise (item, empty).
+fn item_slices(buckets: &Buckets) -> Result<impl Iterator<Item = ItemSlices<'_>>, FailureCause> {
+    let mut all: Vec<Box<dyn Iterator<Item = ItemSlices<'_>> + '_>> = Vec::new();
     for bucket in &buckets.0 {
         match bucket.keys {
             Some(_) => all.push(Box::new(bucket.pairs()?)),
@@ -208,7 +208,7 @@ fn gather(outputs: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
 }
 
 /// The first item of each key, bucket by bucket.
-pub(crate) fn firsts(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
+pub(crate) fn first_per_key(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let count = outputs.iter().map(|buckets| buckets.0.len()).max().unwrap_or(0);
     let first = |number: usize| {
         let mut by_key: KeyTable<&[u8]> = KeyTable::default();
@@ -224,27 +224,27 @@ pub(crate) fn firsts(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> 
 }
 
 fn zip(left: &Buckets, right: &Buckets, number: u64) -> Result<Buckets, FailureCause> {
-    let (here, there) = (count(left), count(right));
-    if here != there {
+    let (left_count, right_count) = (count(left), count(right));
+    if left_count != right_count {
         return Err(FailureCause::Error {
             message: format!(
-                "bags of different shape cannot be zipped: partition {number} has {here} items on the left and \
-                 {there} on the right; zip before any filter, or bring both into one partition by repartition(1)"
+                "bags of different shape cannot be zipped: partition {number} has {left_count} items on the left and \
+                 {right_count} on the right; zip before any filter, or call repartition(1) on both"
             ),
             sources: Vec::new(),
         });
     }
     let mut pairs = BlockBuilder::default();
-    for (left, right) in halves(left)?.zip(halves(right)?) {
+    for (left, right) in item_slices(left)?.zip(item_slices(right)?) {
         pairs.push_parts(&[left.0, left.1, right.0, right.1])?;
     }
     Ok(Buckets::one(pairs.finish()))
 }
 
 fn product(left: &Buckets, right: &Buckets) -> Result<Buckets, FailureCause> {
-    let right: Vec<_> = halves(right)?.collect();
+    let right: Vec<_> = item_slices(right)?.collect();
     let mut pairs = BlockBuilder::default();
-    for left in halves(left)? {
+    for left in item_slices(left)? {
         for right in &right {
             pairs.push_parts(&[left.0, left.1, right.0, right.1])?;
         }
@@ -254,7 +254,7 @@ fn product(left: &Buckets, right: &Buckets) -> Result<Buckets, FailureCause> {
 
 fn cut(items: &Buckets, pieces: u64) -> Result<Buckets, FailureCause> {
     let (total, pieces) = (count(items), pieces.max(1));
-    let mut items = halves(items)?;
+    let mut items = item_slices(items)?;
     let mut buckets = Vec::new();
     let mut taken = 0;
     for piece in 1..=pieces {
@@ -269,25 +269,25 @@ fn cut(items: &Buckets, pieces: u64) -> Result<Buckets, FailureCause> {
     Ok(Buckets(buckets))
 }
 
-/// The first input holds the items. The second, if any, holds the last state before them, if there is one.
+/// The first input holds the items. The optional second holds the previous partition's last state, if it has one.
 fn accumulate(program: &Program, inputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
-    let StageEnd::Scan { op, initial } = &program.end else { return Err(unable("keep the states of a fold")) };
+    let StageEnd::Scan { op, initial } = &program.end else { return Err(invalid_plan("keep the states of a fold")) };
     let (items, carry) = inputs.split_at(inputs.len().min(1));
     let mut carried = None;
     for buckets in carry {
-        carried = halves(buckets)?.last().map(|(state, _)| state);
+        carried = item_slices(buckets)?.last().map(|(state, _)| state);
     }
     let zero = if carry.is_empty() { initial.as_deref() } else { carried };
     let sink = (fold_fns(op)?.scan)(&op.captures, zero, carry.is_empty())?;
-    let mut sink = op.resolve()?.takes.ok_or_else(|| unable("take items"))?.decode(sink)?;
-    ended(feed_inputs(&mut *sink, items))?;
+    let mut sink = op.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))?.decode(sink)?;
+    stop_to_result(feed_inputs(&mut *sink, items))?;
     sink.finish()
 }
 
 fn list(items: &Buckets) -> Result<Value, FailureCause> {
     let mut head = Vec::new();
     encode_to(&count(items), &mut head)?;
-    for (key, item) in halves(items)? {
+    for (key, item) in item_slices(items)? {
         head.extend_from_slice(key);
         head.extend_from_slice(item);
     }

@@ -1,6 +1,6 @@
-//! Finds the columns that a row's type needs, from its `Deserialize` alone.
+//! Column projection: derives the columns that a row type needs from its `Deserialize` implementation.
 
-use serde::de::value::Error as Stopped;
+use serde::de::value::Error as ProbeError;
 use serde::de::{DeserializeOwned, Deserializer, Error, Visitor};
 use serde::forward_to_deserialize_any;
 
@@ -9,7 +9,7 @@ use starling_files::csv_parse::{CsvError, find_column, find_columns};
 /// The columns that a row's type needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WantedColumns {
-    /// All columns, since the type takes any, as a map or a list of fields does.
+    /// All columns, for types such as maps and sequences.
     All,
     /// The columns with these names, which include the aliases of fields.
     Named(&'static [&'static str]),
@@ -20,12 +20,12 @@ impl WantedColumns {
     pub(crate) fn of<T: DeserializeOwned>() -> WantedColumns {
         let mut wanted = WantedColumns::All;
         // The probe always returns an error, since it only asks the type for its fields.
-        let _ = T::deserialize(Probe { wanted: &mut wanted });
+        let _ = T::deserialize(FieldProbe { wanted: &mut wanted });
         wanted
     }
 
-    /// The wanted columns among `columns`, which are those of the file at `path`: their numbers, and their names in the
-    /// type. A missing column is an error unless `missing` is set.
+    /// Resolves the projection against `columns`, the header of the file at `path`. Returns the column indices and the
+    /// matching field names. A missing column is an error unless `missing` is set.
     pub(crate) fn select(
         self,
         columns: &[String],
@@ -48,15 +48,15 @@ impl WantedColumns {
     }
 }
 
-struct Probe<'a> {
+struct FieldProbe<'a> {
     wanted: &'a mut WantedColumns,
 }
 
-impl<'de> Deserializer<'de> for Probe<'_> {
-    type Error = Stopped;
+impl<'de> Deserializer<'de> for FieldProbe<'_> {
+    type Error = ProbeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Stopped> {
-        Err(Stopped::custom("the probe asks the type only for its fields"))
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ProbeError> {
+        Err(ProbeError::custom("the probe asks the type only for its fields"))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -64,12 +64,12 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Stopped> {
+    ) -> Result<V::Value, ProbeError> {
         *self.wanted = WantedColumns::Named(fields);
         self.deserialize_any(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Stopped> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, ProbeError> {
         visitor.visit_newtype_struct(self)
     }
 

@@ -1,4 +1,4 @@
-//! Finds CSV files, their ranges and their columns from the client. Workers do the reading.
+//! Client-side planning of a CSV read: lists the files, and finds their columns and record-aligned byte ranges.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use starling_files::csv_parse::{
 use starling_files::paths::absolute;
 use starling_files::stamp::FileStamp;
 
-/// Small blocks share a task of pass one until they have this many bytes together.
+/// Small blocks are batched into one scan task up to this many bytes.
 const SCAN_BYTES: u64 = 4 << 20;
 
 /// The smallest size of a block in bytes.
@@ -35,10 +35,10 @@ struct CsvFilesState {
     pattern: String,
     options: CsvFileOptions,
     given: Arc<Given>,
-    known: Mutex<Option<KnownFiles>>,
+    known: Mutex<Option<ScanResult>>,
 }
 
-/// The result of pass one.
+/// The result of the boundary scan: the columns, and the byte ranges of each file.
 #[derive(Debug)]
 pub struct Scanned {
     /// The names of the columns of all files together.
@@ -47,9 +47,9 @@ pub struct Scanned {
     pub files: Vec<(FileStamp, Split)>,
 }
 
-/// The result of pass one, with the layouts of the files.
+/// The result of the boundary scan, with the layouts of the files.
 #[derive(Clone)]
-pub(crate) struct KnownFiles {
+pub(crate) struct ScanResult {
     pub(crate) scanned: Arc<Scanned>,
     /// The layout of each file; `None` for files in UTF-8 with commas that have the columns of all files.
     pub(crate) layouts: Arc<[Option<Arc<CsvLayout>>]>,
@@ -77,18 +77,18 @@ impl CsvFiles {
         CsvFiles { cluster: cluster.clone(), shared: Arc::new(shared) }
     }
 
-    /// Finds the files, their columns and their ranges, unless that has been done.
+    /// Finds the files, their columns and their ranges. The result is cached.
     pub async fn scan(&self) -> Result<Arc<Scanned>, BagError> {
-        Ok(self.known().await?.scanned)
+        Ok(self.scan_with_layouts().await?.scanned)
     }
 
     /// As [`scan`](CsvFiles::scan), with the layouts of the files.
     #[inline(never)]
-    pub(crate) fn known(&self) -> BoxFuture<'_, Result<KnownFiles, BagError>> {
+    pub(crate) fn scan_with_layouts(&self) -> BoxFuture<'_, Result<ScanResult, BagError>> {
         Box::pin(self.scan_once())
     }
 
-    async fn scan_once(&self) -> Result<KnownFiles, BagError> {
+    async fn scan_once(&self) -> Result<ScanResult, BagError> {
         let mut known = self.shared.known.lock().await;
         if let Some(known) = &*known {
             return Ok(known.clone());
@@ -120,7 +120,7 @@ impl CsvFiles {
         self.shared.options.on_bad_row == OnBadRow::Skip
     }
 
-    async fn scan_now(&self) -> Result<KnownFiles, BagError> {
+    async fn scan_now(&self) -> Result<ScanResult, BagError> {
         let mut files = self.cluster.submit(tasks::find::task(self.shared.pattern.clone())).result().await?;
         if let Some(empty) = files.first().filter(|_| files.iter().all(|file| file.len == 0)) {
             return Err(CsvError::Empty { path: empty.path.clone() }.into());
@@ -137,8 +137,8 @@ impl CsvFiles {
             files.iter_mut().for_each(ScannedFile::drop_unnamed);
         }
         let columns = self.union(&files)?;
-        let (files, layouts): (Vec<_>, Vec<_>) = files.into_iter().map(|file| file.within(&columns)).unzip();
-        Ok(KnownFiles { scanned: Arc::new(Scanned { columns, files }), layouts: layouts.into() })
+        let (files, layouts): (Vec<_>, Vec<_>) = files.into_iter().map(|file| file.map_columns(&columns)).unzip();
+        Ok(ScanResult { scanned: Arc::new(Scanned { columns, files }), layouts: layouts.into() })
     }
 
     /// The columns of all files, by name: those of the first file, and then those that others add.
@@ -162,37 +162,36 @@ impl CsvFiles {
         let (dialect, beginning) = if *self.shared.given == Given::default() {
             self.cluster.submit(tasks::look::task(file.clone())).result().await?
         } else {
-            let (dialect, beginning) = self.look_as(&file).await?;
+            let (dialect, beginning) = self.sniff_with_options(&file).await?;
             (dialect, Some(beginning))
         };
         let block_bytes = self.shared.options.block_bytes.min(file.len);
         match beginning {
             Some(beginning) if block_bytes == file.len || !dialect.is_cuttable() => {
-                Ok(self.formed(file, dialect, beginning, &[]))
+                Ok(self.describe_with_dialect(file, dialect, beginning, &[]))
             }
             beginning => match self.record_ends(&file, dialect.marks, block_bytes).await? {
                 Ok(ends) => match beginning {
-                    Some(beginning) => Ok(self.formed(file, dialect, beginning, &ends)),
-                    None => self.plain(file, dialect, ends).await,
+                    Some(beginning) => Ok(self.describe_with_dialect(file, dialect, beginning, &ends)),
+                    None => self.describe_default(file, dialect, ends).await,
                 },
                 Err(warning) => {
                     if block_bytes < file.len {
                         tracing::warn!("{warning}");
                     }
-                    let (dialect, beginning) = self.look_as(&file).await?;
-                    Ok(self.formed(file, dialect, beginning, &[]))
+                    let (dialect, beginning) = self.sniff_with_options(&file).await?;
+                    Ok(self.describe_with_dialect(file, dialect, beginning, &[]))
                 }
             },
         }
     }
 
-    async fn look_as(&self, file: &FileStamp) -> Result<(Dialect, Beginning), BagError> {
+    async fn sniff_with_options(&self, file: &FileStamp) -> Result<(Dialect, Beginning), BagError> {
         let given = Given::clone(&self.shared.given);
         Ok(self.cluster.submit(tasks::look_as::task(file.clone(), given)).result().await?)
     }
 
-    /// Pass one: finds the end of the first record in each block. The inner error says why the file must be read in one
-    /// piece.
+    /// Scans for the end of the first record in each block. The inner error explains why the file cannot be split.
     async fn record_ends(
         &self,
         file: &FileStamp,
@@ -209,26 +208,37 @@ impl CsvFiles {
     }
 
     /// Describes a file in UTF-8 with commas.
-    async fn plain(&self, file: FileStamp, dialect: Dialect, ends: Vec<u64>) -> Result<ScannedFile, BagError> {
+    async fn describe_default(
+        &self,
+        file: FileStamp,
+        dialect: Dialect,
+        ends: Vec<u64>,
+    ) -> Result<ScannedFile, BagError> {
         let split = split(file.len, ends);
         let columns = self.cluster.submit(tasks::header::task(file.clone(), split.header_end)).result().await?;
         Ok(ScannedFile { stamp: file, split, columns, unnamed: 0, dialect, commas: Vec::new(), is_plain: true })
     }
 
-    /// Describes a file in any other dialect, cut at these record ends.
-    fn formed(&self, file: FileStamp, dialect: Dialect, beginning: Beginning, ends: &[u64]) -> ScannedFile {
+    /// Describes a file in any other dialect, split at the record boundaries `ends`.
+    fn describe_with_dialect(
+        &self,
+        file: FileStamp,
+        dialect: Dialect,
+        beginning: Beginning,
+        ends: &[u64],
+    ) -> ScannedFile {
         let given = &self.shared.given;
         if dialect.encoding.is_western() && given.encoding.is_none() {
             tracing::warn!("{}", western_note(&file.path));
         }
         // The header lies in the first [`LOOK_BYTES`] of the file, so later record ends are those of rows.
         let ends = ends.iter().copied().filter(|end| *end >= LOOK_BYTES);
-        let places: Vec<u64> = [0].into_iter().chain(ends).chain([file.len]).collect();
+        let offsets: Vec<u64> = [0].into_iter().chain(ends).chain([file.len]).collect();
         let Beginning { mut names, unnamed, commas, .. } = beginning;
         names.resize(names.len() + unnamed as usize, String::new());
         ScannedFile {
             stamp: file,
-            split: Split { header_end: 0, ranges: ranges(&places) },
+            split: Split { header_end: 0, ranges: ranges(&offsets) },
             columns: if given.has_header { unique(names) } else { numbered(names.len()) },
             unnamed,
             dialect,
@@ -238,7 +248,7 @@ impl CsvFiles {
     }
 }
 
-/// The result of pass one for one file.
+/// The result of the boundary scan for one file.
 struct ScannedFile {
     stamp: FileStamp,
     split: Split,
@@ -246,21 +256,21 @@ struct ScannedFile {
     /// The number of columns at the end that have neither a name nor a value in the first records.
     unnamed: u32,
     dialect: Dialect,
-    /// The numbers of the columns whose values have a comma before their decimals.
+    /// The indices of the columns that use a decimal comma.
     commas: Vec<u32>,
     /// True if the file is in UTF-8 with commas, and begins with its header.
     is_plain: bool,
 }
 
 impl ScannedFile {
-    /// Drops columns that only separators at the end of lines make. Other files need not have them.
+    /// Drops columns that come only from trailing delimiters, since other files need not have them.
     fn drop_unnamed(&mut self) {
         self.columns.truncate(self.columns.len() - self.unnamed as usize);
         self.unnamed = 0;
     }
 
-    /// The file as one of several that together have these columns.
-    fn within(self, columns: &[String]) -> ((FileStamp, Split), Option<Arc<CsvLayout>>) {
+    /// Maps the file's columns to `columns`, the union over all files.
+    fn map_columns(self, columns: &[String]) -> ((FileStamp, Split), Option<Arc<CsvLayout>>) {
         if self.is_plain && self.columns == columns {
             return ((self.stamp, self.split), None);
         }

@@ -1,13 +1,13 @@
-//! Cuts CSV files into ranges of whole records, which workers read in parallel, even if quoted fields hold newlines.
+//! Parallel CSV reading: splits files at record boundaries, even if quoted fields contain newlines.
 //!
-//! Pass one (`scan`) has a task for each block. It counts the block's quotes, and notes where the first record ends:
-//! once for a block that starts outside quotes, and once for one that starts in a quoted field. The client turns these
-//! notes into exact ranges (`split`). Pass two has a task for each range, which reads no byte of its neighbours. A
-//! quote that is never closed and a record with another number of fields are errors that name the line. A stray quote
-//! hides where records end. So the file is read in one range, with a warning.
+//! Pass one, the boundary scan (`scan`), runs a task per block. It counts the block's quotes and records where the
+//! first record ends for both possible start states: outside quotes and inside a quoted field. The client resolves the
+//! results into exact byte ranges (`split`). Pass two parses each range in its own task, without overlap. An unclosed
+//! quote or a wrong field count is an error that names the line. A stray quote makes record boundaries ambiguous, so
+//! the file is read as one range, with a warning.
 //!
-//! The beginning of each file shows its dialect (`starling_files::csv_parse`). Files that are not in UTF-8, or have
-//! escapes or comments, are one range.
+//! The dialect is sniffed from the start of each file (`starling_files::csv_parse`). Files that are not UTF-8, or that
+//! use escapes or comments, are not split.
 
 mod columns;
 mod files;
@@ -17,7 +17,7 @@ mod split;
 mod tasks;
 
 #[cfg(test)]
-mod form_tests;
+mod dialect_tests;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 mod testing;
@@ -25,7 +25,7 @@ mod testing;
 mod tests;
 
 pub(crate) use columns::WantedColumns;
-pub(crate) use files::KnownFiles;
+pub(crate) use files::ScanResult;
 pub use files::{CsvFiles, Scanned};
 pub use options::{CsvFileOptions, CsvOptions, OnBadRow};
 #[doc(hidden)]

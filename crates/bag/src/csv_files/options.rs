@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use starling_files::csv_parse::{Encoding, Given};
 use starling_files::input::Compression;
 
-/// Options for reading CSV files that show their dialect.
+/// Basic options for reading CSV files. The dialect is detected.
 #[derive(Clone, Debug)]
 pub struct CsvOptions {
     /// The size of a block in bytes, at least 1 KiB and by default 16 MiB. Each block is one task.
@@ -23,8 +23,8 @@ impl Default for CsvOptions {
     }
 }
 
-/// All options for reading CSV files. The first records of each file show what is not set. Tables have options of the
-/// same names.
+/// All options for reading CSV files. Unset options are detected from the first records of each file. Tables have
+/// options of the same names.
 #[derive(Clone, Debug)]
 pub struct CsvFileOptions {
     /// As [`CsvOptions::block_bytes`].
@@ -35,29 +35,28 @@ pub struct CsvFileOptions {
     pub compression: Compression,
     /// True if the first record of each file holds the column names. Otherwise columns are named `column_1` and so on.
     pub has_header: bool,
-    /// The byte between fields. By default it is the first of comma, semicolon, tab and bar that makes a table of the
-    /// first records.
+    /// The field delimiter. By default it is the first of comma, semicolon, tab and pipe that splits the first records
+    /// consistently.
     pub delimiter: Option<u8>,
-    /// The byte around fields that hold delimiters, quotes or newlines. Within such a field it is written twice.
+    /// The quote character. Within a quoted field it is escaped by doubling.
     pub quote: u8,
-    /// The byte that makes the next one in a quoted field plain text.
+    /// The escape character within quoted fields.
     pub escape: Option<u8>,
-    /// The first byte of lines that are not records.
+    /// The comment character. Lines that start with it are ignored.
     pub comment: Option<u8>,
-    /// The encoding of the files, by a name such as `windows-1250`. By default it is the one that they show: UTF-8,
-    /// UTF-16, or else Windows-1252 with a warning.
+    /// The encoding of the files, such as `windows-1250`. By default it is detected: UTF-8, UTF-16, or else
+    /// Windows-1252 with a warning.
     pub encoding: Option<String>,
-    /// The byte before the decimals of numbers: a point or a comma. By default it is a point, or a comma if the
-    /// delimiter is another byte and the first values of the column leave no doubt. These values also decide if the
-    /// column holds numbers.
+    /// The decimal separator: a point or a comma. The default is a point, or a comma if the delimiter is not a comma
+    /// and the column's first values are unambiguous. Those values also determine whether the column is numeric.
     pub decimal: Option<u8>,
-    /// The byte between the thousands of numbers; none by default.
+    /// The thousands separator; none by default.
     pub thousands: Option<u8>,
-    /// Strings that stand for no value, besides the empty one. They become `None` in a field that is an `Option`.
+    /// Strings that mean null, besides the empty string. They become `None` in an `Option` field.
     pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
     pub truncated_rows: bool,
-    /// The treatment of a record that has another number of fields, or does not fit the items' type.
+    /// How to handle a record that has the wrong number of fields or cannot be deserialized.
     pub on_bad_row: OnBadRow,
 }
 
@@ -109,13 +108,13 @@ impl CsvFileOptions {
     }
 }
 
-/// The treatment of a row of a table, or a record of a bag, that does not fit.
+/// How to handle a malformed row of a table or record of a bag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OnBadRow {
-    /// The query or the computation of the bag fails, and the error names the row's place.
+    /// Fails the query or computation. The error names the row's location.
     #[default]
     Fail,
-    /// The row is left out. The metric `bad_rows_skipped` of a table's scan counts such rows. For bags their number is
+    /// The row is skipped. The metric `bad_rows_skipped` of a table's scan counts such rows. For bags their number is
     /// logged.
     Skip,
 }

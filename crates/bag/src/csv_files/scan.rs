@@ -1,10 +1,9 @@
-//! Pass one over a block: the parity of its quotes, and the end of its first record for both possible states at its
-//! start.
+//! The boundary scan of one CSV block: its quote parity, and the end of its first record for both start states.
 //!
-//! A block may start inside or outside a quoted field. That depends on all blocks before it, which other workers read.
-//! So a block notes the results for both states. `split` picks the right one once it knows the parity of every block.
-//! Nothing is parsed here, but both neighbours of each quote are checked. A quote that neither opens nor closes a field
-//! nor belongs to a doubled one is stray. After it the parity means nothing, so it is noted, too.
+//! Whether a block starts inside a quoted field depends on all earlier blocks, which other workers read. So the scan
+//! speculates on both states, and `split` picks one once it knows every block's parity. Nothing is parsed, but the
+//! bytes around each quote are checked. A quote that does not open or close a field and is not doubled is *stray*.
+//! Parity is meaningless after a stray quote, so it is recorded too.
 
 use std::ops::Range;
 
@@ -13,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use starling_files::csv_parse::{BYTE_ORDER_MARK, Marks, WINDOW, mask};
 
-/// The result of pass one for a block.
+/// The result of the boundary scan of one block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockScan {
     /// True if the block holds an odd number of quotes, so that the next block starts in the other state.
     pub(crate) quotes_odd: bool,
-    /// The place in the block just after its first record, if the block starts outside quotes.
+    /// The offset in the block just past its first record, if the block starts outside quotes.
     pub(crate) end_if_outside: Option<u64>,
-    /// The place in the block just after its first record, if the block starts in a quoted field.
+    /// The offset in the block just past its first record, if the block starts in a quoted field.
     pub(crate) end_if_inside: Option<u64>,
     /// True if the block holds a stray quote, provided that it starts outside quotes.
     pub stray_if_outside: bool,
@@ -50,8 +49,8 @@ impl BlockScan {
     pub fn update(&mut self, marks: Marks, at: u64, bytes: &[u8]) {
         let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return };
         match self.last {
-            // This byte follows the last quote of the previous piece.
-            Some(byte) if byte == marks.quote => self.closed(marks.is_edge(first)),
+            // This byte follows the quote that ended the previous chunk.
+            Some(byte) if byte == marks.quote => self.check_after_quote(marks.is_edge(first)),
             Some(_) => {}
             None => self.first = Some(first),
         }
@@ -71,80 +70,81 @@ impl BlockScan {
             if bytes[found] == b'\n' {
                 *looked_for = Some(at + from as u64);
             } else {
-                self.quote(marks, bytes, found);
+                self.scan_quote(marks, bytes, found);
             }
         }
-        self.quotes(marks, bytes, from);
+        self.scan_quotes(marks, bytes, from);
         self.last = Some(last);
     }
 
     /// Scans all quotes from `from` on.
-    fn quotes(&mut self, marks: Marks, bytes: &[u8], from: usize) {
+    fn scan_quotes(&mut self, marks: Marks, bytes: &[u8], from: usize) {
         let (windows, rest) = bytes[from..].as_chunks::<WINDOW>();
         for (number, window) in windows.iter().enumerate() {
             let at = from + number * WINDOW;
             let mut quotes = mask(window, marks.quote);
             while quotes != 0 {
-                let place = quotes.trailing_zeros();
-                if quotes >> place & 3 == 3 {
-                    self.two_quotes(marks, bytes, at + place as usize);
-                    quotes &= !(3 << place);
+                let index = quotes.trailing_zeros();
+                if quotes >> index & 3 == 3 {
+                    self.scan_quote_pair(marks, bytes, at + index as usize);
+                    quotes &= !(3 << index);
                 } else {
-                    self.quote(marks, bytes, at + place as usize);
+                    self.scan_quote(marks, bytes, at + index as usize);
                     quotes &= quotes - 1;
                 }
             }
         }
         for found in memchr_iter(marks.quote, rest) {
-            self.quote(marks, bytes, bytes.len() - rest.len() + found);
+            self.scan_quote(marks, bytes, bytes.len() - rest.len() + found);
         }
     }
 
-    /// Scans two adjacent quotes, the first of them at `place`, as two calls of `quote` would. In one state such a pair
-    /// is text. In the other it may be stray, but in most files an earlier quote was, which leaves nothing to check.
+    /// Scans two adjacent quotes, the first of them at `index`, as two calls of `scan_quote` would. In one state such a
+    /// pair is text. In the other it may be stray, but in most files an earlier quote was, which leaves nothing to
+    /// check.
     #[inline(always)]
-    fn two_quotes(&mut self, marks: Marks, bytes: &[u8], place: usize) {
+    fn scan_quote_pair(&mut self, marks: Marks, bytes: &[u8], index: usize) {
         let stray = if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside };
         if !*stray {
-            let before = if place == 0 { self.last } else { Some(bytes[place - 1]) };
-            let after = bytes.get(place + 2).copied();
+            let before = if index == 0 { self.last } else { Some(bytes[index - 1]) };
+            let after = bytes.get(index + 2).copied();
             *stray = [before, after].into_iter().flatten().any(|byte| !marks.is_edge(byte));
         }
     }
 
-    /// Scans the quote at `place` in `bytes`. A neighbour outside of `bytes` is checked by the next call, or by
+    /// Scans the quote at `index` in `bytes`. A neighbour outside of `bytes` is checked by the next call, or by
     /// `split`.
-    fn quote(&mut self, marks: Marks, bytes: &[u8], place: usize) {
-        let before = if place == 0 { self.last } else { Some(bytes[place - 1]) };
+    fn scan_quote(&mut self, marks: Marks, bytes: &[u8], index: usize) {
+        let before = if index == 0 { self.last } else { Some(bytes[index - 1]) };
         if before.is_some_and(|byte| !marks.is_edge(byte)) {
             // The quote can only close a field, or be the first half of a doubled one.
             *(if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside }) = true;
         }
         self.quotes_odd = !self.quotes_odd;
-        if let Some(&after) = bytes.get(place + 1) {
-            self.closed(marks.is_edge(after));
+        if let Some(&after) = bytes.get(index + 1) {
+            self.check_after_quote(marks.is_edge(after));
         }
     }
 
-    /// Notes if the byte after a quote may follow the end of a field. `by_edge` is true if it may.
-    fn closed(&mut self, by_edge: bool) {
+    /// Records a stray quote unless `by_edge` is set, which means that the next byte may follow a closing quote.
+    fn check_after_quote(&mut self, by_edge: bool) {
         let stray = if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside };
         *stray |= !by_edge;
     }
 }
 
-/// Scans consecutive blocks of a file, whose bytes come in pieces of any size.
+/// Scans consecutive blocks of a file, from chunks of any size.
 pub struct BlocksScanner {
     marks: Marks,
     block_bytes: u64,
     range: Range<u64>,
-    /// The place of the next byte in the range.
+    /// The offset of the next byte within the range.
     at: u64,
     scans: Vec<BlockScan>,
 }
 
 impl BlocksScanner {
-    /// The range begins where a block does.
+    /// Creates a scanner for `range`, which must start at a block boundary.
     pub fn new(marks: Marks, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
         let scans = vec![BlockScan::default(); (range.end - range.start).div_ceil(block_bytes) as usize];
         BlocksScanner { marks, block_bytes, range, at: 0, scans }

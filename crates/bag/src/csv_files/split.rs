@@ -1,8 +1,8 @@
-//! Turns the scans of all blocks into exact ranges of whole records.
+//! Resolves the block scans of a CSV file into record-aligned byte ranges.
 //!
-//! The parity of all quotes before a block shows in which state it starts, and so which of its two candidate record
-//! ends is right. A range reaches from the end of one block's first record to that of the next block's. A record that
-//! spans blocks belongs to the range in which it starts. A block in which no record ends makes no range.
+//! The parity of all quotes before a block gives its start state, which selects one of its two candidate record ends.
+//! A range extends from the end of one block's first record to the end of the next block's. A record that spans blocks
+//! belongs to the range in which it starts. A block in which no record ends yields no range.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +12,9 @@ use starling_files::csv_parse::Marks;
 /// The bytes `start..end` of a file, which hold whole records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// The place of the first record's first byte.
+    /// The offset of the first record.
     pub start: u64,
-    /// The place just after the last record.
+    /// The offset just past the last record.
     pub end: u64,
 }
 
@@ -25,10 +25,10 @@ impl Range {
     }
 }
 
-/// The header and the data of a file, cut between records.
+/// A file's header and data ranges, split at record boundaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Split {
-    /// The place where the header record ends and the data begins.
+    /// The offset where the header ends and the data begins.
     pub header_end: u64,
     /// The ranges of the data, in order and without gaps. None of them is empty.
     pub ranges: Vec<Range>,
@@ -45,16 +45,16 @@ pub(crate) fn split(len: u64, mut ends: Vec<u64>) -> Split {
     Split { header_end, ranges: ranges(&ends) }
 }
 
-/// The ranges between these places, which are sorted. Empty ranges are left out.
-pub(super) fn ranges(places: &[u64]) -> Vec<Range> {
-    let ranges = places.windows(2).map(|pair| Range { start: pair[0], end: pair[1] });
+/// The non-empty ranges between consecutive sorted offsets.
+pub(super) fn ranges(offsets: &[u64]) -> Vec<Range> {
+    let ranges = offsets.windows(2).map(|pair| Range { start: pair[0], end: pair[1] });
     ranges.filter(|range| range.start < range.end).collect()
 }
 
-/// The end of the first record in each block, if the quotes of the file at `path` show it.
+/// The end of the first record in each block, provided that the quoting of the file at `path` is consistent.
 ///
 /// # Errors
-/// A warning for the user, if they do not. The file must then be read in one piece.
+/// A warning for the user if it is not. The file must then be read as one range.
 pub fn trusted_ends(path: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, String> {
     let (block, what) = match (first_stray(marks, scans), record_ends(block_bytes, scans)) {
         (None, Ok(ends)) => return Ok(ends),

@@ -11,8 +11,8 @@ use starling_files::csv_parse::{
 };
 use starling_files::stamp::{FileStamp, for_each_piece};
 
-/// The largest size of a file that is inspected as a whole, in bytes.
-const WHOLE_BYTES_MAX: u64 = 16 << 20;
+/// The size in bytes up to which encoding detection reads the entire file.
+const FULL_SNIFF_BYTES_MAX: u64 = 16 << 20;
 
 /// Finds the files at a path or pattern.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
@@ -20,7 +20,7 @@ pub(super) fn find(pattern: &str) -> Result<Vec<FileStamp>, CsvError> {
     FileStamp::find(pattern)
 }
 
-/// Runs pass one over `count` blocks, starting with the block of number `first`. Small blocks share a task.
+/// Runs the boundary scan over `count` blocks, starting at block `first`.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub fn scan(
     file: &FileStamp,
@@ -51,9 +51,9 @@ pub(crate) fn scan_blocks(
 /// header.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), CsvError> {
-    let InspectedFile { first, dialect, beginning } = look_at(file, &Given::default())?;
-    // Pass one would take the end of an empty line for that of the header. It also does not see lines that end in a
-    // carriage return.
+    let InspectedFile { first, dialect, beginning } = sniff_file(file, &Given::default())?;
+    // The boundary scan would mistake a leading empty line for the header, and does not recognize bare carriage
+    // returns as line terminators.
     let begins_at_once = !matches!(first.get(dialect.mark as usize), Some(b'\n' | b'\r'));
     let has_newlines = first.contains(&b'\n') || !first.contains(&b'\r');
     let is_plain = dialect.is_plain() && beginning.is_plain() && begins_at_once && has_newlines;
@@ -63,28 +63,27 @@ pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), Csv
 /// Detects the dialect and the columns of a file for which the user has set options.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look_as(file: &FileStamp, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
-    look_at(file, given).map(|looked| (looked.dialect, looked.beginning))
+    sniff_file(file, given).map(|sniffed| (sniffed.dialect, sniffed.beginning))
 }
 
-/// Inspects the beginning of a file. A letter that is not UTF-8 may follow later, so small files are then checked as a
-/// whole.
-fn look_at(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
+/// Sniffs the start of a file. Invalid UTF-8 may occur later, so small files are then validated in full.
+fn sniff_file(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
     let io = |source| CsvError::Io { path: file.path.clone(), source };
-    let looked = Dialect::look_into(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
-    let is_all = looked.first.len() as u64 >= file.len;
-    let may_change = given.encoding.is_none() && looked.dialect.encoding == Encoding::Utf8;
-    if is_all || !may_change || file.len > WHOLE_BYTES_MAX {
-        return Ok(looked);
+    let sniffed = Dialect::look_into(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
+    let is_all = sniffed.first.len() as u64 >= file.len;
+    let may_change = given.encoding.is_none() && sniffed.dialect.encoding == Encoding::Utf8;
+    if is_all || !may_change || file.len > FULL_SNIFF_BYTES_MAX {
+        return Ok(sniffed);
     }
     let mut all = Vec::new();
     file.open(0, file.len)?.read_to_end(&mut all).map_err(io)?;
     if std::str::from_utf8(&all).is_ok() || !could_be_western(&all) {
-        // A broken letter among whole ones changes no others. The reader of its record reports it.
-        return Ok(looked);
+        // An invalid sequence in otherwise valid UTF-8 does not change the encoding. Parsing its record reports it.
+        return Ok(sniffed);
     }
     let given = Given { encoding: Some(Encoding::western()), ..given.clone() };
-    let (dialect, beginning) = Dialect::look(&file.path, &looked.first, false, &given)?;
-    Ok(InspectedFile { dialect, beginning, ..looked })
+    let (dialect, beginning) = Dialect::look(&file.path, &sniffed.first, false, &given)?;
+    Ok(InspectedFile { dialect, beginning, ..sniffed })
 }
 
 /// The column names of a header record that ends at `end`.
@@ -96,7 +95,7 @@ pub(super) fn header(file: &FileStamp, end: u64) -> Result<Vec<String>, CsvError
     let mut records = Dialect::default().records(text.as_slice()).into_records();
     match (records.next(), records.next()) {
         (None, _) => Err(CsvError::Empty { path }),
-        // Pass one takes only a newline for the end of the header.
+        // The boundary scan accepts only a newline as the header's terminator.
         (_, Some(_)) => Err(CsvError::BareReturn { path, line: 1 }),
         (Some(Err(_)), None) => Err(CsvError::NotUtf8 { path, line: 1 }),
         (Some(Ok(names)), None) => Ok(unique(names.iter().map(str::to_owned).collect())),

@@ -1,4 +1,4 @@
-//! However a file is cut, its records must be those of a file read in one piece, or an error if that gives one.
+//! Tests that block-parallel reads give the same records, or the same failure, as a sequential read.
 
 use std::fs;
 use std::io::Cursor;
@@ -183,7 +183,7 @@ fn an_odd_number_of_quotes_is_an_error_of_the_split() {
 }
 
 #[test]
-fn quotes_that_tell_nothing_of_records_are_told_with_their_place() {
+fn ambiguous_quotes_are_reported_with_offset() {
     let warning =
         |text: &str| trusted_ends("a.csv", Marks::default(), 8, &scan_blocks(text.as_bytes(), 8, 8)).unwrap_err();
     let stray = "a.csv, near byte 8: a stray quote; put the field in quotes and write each quote in it twice";
@@ -194,7 +194,7 @@ fn quotes_that_tell_nothing_of_records_are_told_with_their_place() {
 }
 
 #[test]
-fn a_copy_that_kept_whole_seconds_is_the_same_file_and_an_older_one_is_not() {
+fn mtime_truncated_to_seconds_matches_but_older_mtime_does_not() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.csv").display().to_string();
     fs::write(&path, "a\n1\n").unwrap();
@@ -206,7 +206,7 @@ fn a_copy_that_kept_whole_seconds_is_the_same_file_and_an_older_one_is_not() {
     let (second, fine, whole) = (1_700_000_000_000_000_000, 1_700_000_000_123_456_789, 1_700_000_000_000_000_000);
     let found = set(fine);
     assert!(found.open(0, 1).is_ok());
-    // The copy of the worker may have a time in whole seconds, or the copy of the finder.
+    // Either the reader's or the lister's copy may have an mtime truncated to seconds.
     set(whole);
     assert!(found.open(0, 1).is_ok());
     let found = set(second);

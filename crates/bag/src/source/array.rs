@@ -1,11 +1,11 @@
-//! Reads files that are one JSON array each, item by item.
+//! Streaming reader for files that hold one JSON array.
 
 use std::io::{self, Read};
 
 use starling_runtime::executor::Cancellation;
 use starling_runtime::task::items::{Content, RawSink, Record, RecordPlace, Stop};
 
-use super::read::{Halt, Skipped};
+use super::read::{FeedError, Skipped};
 use super::{FileRange, Unfit};
 use crate::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
@@ -13,10 +13,10 @@ use starling_files::input::{ItemEnd, ItemScan};
 const REMEDY: &str = "; correct the item, or set JsonOptions::errors to JsonErrors::Skip to leave such items out";
 
 /// The number of bytes that are read at a time.
-const PIECE_BYTES: u64 = 256 << 10;
+const READ_BYTES: u64 = 256 << 10;
 
 /// Pushes each item to `sink`.
-pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt> {
+pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), FeedError> {
     let FileRange { file, reading, .. } = range;
     let compression = reading.compression_of(file);
     let io = |source| file.io_error(compression, source);
@@ -26,14 +26,14 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt
     while let Some((offset, item)) = items.next().map_err(io)? {
         cancellation.stop_if_cancelled();
         let place = RecordPlace::Byte(offset);
-        let text = item.map_err(|message| range.misfit(place, message, ""))?;
+        let text = item.map_err(|message| range.record_error(place, message, ""))?;
         let is_kept = reading.unfit == Unfit::Keep;
         match sink.push_record(&Record { content: Content::Json(text), is_kept, path: file.path(), place }) {
             Ok(()) => {}
             Err(Stop::Unfit(message)) if reading.unfit == Unfit::Skip => {
                 skipped.add(|| format!("{place}: {message}"));
             }
-            Err(Stop::Unfit(message)) => return Err(range.misfit(place, message.into(), REMEDY).into()),
+            Err(Stop::Unfit(message)) => return Err(range.record_error(place, message.into(), REMEDY).into()),
             Err(stop) => return Err(stop.into()),
         }
     }
@@ -43,49 +43,49 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt
 
 /// The position in the array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reached {
+enum ArrayState {
     /// Before the array.
-    Nothing,
+    Start,
     /// Among its items.
     Items,
     /// After the array.
     End,
 }
 
-/// The place of an item in the text, and its bytes. An error says what is wrong; no items follow it.
+/// An item's byte offset and its bytes, or an error message. No items follow an error.
 type ArrayItem<'a> = (u64, Result<&'a [u8], String>);
 
 /// Reads the items of a string that is one JSON array.
 pub(super) struct ArrayItems<R> {
     input: R,
     buffer: Vec<u8>,
-    /// The place in `buffer` up to which items were read.
+    /// The read position in `buffer`.
     at: usize,
-    /// The place of the buffer's first byte in the text.
+    /// The input offset of the buffer's first byte.
     offset: u64,
-    reached: Reached,
+    state: ArrayState,
     item_bytes_max: u64,
 }
 
 impl<R: Read> ArrayItems<R> {
     pub(super) fn new(input: R, item_bytes_max: u64) -> ArrayItems<R> {
-        ArrayItems { input, buffer: Vec::new(), at: 0, offset: 0, reached: Reached::Nothing, item_bytes_max }
+        ArrayItems { input, buffer: Vec::new(), at: 0, offset: 0, state: ArrayState::Start, item_bytes_max }
     }
 
     pub(super) fn next(&mut self) -> io::Result<Option<ArrayItem<'_>>> {
         while let Some(next) = self.peek()? {
-            match (self.reached, next) {
-                (Reached::Nothing, b'[') => self.reached = Reached::Items,
-                (Reached::Items, b',') => {}
-                (Reached::Items, b']') => self.reached = Reached::End,
-                (Reached::Items, _) => return self.item().map(Some),
-                (Reached::Nothing, _) => return Ok(Some(self.wrong("the file is not a JSON array"))),
-                (Reached::End, _) => return Ok(Some(self.wrong("there is something after the JSON array"))),
+            match (self.state, next) {
+                (ArrayState::Start, b'[') => self.state = ArrayState::Items,
+                (ArrayState::Items, b',') => {}
+                (ArrayState::Items, b']') => self.state = ArrayState::End,
+                (ArrayState::Items, _) => return self.item().map(Some),
+                (ArrayState::Start, _) => return Ok(Some(self.error_here("the file is not a JSON array"))),
+                (ArrayState::End, _) => return Ok(Some(self.error_here("there is something after the JSON array"))),
             }
             self.at += 1;
         }
-        let is_open = self.reached == Reached::Items;
-        Ok(is_open.then(|| self.wrong("the JSON array is not closed")))
+        let is_open = self.state == ArrayState::Items;
+        Ok(is_open.then(|| self.error_here("the JSON array is not closed")))
     }
 
     /// Skips white space and returns the next byte without consuming it; `None` at the end.
@@ -111,7 +111,7 @@ impl<R: Read> ArrayItems<R> {
         self.buffer.drain(..self.at);
         self.offset += self.at as u64;
         self.at = 0;
-        Ok(self.input.by_ref().take(PIECE_BYTES).read_to_end(&mut self.buffer)? > 0)
+        Ok(self.input.by_ref().take(READ_BYTES).read_to_end(&mut self.buffer)? > 0)
     }
 
     /// Reads the item that begins here.
@@ -141,7 +141,7 @@ impl<R: Read> ArrayItems<R> {
         Ok((start, Err(why)))
     }
 
-    fn wrong(&self, what: &str) -> ArrayItem<'_> {
+    fn error_here(&self, what: &str) -> ArrayItem<'_> {
         (self.offset + self.at as u64, Err(what.to_owned()))
     }
 }
@@ -155,9 +155,9 @@ mod tests {
     use crate::{Bag, JsonErrors, JsonOptions};
 
     /// A reader that returns at most three bytes at a time.
-    struct Slowly<'a>(&'a [u8]);
+    struct SlowReader<'a>(&'a [u8]);
 
-    impl Read for Slowly<'_> {
+    impl Read for SlowReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let nbytes = self.0.len().min(buffer.len()).min(3);
             let (piece, rest) = self.0.split_at(nbytes);
@@ -167,9 +167,9 @@ mod tests {
         }
     }
 
-    /// The items of a string with their places, or the place and text of the error.
+    /// The items of a string with their offsets, or the offset and text of the error.
     fn items(text: &str, item_bytes_max: u64) -> Result<Vec<(u64, String)>, (u64, String)> {
-        let mut items = ArrayItems::new(Slowly(text.as_bytes()), item_bytes_max);
+        let mut items = ArrayItems::new(SlowReader(text.as_bytes()), item_bytes_max);
         let mut found = Vec::new();
         while let Some((offset, item)) = items.next().unwrap() {
             let item = item.map_err(|message| (offset, message))?;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_is_taken_apart_wherever_its_items_stand() {
+    fn array_items_are_split_across_reads() {
         let item = |at, text: &str| (at, text.to_owned());
         let found = items("\u{feff} [{\"a\": \"], \\\"\"} ,\n7,[1, 2]\n,{bro ken}]\n", 100).unwrap();
         assert_eq!(found, [item(5, "{\"a\": \"], \\\"\"}"), item(22, "7"), item(24, "[1, 2]"), item(32, "{bro ken}")]);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_array_is_told_with_its_place() {
+    fn invalid_array_error_has_offset() {
         let wrong = [
             ("{\"a\": 1}", 0, "is not a JSON array"),
             ("[1] 2", 4, "something after"),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn of_an_array_only_the_broken_item_is_left_out() {
+    async fn skip_drops_only_the_invalid_item() {
         let cluster = Cluster::local(1).await.unwrap();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("accounts.json").display().to_string();

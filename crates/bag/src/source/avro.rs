@@ -5,11 +5,11 @@ use apache_avro::types::Value;
 use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
 
 use super::FileRange;
-use super::read::Halt;
+use super::read::FeedError;
 use starling_files::input::ReadError;
 
 /// Pushes each record to `sink`, as it is read.
-pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt> {
+pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), FeedError> {
     let compression = range.reading.compression_of(&range.file);
     let input = std::io::BufReader::with_capacity(1 << 18, range.file.unpacked(compression)?);
     let failed = |number: u64, error: apache_avro::Error| {

@@ -1,46 +1,46 @@
-//! Reads CSV records from a file's start to its end, as compressed files need it.
+//! Sequential CSV reader, for files that cannot be split, such as compressed ones.
 
 use std::io::{self, Read};
 
 use csv::ByteRecord;
 use starling_runtime::task::items::Cell;
 
-use super::read::Halt;
+use super::read::FeedError;
 use starling_files::csv_parse::{
     Beginning, CsvError, CsvLayout, Dialect, Given, InspectedFile, Malformed, NOT_UTF8, RecordFault, RowReader,
     find_column, find_columns, numbered, unique, western_note,
 };
 
 /// The reason why reading stopped early.
-pub(super) enum CsvHalt {
+pub(super) enum CsvFeedError {
     Malformed(Malformed),
-    Other(Halt),
+    Other(FeedError),
 }
 
-impl From<Malformed> for CsvHalt {
-    fn from(malformed: Malformed) -> CsvHalt {
-        CsvHalt::Malformed(malformed)
+impl From<Malformed> for CsvFeedError {
+    fn from(malformed: Malformed) -> CsvFeedError {
+        CsvFeedError::Malformed(malformed)
     }
 }
 
-impl From<CsvError> for CsvHalt {
-    fn from(error: CsvError) -> CsvHalt {
-        CsvHalt::Other(error.into())
+impl From<CsvError> for CsvFeedError {
+    fn from(error: CsvError) -> CsvFeedError {
+        CsvFeedError::Other(error.into())
     }
 }
 
-/// Pushes each record of an unpacked file, with its place. `path` names the file in errors.
+/// Pushes each record of a decompressed file, with its byte offset. `path` names the file in errors.
 pub(super) fn feed(
     path: &str,
     mut input: impl Read + Send + 'static,
     wanted: Option<&[String]>,
     missing_columns: bool,
     given: &Given,
-    mut push: impl FnMut(u64, Result<Cell, String>) -> Result<(), Halt>,
-) -> Result<(), CsvHalt> {
-    let looked = Dialect::look_into(path, &mut input, given);
-    let looked = looked.map_err(|source| Malformed { offset: 0, fault: RecordFault::Io(source) })?;
-    let InspectedFile { first, dialect, beginning } = looked?;
+    mut push: impl FnMut(u64, Result<Cell, String>) -> Result<(), FeedError>,
+) -> Result<(), CsvFeedError> {
+    let sniffed = Dialect::look_into(path, &mut input, given);
+    let sniffed = sniffed.map_err(|source| Malformed { offset: 0, fault: RecordFault::Io(source) })?;
+    let InspectedFile { first, dialect, beginning } = sniffed?;
     if dialect.encoding.is_western() && given.encoding.is_none() {
         tracing::warn!("{}", western_note(path));
     }
@@ -71,14 +71,14 @@ pub(super) fn feed(
             Ok(false) => return Ok(()),
             Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
                 let message = "it has the wrong number of fields".to_owned();
-                push(malformed.offset, Err(message)).map_err(CsvHalt::Other)?;
+                push(malformed.offset, Err(message)).map_err(CsvFeedError::Other)?;
                 continue;
             }
             Err(malformed) => return Err(malformed.into()),
         }
         let offset = rows.record_offset();
         let record = if numbers.is_empty() { &nothing } else { rows.fields() };
-        push(offset, cell(&header, record)).map_err(CsvHalt::Other)?;
+        push(offset, cell(&header, record)).map_err(CsvFeedError::Other)?;
     }
 }
 

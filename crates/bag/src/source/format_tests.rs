@@ -48,7 +48,7 @@ fn items(count: u64) -> Vec<Item> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn texts_are_written_a_file_a_partition_and_read_again() {
+async fn text_round_trips_with_one_file_per_partition() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let lines: Vec<String> = (0..1000).map(|n| format!("line {n}")).collect();
@@ -77,7 +77,7 @@ async fn texts_are_written_a_file_a_partition_and_read_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_lines_are_written_from_closures_and_from_texts() {
+async fn json_lines_are_written_from_closures_and_strings() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let bag = Bag::from_sequence(&cluster, items(100), 3).unwrap();
@@ -107,7 +107,7 @@ async fn json_lines_are_written_from_closures_and_from_texts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_earlier_run_has_left_is_refused_or_replaced_and_never_mixed() {
+async fn stale_output_is_rejected_or_replaced() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let numbers = |partitions| Bag::range(&cluster, 0..80, partitions);
@@ -147,7 +147,7 @@ async fn what_an_earlier_run_has_left_is_refused_or_replaced_and_never_mixed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_earlier_run_has_left_is_found_by_a_client_that_knows_no_worker_yet() {
+async fn stale_output_is_found_before_the_client_knows_any_worker() {
     let folder = tempfile::tempdir().unwrap();
     let out = text(&folder, "out");
     fs::create_dir(&out).unwrap();
@@ -170,7 +170,7 @@ async fn what_an_earlier_run_has_left_is_found_by_a_client_that_knows_no_worker_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_half_written_is_left_after_a_failure() {
+async fn failed_write_leaves_no_partial_files() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let numbers = Bag::from_sequence(&cluster, (0..100_u64).collect(), 2).unwrap();
@@ -180,7 +180,7 @@ async fn nothing_half_written_is_left_after_a_failure() {
         numbers.clone().try_map(task!(|n: u64| if n == 99 { Err("no".to_owned()) } else { Ok(n.to_string()) }));
     failing.to_text_files(&out, WriteOptions::default()).await.unwrap_err();
     assert!(names(&out).iter().all(|name| name == "00000.txt"), "{:?}", names(&out));
-    // A directory stands in the place of a file.
+    // A directory occupies a file's path.
     let there = text(&folder, "there");
     fs::create_dir_all(format!("{there}/00001.txt")).unwrap();
     let lines = numbers.map(task!(|n: u64| n.to_string()));
@@ -290,7 +290,7 @@ mod parquet_files {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn parquet_records_are_read_a_partition_a_row_group() {
+    async fn parquet_has_one_partition_per_row_group() {
         let cluster = cluster().await;
         let folder = tempfile::tempdir().unwrap();
         write(&text(&folder, "a.parquet"), &[1000, 500], 0);

@@ -1,4 +1,4 @@
-//! JSON arrays, XML rows and the cuts of CSV, in files with any content.
+//! Fuzz targets for JSON arrays, XML rows and CSV splitting.
 
 use starling_files::csv_parse::Marks;
 use starling_fuzzing::decoder;

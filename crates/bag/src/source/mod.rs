@@ -1,8 +1,8 @@
-//! The files of a bag, except for CSV files that are cut in blocks: finds them and cuts them into partitions.
+//! File sources: lists a bag's input files and splits them into partitions. Splittable CSV is in `csv_files`.
 //!
-//! A file of lines is cut every `block_bytes` bytes. A range holds the lines that start in it. To find the first one,
-//! its reader looks for the newline before it. Compressed files, files on servers without range requests, and Avro
-//! files are streamed, one partition each. A Parquet file has one partition for each row group.
+//! A line-oriented file is split every `block_bytes` bytes. A range owns the lines that start in it, and its reader
+//! first skips to the next newline. Compressed files, files on servers without range requests, and Avro files are
+//! streamed, one partition each. A Parquet file has one partition per row group.
 
 mod array;
 #[cfg(feature = "avro")]
@@ -38,14 +38,13 @@ use starling_files::Paths;
 use starling_files::csv_parse::Given;
 use starling_files::input::{Compression, InputFile, ReadError};
 
-/// The smallest and largest size of a partition in bytes. Each partition makes a table or list that must be merged with
-/// the others, so there are only as many as keep the cluster's threads evenly busy. Workers with little memory get
-/// smaller ones.
+/// The minimum and maximum partition size in bytes. Each partition's output must be merged with the others, so there
+/// are only enough partitions to keep all threads busy. Workers with little memory get smaller ones.
 const BLOCK_BYTES: (u64, u64) = (16 << 20, 64 << 20);
-/// The aim for the number of partitions a thread of the cluster.
+/// The target number of partitions per cluster thread.
 const BLOCKS_PER_THREAD: u64 = 8;
 
-/// Files that workers look for when a bag of them is first computed.
+/// Input files, listed by a worker when the bag is first computed.
 #[derive(Clone)]
 pub(crate) struct SourceFiles {
     paths: Paths,
@@ -71,9 +70,9 @@ pub(crate) struct Reading {
 pub(crate) enum SourceFormat {
     /// Lines of text, with the file's path if `with_path` is set.
     Text { not_utf8: TextErrors, with_path: bool },
-    /// One JSON value a line.
+    /// One JSON value per line.
     JsonLines,
-    /// One XML element of this name a line, with its fields in attributes.
+    /// One XML element of this name per line, with its fields in attributes.
     XmlRows { element: String },
     /// CSV records, read from the file's start to its end.
     Csv { missing_columns: bool },
@@ -87,18 +86,18 @@ pub(crate) enum SourceFormat {
     CsvAs { missing_columns: bool, given: Given },
 }
 
-/// The treatment of a record that does not fit the items' type.
+/// How to handle a record that cannot be deserialized into the item type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unfit {
     /// The computation fails.
     Fail,
-    /// The record is left out.
+    /// The record is skipped.
     Skip,
     /// The record becomes an item, an `Err`.
     Keep,
 }
 
-/// The treatment of a line that is not UTF-8.
+/// How to handle a line that is not UTF-8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TextErrors {
     /// The computation fails. The error names the file, the line and the byte.
@@ -106,7 +105,7 @@ pub enum TextErrors {
     Fail,
     /// Invalid bytes become `U+FFFD`.
     Lossy,
-    /// The line is left out. The number of such lines is logged.
+    /// The line is skipped. The number of such lines is logged.
     Skip,
 }
 
@@ -149,13 +148,13 @@ impl SourceFiles {
         if let Some(ranges) = &*found {
             return Ok(ranges.clone());
         }
-        // The size of partitions depends on the workers. While another scheduler takes over, their list may still be
-        // empty.
+        // The partition size depends on the workers, whose list may be empty during a scheduler failover.
         let nthreads: u32 = cluster.settled_workers().await?.iter().map(|info| info.nthreads).sum();
         let mut reading = (*self.reading).clone();
-        let room = partition_bytes_max(cluster).filter(|room| reading.block_bytes == 0 && *room < BLOCK_BYTES.1);
-        if let Some(room) = room {
-            reading.block_bytes = room.min(BLOCK_BYTES.0);
+        let max_bytes =
+            partition_bytes_max(cluster).filter(|max_bytes| reading.block_bytes == 0 && *max_bytes < BLOCK_BYTES.1);
+        if let Some(max_bytes) = max_bytes {
+            reading.block_bytes = max_bytes.min(BLOCK_BYTES.0);
         }
         let found_by = find::task(self.paths.0.clone(), reading, nthreads);
         let files = cluster.submit(found_by).result().await?;

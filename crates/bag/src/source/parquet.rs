@@ -10,14 +10,14 @@ use parquet::record::{Field, Row};
 use parquet::schema::types::Type;
 use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
 
-use super::read::Halt;
+use super::read::FeedError;
 use super::{FileRange, Span};
 use starling_files::input::{InputFile, ReadError};
 
 /// A file, as the parquet crate reads it.
-struct Chunks(InputFile);
+struct ParquetInput(InputFile);
 
-impl Length for Chunks {
+impl Length for ParquetInput {
     fn len(&self) -> u64 {
         self.0.len()
     }
@@ -27,7 +27,7 @@ fn external(error: ReadError) -> ParquetError {
     ParquetError::External(Box::new(error))
 }
 
-impl ChunkReader for Chunks {
+impl ChunkReader for ParquetInput {
     type T = BufReader<Box<dyn Read + Send>>;
 
     fn get_read(&self, start: u64) -> parquet::errors::Result<Self::T> {
@@ -60,8 +60,8 @@ fn failed(file: &InputFile, error: ParquetError) -> ReadError {
     ReadError::Format { path: file.path().to_owned(), format: "Parquet", message: error.to_string() }
 }
 
-fn open(file: &InputFile) -> Result<SerializedFileReader<Chunks>, ReadError> {
-    SerializedFileReader::new(Chunks(file.clone())).map_err(|error| failed(file, error))
+fn open(file: &InputFile) -> Result<SerializedFileReader<ParquetInput>, ReadError> {
+    SerializedFileReader::new(ParquetInput(file.clone())).map_err(|error| failed(file, error))
 }
 
 /// A span for each row group of the file.
@@ -92,7 +92,7 @@ fn projection(schema: &Type, wanted: Option<&[String]>) -> Option<Type> {
 }
 
 /// Pushes each record of a row group to `sink`.
-pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt> {
+pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), FeedError> {
     let Span::RowGroup { number, rows_before } = range.span else { return Ok(()) };
     let failed = |error| failed(&range.file, error);
     let reader = open(&range.file)?;

@@ -15,38 +15,38 @@ const JSON_REMEDY: &str = "; correct the line, or set JsonOptions::errors to Jso
                            them by read_json_lines_kept; a file that is one array is read by read_json_array";
 
 /// The reason why reading stopped early.
-pub(super) enum Halt {
+pub(super) enum FeedError {
     /// The file cannot be read.
     Read(ReadError),
     /// The sink stopped it.
     Stop(Stop),
 }
 
-impl From<ReadError> for Halt {
-    fn from(error: ReadError) -> Halt {
-        Halt::Read(error)
+impl From<ReadError> for FeedError {
+    fn from(error: ReadError) -> FeedError {
+        FeedError::Read(error)
     }
 }
 
-impl From<CsvError> for Halt {
-    fn from(error: CsvError) -> Halt {
-        Halt::Read(error.into())
+impl From<CsvError> for FeedError {
+    fn from(error: CsvError) -> FeedError {
+        FeedError::Read(error.into())
     }
 }
 
-impl From<Stop> for Halt {
-    fn from(stop: Stop) -> Halt {
-        Halt::Stop(stop)
+impl From<Stop> for FeedError {
+    fn from(stop: Stop) -> FeedError {
+        FeedError::Stop(stop)
     }
 }
 
-impl From<FailureCause> for Halt {
-    fn from(cause: FailureCause) -> Halt {
-        Halt::Stop(cause.into())
+impl From<FailureCause> for FeedError {
+    fn from(cause: FailureCause) -> FeedError {
+        FeedError::Stop(cause.into())
     }
 }
 
-/// The number of records that were left out of a partition, and a description of the first.
+/// The number of skipped records in a partition, and a description of the first.
 #[derive(Default)]
 pub(crate) struct Skipped {
     count: u64,
@@ -82,17 +82,17 @@ impl FileRange {
             SourceFormat::JsonArray => super::array::feed(self, sink),
         };
         match fed {
-            // The items are the file's content only if nothing wrote to the file meanwhile.
+            // The items are valid only if the file was not modified during the read.
             Ok(()) => self.file.check().map_err(|error| cause(&error)),
-            Err(Halt::Stop(Stop::Enough)) => Ok(()),
-            Err(Halt::Stop(Stop::Failed(cause))) => Err(*cause),
-            Err(Halt::Stop(Stop::Unfit(message))) => Err(FailureCause::Codec { message: message.into() }),
+            Err(FeedError::Stop(Stop::Enough)) => Ok(()),
+            Err(FeedError::Stop(Stop::Failed(cause))) => Err(*cause),
+            Err(FeedError::Stop(Stop::Unfit(message))) => Err(FailureCause::Codec { message: message.into() }),
             // If the file has changed meanwhile, that is the cause of any other error.
-            Err(Halt::Read(error)) => Err(cause(&self.file.check().err().unwrap_or(error))),
+            Err(FeedError::Read(error)) => Err(cause(&self.file.check().err().unwrap_or(error))),
         }
     }
 
-    fn feed_text(&self, sink: &mut dyn RawSink, not_utf8: TextErrors, with_path: bool) -> Result<(), Halt> {
+    fn feed_text(&self, sink: &mut dyn RawSink, not_utf8: TextErrors, with_path: bool) -> Result<(), FeedError> {
         let mut skipped = Skipped::default();
         let mut scratch = Vec::new();
         let mut push = |line: &str| {
@@ -119,7 +119,7 @@ impl FileRange {
         Ok(())
     }
 
-    fn feed_json(&self, sink: &mut dyn RawSink) -> Result<(), Halt> {
+    fn feed_json(&self, sink: &mut dyn RawSink) -> Result<(), FeedError> {
         let mut skipped = Skipped::default();
         self.for_each_line(|offset, line| {
             if line.iter().all(u8::is_ascii_whitespace) {
@@ -131,17 +131,17 @@ impl FileRange {
                     skipped.add(|| format!("byte {offset}: {message}"));
                     Ok(())
                 }
-                outcome => self.fitting(outcome, &record, JSON_REMEDY),
+                outcome => self.check_record(outcome, &record, JSON_REMEDY),
             }
         })?;
         skipped.log(self.file.path());
         Ok(())
     }
 
-    fn feed_xml(&self, sink: &mut dyn RawSink, element: &str) -> Result<(), Halt> {
+    fn feed_xml(&self, sink: &mut dyn RawSink, element: &str) -> Result<(), FeedError> {
         self.for_each_line(|offset, line| {
             let row = xml::row(line, element, self.reading.wanted.as_deref());
-            let row = row.map_err(|message| self.misfit(RecordPlace::Byte(offset), message, ""))?;
+            let row = row.map_err(|message| self.record_error(RecordPlace::Byte(offset), message, ""))?;
             row.map_or(Ok(()), |row| self.push_cell(sink, &row, RecordPlace::Byte(offset)))
         })
     }
@@ -150,21 +150,26 @@ impl FileRange {
         Record { content, is_kept: self.reading.unfit == Unfit::Keep, path: self.file.path(), place }
     }
 
-    pub(super) fn push_cell(&self, sink: &mut dyn RawSink, cell: &Cell, place: RecordPlace) -> Result<(), Halt> {
+    pub(super) fn push_cell(&self, sink: &mut dyn RawSink, cell: &Cell, place: RecordPlace) -> Result<(), FeedError> {
         stop_if_cancelled();
         let record = self.record(Content::Cell(cell), place);
-        self.fitting(sink.push_record(&record), &record, "")
+        self.check_record(sink.push_record(&record), &record, "")
     }
 
-    fn fitting(&self, outcome: Result<(), Stop>, record: &Record<'_>, remedy: &'static str) -> Result<(), Halt> {
+    fn check_record(
+        &self,
+        outcome: Result<(), Stop>,
+        record: &Record<'_>,
+        remedy: &'static str,
+    ) -> Result<(), FeedError> {
         match outcome {
-            Err(Stop::Unfit(message)) => Err(self.misfit(record.place, message.into(), remedy).into()),
+            Err(Stop::Unfit(message)) => Err(self.record_error(record.place, message.into(), remedy).into()),
             outcome => Ok(outcome?),
         }
     }
 
-    /// The error for a record at `place` that does not fit.
-    pub(super) fn misfit(&self, place: RecordPlace, message: String, remedy: &'static str) -> ReadError {
+    /// Builds the error for a bad record at `place`.
+    pub(super) fn record_error(&self, place: RecordPlace, message: String, remedy: &'static str) -> ReadError {
         let line = match place {
             RecordPlace::Byte(offset) => self.line_of(offset),
             RecordPlace::Row(_) => String::new(),
@@ -177,8 +182,8 @@ impl FileRange {
         self.file.line_of(self.reading.compression_of(&self.file), offset)
     }
 
-    /// Passes each line and its place to `take`, without `\n` or `\r\n` at its end.
-    fn for_each_line(&self, mut take: impl FnMut(u64, &[u8]) -> Result<(), Halt>) -> Result<(), Halt> {
+    /// Calls `take` with each line's offset and bytes, without the line terminator.
+    fn for_each_line(&self, mut take: impl FnMut(u64, &[u8]) -> Result<(), FeedError>) -> Result<(), FeedError> {
         let compression = self.reading.compression_of(&self.file);
         let limit = self.reading.line_bytes_max;
         let io = |source| self.file.io_error(compression, source);
@@ -216,12 +221,12 @@ impl FileRange {
         Ok(())
     }
 
-    fn feed_csv(&self, sink: &mut dyn RawSink, missing_columns: bool, given: &Given) -> Result<(), Halt> {
+    fn feed_csv(&self, sink: &mut dyn RawSink, missing_columns: bool, given: &Given) -> Result<(), FeedError> {
         let compression = self.reading.compression_of(&self.file);
         let input = BufReader::with_capacity(1 << 18, self.file.unpacked(compression)?);
         let wanted = self.reading.wanted.as_deref();
         let mut skipped = Skipped::default();
-        let push = |offset, cell: Result<Cell, String>| -> Result<(), Halt> {
+        let push = |offset, cell: Result<Cell, String>| -> Result<(), FeedError> {
             stop_if_cancelled();
             let place = RecordPlace::Byte(offset);
             let pushed = match &cell {
@@ -233,14 +238,14 @@ impl FileRange {
                     skipped.add(|| format!("byte {offset}: {message}"));
                     Ok(())
                 }
-                Err(Stop::Unfit(message)) => Err(self.misfit(place, message.into(), "").into()),
+                Err(Stop::Unfit(message)) => Err(self.record_error(place, message.into(), "").into()),
                 outcome => Ok(outcome?),
             }
         };
         let fed = super::csv::feed(self.file.path(), input, wanted, missing_columns, given, push);
         skipped.log(self.file.path());
         fed.map_err(|halt| match halt {
-            super::csv::CsvHalt::Malformed(malformed) => {
+            super::csv::CsvFeedError::Malformed(malformed) => {
                 let line = self.line_of(malformed.offset);
                 let number = line.trim_start_matches("line ").trim_end_matches(", ").parse().unwrap_or(0);
                 match malformed.fault {
@@ -248,28 +253,28 @@ impl FileRange {
                     _ => CsvError::malformed(self.file.path(), malformed, |_| number).into(),
                 }
             }
-            super::csv::CsvHalt::Other(halt) => halt,
+            super::csv::CsvFeedError::Other(halt) => halt,
         })
     }
 
     #[cfg(feature = "avro")]
-    fn feed_avro(&self, sink: &mut dyn RawSink) -> Result<(), Halt> {
+    fn feed_avro(&self, sink: &mut dyn RawSink) -> Result<(), FeedError> {
         super::avro::feed(self, sink)
     }
 
     #[cfg(not(feature = "avro"))]
-    fn feed_avro(&self, _: &mut dyn RawSink) -> Result<(), Halt> {
+    fn feed_avro(&self, _: &mut dyn RawSink) -> Result<(), FeedError> {
         let what = format!("reading {} as Avro", self.file.path());
         Err(ReadError::NoFeature { what, feature: "avro" }.into())
     }
 
     #[cfg(feature = "parquet")]
-    fn feed_parquet(&self, sink: &mut dyn RawSink) -> Result<(), Halt> {
+    fn feed_parquet(&self, sink: &mut dyn RawSink) -> Result<(), FeedError> {
         super::parquet::feed(self, sink)
     }
 
     #[cfg(not(feature = "parquet"))]
-    fn feed_parquet(&self, _: &mut dyn RawSink) -> Result<(), Halt> {
+    fn feed_parquet(&self, _: &mut dyn RawSink) -> Result<(), FeedError> {
         let what = format!("reading {} as Parquet", self.file.path());
         Err(ReadError::NoFeature { what, feature: "parquet" }.into())
     }

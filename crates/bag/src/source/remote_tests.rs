@@ -1,4 +1,4 @@
-//! Files on web servers and in S3.
+//! Tests bags on HTTP servers and S3.
 
 use std::io::Write;
 use std::time::Duration;
@@ -110,7 +110,7 @@ async fn an_object_that_changes_after_it_was_found_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_an_earlier_run_go_also_if_there_are_no_new_ones() {
+async fn stale_objects_are_removed_even_if_output_is_empty() {
     let cluster = cluster().await;
     let server = s3("counts");
     for (text, expected) in
@@ -124,7 +124,7 @@ async fn objects_of_an_earlier_run_go_also_if_there_are_no_new_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_write_to_a_bucket_and_not_list_it_writes() {
+async fn write_succeeds_without_list_permission() {
     let cluster = cluster().await;
     let server = s3("unlisted");
     server.set_manner(Manner { refuses_lists: true, ..Manner::default() });
@@ -135,7 +135,7 @@ async fn who_may_write_to_a_bucket_and_not_list_it_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_whose_weak_tag_becomes_a_strong_one_is_the_same() {
+async fn weak_etag_matches_its_strong_form() {
     let cluster = cluster().await;
     let server = Server::http();
     // Apache gives weak tags while a file is new.
@@ -148,7 +148,7 @@ async fn a_file_whose_weak_tag_becomes_a_strong_one_is_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_stands_between_a_bucket_and_a_node_is_told_without_secrets() {
+async fn store_access_errors_hide_secrets() {
     let cluster = cluster().await;
     let server = s3("forbidden");
     server.put("/forbidden/t.txt", "one\n");
@@ -168,7 +168,7 @@ async fn what_stands_between_a_bucket_and_a_node_is_told_without_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_without_ranges_gives_a_file_whole() {
+async fn server_without_range_requests_is_streamed() {
     let cluster = cluster().await;
     let lines = lines(50_000);
     let server = Server::http();
@@ -180,7 +180,7 @@ async fn a_server_without_ranges_gives_a_file_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_is_given_up_does_not_wait_for_its_server() {
+async fn cancelled_read_does_not_wait_for_the_server() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(1) }).await.unwrap();
     let server = Server::http();
     server.put("/t.txt", "one\n");

@@ -26,7 +26,7 @@ fn text(folder: &TempDir, name: &str) -> String {
     folder.path().join(name).display().to_string()
 }
 
-fn packed(compression: Compression, bytes: &[u8]) -> Vec<u8> {
+fn compress(compression: Compression, bytes: &[u8]) -> Vec<u8> {
     let mut packer = compression.pack().unwrap();
     packer.write_all(bytes).unwrap();
     packer.finish().unwrap()
@@ -43,7 +43,7 @@ const COMPRESSIONS: &[(&str, Compression)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compressed_lines_are_read_whole_although_packed_in_several_parts() {
+async fn multi_member_compressed_files_are_read_fully() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let lines: Vec<String> = (0..20_000).map(|n| format!("line {n} é")).collect();
@@ -51,7 +51,7 @@ async fn compressed_lines_are_read_whole_although_packed_in_several_parts() {
     let (one, other) = all.as_bytes().split_at(100_001);
     for (extension, compression) in COMPRESSIONS {
         let path = text(&folder, &format!("lines.{extension}"));
-        fs::write(&path, [packed(*compression, one), packed(*compression, other)].concat()).unwrap();
+        fs::write(&path, [compress(*compression, one), compress(*compression, other)].concat()).unwrap();
         let bag = Bag::read_text_in_blocks(&cluster, &path, 1000);
         assert!(bag.collect().await.unwrap() == lines, "{extension}");
         assert_eq!(bag.count().await.unwrap(), 20_000, "{extension}");
@@ -68,7 +68,7 @@ async fn compressed_lines_are_read_whole_although_packed_in_several_parts() {
     }
     // Several paths with different compressions.
     fs::write(text(&folder, "plain.txt"), "plain").unwrap();
-    fs::write(text(&folder, "ok.txt.gz"), packed(Compression::Gzip, b"packed\n")).unwrap();
+    fs::write(text(&folder, "ok.txt.gz"), compress(Compression::Gzip, b"packed\n")).unwrap();
     let both = Bag::read_text(&cluster, [text(&folder, "plain.txt"), text(&folder, "ok*.gz")]);
     assert_eq!(both.collect().await.unwrap(), ["plain", "packed"]);
     let named = Bag::read_text_and_paths(&cluster, text(&folder, "*.txt"), TextOptions::default());
@@ -80,13 +80,13 @@ fn bag_error<T: std::fmt::Debug>(outcome: Result<T, BagError>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_are_not_utf8_are_told_replaced_or_left_out() {
+async fn invalid_utf8_fails_or_is_replaced_or_skipped() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let path = text(&folder, "t.txt");
     let bytes = b"one\ntw\xff\nthree\n";
     fs::write(&path, bytes).unwrap();
-    fs::write(format!("{path}.gz"), packed(Compression::Gzip, bytes)).unwrap();
+    fs::write(format!("{path}.gz"), compress(Compression::Gzip, bytes)).unwrap();
     for path in [path.clone(), format!("{path}.gz")] {
         for block_bytes in [1, 5, 6, 100] {
             let read = |not_utf8| {
@@ -141,7 +141,7 @@ async fn json_lines_become_values_in_blocks_of_any_size() {
         format!("\u{feff}{}\r\n\n  \n{}", lines[..40].join("\n"), lines[40..].join("\n")),
     )
     .unwrap();
-    fs::write(text(&folder, "a.jsonl.gz"), packed(Compression::Gzip, lines.join("\n").as_bytes())).unwrap();
+    fs::write(text(&folder, "a.jsonl.gz"), compress(Compression::Gzip, lines.join("\n").as_bytes())).unwrap();
     for name in ["a.jsonl", "a.jsonl.gz"] {
         for block_bytes in [7, 100, 1 << 20] {
             let options = JsonOptions { block_bytes, ..JsonOptions::default() };
@@ -162,7 +162,7 @@ async fn json_lines_become_values_in_blocks_of_any_size() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_that_are_no_json_or_no_item_are_told_left_out_or_kept() {
+async fn bad_json_lines_fail_or_are_skipped_or_kept() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let path = text(&folder, "a.jsonl");
@@ -293,7 +293,7 @@ async fn posts_from_xml_are_those_from_csv() {
     for name in ["posts.csv", "Posts.xml"] {
         fs::write(
             text(&folder, &format!("{name}.gz")),
-            packed(Compression::Gzip, &fs::read(text(&folder, name)).unwrap()),
+            compress(Compression::Gzip, &fs::read(text(&folder, name)).unwrap()),
         )
         .unwrap();
     }
@@ -325,7 +325,7 @@ async fn known_posts_have_the_same_words_in_xml_and_csv() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_rows_and_records_are_told_with_their_place() {
+async fn bad_record_errors_name_the_location() {
     let cluster = cluster().await;
     let folder = tempfile::tempdir().unwrap();
     let path = text(&folder, "p.xml");
@@ -334,11 +334,11 @@ async fn wrong_rows_and_records_are_told_with_their_place() {
     let error = bag_error(bodies.collect().await);
     assert!(error.contains(&format!("{path}, line 3: missing field `Body`")), "{error}");
     let path = text(&folder, "p.csv.gz");
-    fs::write(&path, packed(Compression::Gzip, b"id,owner,balance\n1,a,\n2,b\n")).unwrap();
+    fs::write(&path, compress(Compression::Gzip, b"id,owner,balance\n1,a,\n2,b\n")).unwrap();
     let accounts = Bag::<Account>::read_csv(&cluster, &path, CsvOptions::default());
     let error = bag_error(accounts.collect().await);
     assert!(error.contains("p.csv.gz, line 3: the record has 2 fields"), "{error}");
-    fs::write(&path, packed(Compression::Gzip, b"id,owner,balance\n1,a,\nx,b,4\n")).unwrap();
+    fs::write(&path, compress(Compression::Gzip, b"id,owner,balance\n1,a,\nx,b,4\n")).unwrap();
     let accounts =
         Bag::<Account>::read_csv(&cluster, &path, CsvOptions::default()).map(task!(|account: Account| account));
     let error = bag_error(accounts.collect().await);
@@ -346,7 +346,7 @@ async fn wrong_rows_and_records_are_told_with_their_place() {
     let accounts = Bag::<Account>::read_csv(&cluster, &path, CsvOptions::default());
     let error = bag_error(accounts.collect().await);
     assert!(error.contains("p.csv.gz, byte 22: field id: invalid type"), "{error}");
-    fs::write(&path, packed(Compression::Gzip, b"id,owner\n1,a\n")).unwrap();
+    fs::write(&path, compress(Compression::Gzip, b"id,owner\n1,a\n")).unwrap();
     let error = bag_error(Bag::<Account>::read_csv(&cluster, &path, CsvOptions::default()).collect().await);
     assert!(error.contains("has no column balance"), "{error}");
 }

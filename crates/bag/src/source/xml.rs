@@ -1,11 +1,11 @@
-//! Reads XML with one element a line and all fields in attributes, as in Stack Exchange's dumps.
+//! Reads XML with one element per line and all fields in attributes, as in Stack Exchange's dumps.
 
 use quick_xml::Reader;
 use quick_xml::events::Event;
 use starling_runtime::task::items::Cell;
 
-/// White space that may stand in a line, besides the space itself.
-const WHITE: &[u8] = b"\t\r";
+/// Whitespace other than a space that may occur within a line.
+const WHITESPACE: &[u8] = b"\t\r";
 
 /// The attributes of the element on `line`, or only the `wanted` ones. Returns `None` for a line around the elements.
 /// The error says what is wrong with the line.
@@ -14,7 +14,7 @@ pub(super) fn row(line: &[u8], element: &str, wanted: Option<&[String]>) -> Resu
         .map_err(|error| format!("the text is not UTF-8 at column {}", error.valid_up_to() + 1))?;
     let line = line.trim();
     if !is_start(line, element) {
-        return around(line, element);
+        return skip_non_row(line, element);
     }
     let mut reader = Reader::from_str(line);
     let one = || format!("<{element} .../> must be one element on a line of its own");
@@ -29,8 +29,8 @@ pub(super) fn row(line: &[u8], element: &str, wanted: Option<&[String]>) -> Resu
             continue;
         }
         // By XML's rules for attributes, a tab or newline without an entity counts as a space.
-        if attribute.value.iter().any(|byte| WHITE.contains(byte)) {
-            attribute.value.to_mut().iter_mut().filter(|byte| WHITE.contains(byte)).for_each(|byte| *byte = b' ');
+        if attribute.value.iter().any(|byte| WHITESPACE.contains(byte)) {
+            attribute.value.to_mut().iter_mut().filter(|byte| WHITESPACE.contains(byte)).for_each(|byte| *byte = b' ');
         }
         let value = attribute.unescape_value().map_err(|error| format!("attribute {name}: {error}"))?;
         fields.push((name.to_owned(), Cell::Loose(value.into_owned())));
@@ -47,7 +47,7 @@ fn is_start(line: &str, element: &str) -> bool {
 }
 
 /// Accepts lines that hold no element: a declaration, a comment on one line, or the tags around all elements.
-fn around(line: &str, element: &str) -> Result<Option<Cell>, String> {
+fn skip_non_row(line: &str, element: &str) -> Result<Option<Cell>, String> {
     let is_tag = line.starts_with('<') && line.ends_with('>') && line.matches('<').count() == 1;
     if line.is_empty() || is_tag {
         Ok(None)
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_around_rows_is_passed_over_and_all_else_is_an_error() {
+    fn enclosing_tags_are_skipped_and_other_lines_fail() {
         for line in ["<?xml version=\"1.0\"?>", "<posts>", "</posts>", "", "<rows>", "<!-- rows -->"] {
             assert_eq!(row(line.as_bytes(), "row", None), Ok(None), "{line}");
         }

@@ -1,5 +1,4 @@
-//! Generates posts files like Stack Overflow's, of any size, with the facts that a report on them must find. The same
-//! seed gives the same file.
+//! A seeded generator of synthetic Stack Overflow posts files of any size, with the expected report for each.
 //!
 //! Bodies are HTML in quoted fields, with newlines, commas and doubled quotes. Answers follow their questions at some
 //! distance. Tags, owners and lengths are distributed as unevenly as in real files.
@@ -16,8 +15,7 @@ use super::post::{ANSWER, QUESTION};
 use super::report::{Facts, TOP_ANSWERERS, TOP_TAGS};
 use super::time::{Moment, Month};
 
-/// The version of the generator. It changes when the same options give another file, so that cached files are told
-/// apart.
+/// The generator's version, part of the cache file name. Increment it when the same options produce different output.
 const VERSION: u32 = 1;
 
 /// The number of posts that are planned together. An answer is in the same batch as its question.
@@ -43,8 +41,8 @@ impl Default for GenerateOptions {
     }
 }
 
-/// Returns the path of the file with these options in `folder`, and true if it was made by this call. The file gets its
-/// name only once it is whole.
+/// Returns the path of the file with these options in `folder`, and whether this call generated it. The file is renamed
+/// into place once complete.
 pub fn cached_posts(folder: &Path, options: &GenerateOptions) -> io::Result<(PathBuf, bool)> {
     let GenerateOptions { size, seed, clean } = options;
     let kind = if *clean { "clean" } else { "posts" };
@@ -60,7 +58,7 @@ pub fn cached_posts(folder: &Path, options: &GenerateOptions) -> io::Result<(Pat
         .and_then(|mut file| generate(options, &mut file))
         .and_then(|_| whole_file::put_in_place(&partial, &path));
     if made.is_err() {
-        // The partial file is of no use. The error of writing it matters more than that of removing it.
+        // Best-effort cleanup: the write error is the one to report.
         let _ = fs::remove_file(&partial);
     }
     made.map(|()| (path, true))
@@ -88,10 +86,10 @@ pub fn generate(options: &GenerateOptions, output: &mut impl Write) -> io::Resul
 
 /// The kind of a post in a batch.
 #[derive(Clone, Copy)]
-enum Planned {
-    /// A question, with the place of its accepted answer and the number of its answers.
+enum PlannedPost {
+    /// A question, with the batch index of its accepted answer and its answer count.
     Question { accepted: Option<usize>, answers: u32 },
-    /// An answer to the question at this place.
+    /// An answer to the question at this batch index.
     Answer { question: usize },
     /// The description of a tag.
     TagWiki,
@@ -105,7 +103,7 @@ struct Generator {
     body: Vec<u8>,
     next_id: i64,
     clock: i64,
-    plan: Vec<Planned>,
+    plan: Vec<PlannedPost>,
     dates: Vec<i64>,
     tally: PostTally,
 }
@@ -128,8 +126,8 @@ impl Generator {
 
     fn batch(&mut self) {
         self.plan();
-        for place in 0..BATCH {
-            self.post(place);
+        for index in 0..BATCH {
+            self.post(index);
         }
         self.next_id += BATCH as i64;
     }
@@ -138,51 +136,51 @@ impl Generator {
         self.plan.clear();
         self.dates.clear();
         let mut questions: Vec<usize> = Vec::new();
-        for place in 0..BATCH {
+        for index in 0..BATCH {
             self.clock += 20_000 + self.random.below(400_000) as i64;
             self.dates.push(self.clock);
-            let die = self.random.below(1000);
-            if die < 8 {
-                self.plan.push(Planned::TagWiki);
-            } else if die < 320 || questions.is_empty() {
-                questions.push(place);
-                self.plan.push(Planned::Question { accepted: None, answers: 0 });
+            let roll = self.random.below(1000);
+            if roll < 8 {
+                self.plan.push(PlannedPost::TagWiki);
+            } else if roll < 320 || questions.is_empty() {
+                questions.push(index);
+                self.plan.push(PlannedPost::Question { accepted: None, answers: 0 });
             } else {
                 let open = questions.len().min(OPEN_QUESTIONS);
                 let question = questions[questions.len() - 1 - self.random.skewed(open as u64) as usize];
                 let accept = self.random.below(10) < 4;
-                if let Planned::Question { accepted, answers } = &mut self.plan[question] {
+                if let PlannedPost::Question { accepted, answers } = &mut self.plan[question] {
                     *answers += 1;
                     if accept && accepted.is_none() {
-                        *accepted = Some(place);
+                        *accepted = Some(index);
                     }
                 }
-                self.plan.push(Planned::Answer { question });
+                self.plan.push(PlannedPost::Answer { question });
             }
         }
     }
 
-    fn post(&mut self, place: usize) {
-        let planned = self.plan[place];
-        let date = Moment(self.dates[place]);
+    fn post(&mut self, index: usize) {
+        let planned = self.plan[index];
+        let date = Moment(self.dates[index]);
         let first = self.next_id;
         let kind = match planned {
-            Planned::Question { .. } => QUESTION,
-            Planned::Answer { .. } => ANSWER,
-            Planned::TagWiki => 5,
+            PlannedPost::Question { .. } => QUESTION,
+            PlannedPost::Answer { .. } => ANSWER,
+            PlannedPost::TagWiki => 5,
         };
         let score = if kind == 5 { 0 } else { self.random.skewed(60) as i64 - 2 };
-        push_number(&mut self.text, first + place as i64);
+        push_number(&mut self.text, first + index as i64);
         self.text.push(b',');
         push_number(&mut self.text, i64::from(kind));
         self.text.push(b',');
-        if let Planned::Question { accepted: Some(answer), .. } = planned {
+        if let PlannedPost::Question { accepted: Some(answer), .. } = planned {
             push_number(&mut self.text, first + answer as i64);
             self.tally.accepted += 1;
             self.tally.accepted_millis += self.dates[answer] - date.0;
         }
         self.text.push(b',');
-        if let Planned::Answer { question } = planned {
+        if let PlannedPost::Answer { question } = planned {
             push_number(&mut self.text, first + question as i64);
         }
         self.text.push(b',');
@@ -203,7 +201,7 @@ impl Generator {
         }
         self.text.push(b',');
         self.tally.post(kind, score, owner);
-        if let Planned::Question { answers, .. } = planned {
+        if let PlannedPost::Question { answers, .. } = planned {
             self.title();
             self.text.push(b',');
             self.tags();
@@ -273,12 +271,12 @@ impl Generator {
         for number in 0..count {
             // One random number serves the word and everything around it, since this loop makes nearly all of the file.
             let draw = self.random.next();
-            let (die, comma) = ((draw >> 32) % 60, (draw >> 48).is_multiple_of(12));
+            let (roll, comma) = ((draw >> 32) % 60, (draw >> 48).is_multiple_of(12));
             let word = WORDS[(((draw & 0xffff_ffff) * WORDS.len() as u64) >> 32) as usize].as_bytes();
             if number > 0 {
                 self.body.extend_from_slice(if comma { b", " } else { b" " });
             }
-            match die {
+            match roll {
                 0 if rich => {
                     self.body.extend_from_slice(b"<a href=\"http://example.com/");
                     self.body.extend_from_slice(word);
@@ -420,12 +418,12 @@ impl PostTally {
             records: self.kinds.values().map(|(count, _)| count).sum(),
             by_post_type: self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)).collect(),
             score_sum_by_post_type: self.kinds.iter().map(|(kind, (_, sum))| (*kind, *sum)).collect(),
-            top_tags: most(tags.collect(), TOP_TAGS),
+            top_tags: top_counts(tags.collect(), TOP_TAGS),
             questions_per_month: self.months.into_iter().map(|(month, count)| (month.to_string(), count)).collect(),
             body_utf8_bytes: self.body_bytes,
             // Every generated answer names its question.
             answers_with_parent: self.kinds.get(&ANSWER).map_or(0, |(count, _)| *count),
-            top_answerers: most(self.answers_by_owner.into_iter().collect(), TOP_ANSWERERS),
+            top_answerers: top_counts(self.answers_by_owner.into_iter().collect(), TOP_ANSWERERS),
             ..Facts::default()
         };
         facts.set_means(self.accepted, self.accepted_millis);
@@ -434,7 +432,7 @@ impl PostTally {
 }
 
 /// The `limit` largest counts. Equal counts are sorted by name.
-fn most<T: Ord>(mut counts: Vec<(T, u64)>, limit: usize) -> Vec<(T, u64)> {
+fn top_counts<T: Ord>(mut counts: Vec<(T, u64)>, limit: usize) -> Vec<(T, u64)> {
     counts.sort_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
     counts.truncate(limit);
     counts

@@ -1,6 +1,6 @@
 //! Posts of a Stack Exchange site as CSV: their records, a report on them, and a generator of such files.
 //!
-//! The report is in this library so that every plain `node` has its tasks.
+//! The report is in this library so that the stock `node` program includes its tasks.
 
 mod generate;
 mod post;

@@ -1,4 +1,4 @@
-//! The report: facts about a site, computed from its posts by bags.
+//! A statistics report on the posts of a Stack Exchange site, computed with bags.
 //!
 //! Each query parses only its own columns, and the file is cut in ranges once for all queries. Sums are integers until
 //! the last division, so that the results do not depend on the ranges or the workers.

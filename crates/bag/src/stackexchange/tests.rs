@@ -74,7 +74,7 @@ fn a_cached_file_is_made_once_and_nothing_is_left_beside_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_report_finds_what_is_true_of_a_made_file() {
+async fn report_matches_the_generated_facts() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     for clean in [false, true] {
@@ -91,7 +91,7 @@ async fn the_report_finds_what_is_true_of_a_made_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_report_finds_the_truths_of_known_posts() {
+async fn report_matches_known_counts() {
     let cluster = Cluster::local(2).await.unwrap();
     for KnownPosts { path, truths } in known_posts() {
         let facts = report(&cluster, &ReportOptions::new(&path)).await.unwrap().facts;

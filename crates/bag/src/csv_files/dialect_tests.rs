@@ -1,4 +1,4 @@
-//! Bags read the dialects of spreadsheets and people, both in blocks and streamed.
+//! Tests CSV dialects and encodings, both with block-parallel and with streaming reads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };
 }
 
-/// Writes a file twice: plain, so that it is cut in blocks, and compressed, so that it is streamed.
+/// Writes a file twice: uncompressed, so that it is split into blocks, and compressed, so that it is streamed.
 fn written(folder: &TempDir, name: &str, bytes: &[u8]) -> [String; 2] {
     let mut packer = Compression::Gzip.pack().unwrap();
     packer.write_all(bytes).unwrap();
@@ -40,7 +40,7 @@ fn row(id: u32, name: &str, sum: Option<f64>) -> Row {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_form_of_a_table_gives_the_same_rows() {
+async fn every_dialect_gives_the_same_rows() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let plain = "id,name,sum\n1,\"Müller, A\n\",2.5\n2,Åse,\n";
@@ -73,7 +73,7 @@ struct Stock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_say_what_files_do_not_show() {
+async fn options_override_detection() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let options = CsvFileOptions {
@@ -107,7 +107,7 @@ async fn options_say_what_files_do_not_show() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_do_not_fit_can_be_left_out() {
+async fn bad_records_can_be_skipped() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let skipping = CsvFileOptions { on_bad_row: OnBadRow::Skip, ..CsvFileOptions::default() };
@@ -133,7 +133,7 @@ async fn a_stray_quote_is_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_files_of_any_form_are_cut_in_blocks() {
+async fn large_files_of_any_dialect_are_split() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.csv");
@@ -148,7 +148,7 @@ async fn large_files_of_any_form_are_cut_in_blocks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_letter_that_is_not_utf_8_is_found_behind_the_beginning() {
+async fn non_utf8_is_detected_beyond_the_sample() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("late.csv");
@@ -172,7 +172,7 @@ struct SpacedNumber {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn items_have_the_names_and_texts_of_the_file() {
+async fn items_keep_column_names_and_values() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     for path in written(&folder, "spaces", b"id, sum,\n 1 ,1.200,\n2,3,\n") {
@@ -198,7 +198,7 @@ async fn items_have_the_names_and_texts_of_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_letter_matters_only_to_those_who_want_its_field() {
+async fn invalid_utf8_fails_only_in_projected_columns() {
     let cluster = Cluster::local(2).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let number = |id: &str, sum| Number { id: id.to_owned(), sum };

@@ -1,33 +1,33 @@
-//! Sinks that choose items by their place or by chance, and do not look at them.
+//! Sinks that select items by index or at random, without decoding them.
 
 use starling_core::failure::FailureCause;
 use starling_runtime::task::items::{Buckets, Collect, Gate, RawSink, Record, Row, Stop};
 
-/// Keeps the items at some places, in order. Stops after the last of them.
-pub(crate) struct ItemsAtPlaces {
-    /// The places that are still to come, in reverse order.
-    left: Vec<u64>,
+/// Keeps the items at the given indices, in order, and stops after the last.
+pub(crate) struct SelectByIndex {
+    /// The remaining indices, in reverse order.
+    remaining: Vec<u64>,
     at: u64,
     items: Collect,
 }
 
-impl ItemsAtPlaces {
-    /// `places` are distinct and in order.
-    pub(crate) fn new(places: &[u64]) -> ItemsAtPlaces {
-        ItemsAtPlaces { left: places.iter().rev().copied().collect(), at: 0, items: Collect::new(u64::MAX) }
+impl SelectByIndex {
+    /// `indices` must be distinct and sorted.
+    pub(crate) fn new(indices: &[u64]) -> SelectByIndex {
+        SelectByIndex { remaining: indices.iter().rev().copied().collect(), at: 0, items: Collect::new(u64::MAX) }
     }
 
     fn take(&mut self, push: impl FnOnce(&mut Collect) -> Result<(), Stop>) -> Result<(), Stop> {
-        if self.left.last() == Some(&self.at) {
-            self.left.pop();
+        if self.remaining.last() == Some(&self.at) {
+            self.remaining.pop();
             push(&mut self.items)?;
         }
         self.at += 1;
-        if self.left.is_empty() { Err(Stop::Enough) } else { Ok(()) }
+        if self.remaining.is_empty() { Err(Stop::Enough) } else { Ok(()) }
     }
 }
 
-impl RawSink for ItemsAtPlaces {
+impl RawSink for SelectByIndex {
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop> {
         self.take(|items| items.push_encoded(item))
     }
@@ -50,12 +50,12 @@ impl RawSink for ItemsAtPlaces {
 }
 
 /// Keeps the items that pass the gate.
-pub(crate) struct Gated {
+pub(crate) struct GatedSink {
     pub(crate) gate: Gate,
     pub(crate) next: Box<dyn RawSink>,
 }
 
-impl RawSink for Gated {
+impl RawSink for GatedSink {
     fn wants_bytes(&self) -> bool {
         self.next.wants_bytes()
     }
