@@ -1,5 +1,5 @@
-//! Whole files by path or URL, read and written at once, for other crates of this workspace. All functions block, so
-//! only tasks call them, and threads that may wait.
+//! Blocking whole-file I/O on paths and URLs, for other crates of this workspace. Call it only from tasks and other
+//! threads that may block.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,18 +14,18 @@ use super::csv_parse::CsvError;
 use super::input::{ReadError, remote};
 use super::paths::{is_url, shown_url};
 
-fn unread(name: &str) -> impl FnOnce(io::Error) -> ReadError {
+fn read_error(name: &str) -> impl FnOnce(io::Error) -> ReadError {
     let path = shown_url(name);
     move |source| CsvError::Io { path, source }.into()
 }
 
-fn unwritten(path: &Path) -> impl FnOnce(io::Error) -> ReadError {
+fn write_error(path: &Path) -> impl FnOnce(io::Error) -> ReadError {
     let path = path.display().to_string();
     move |source| ReadError::Write { path, source }
 }
 
-/// The outcome, or `None` if there is no such file.
-fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+/// Maps "not found" to `None`.
+fn none_if_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         outcome => outcome.map(Some),
@@ -38,18 +38,19 @@ fn if_there<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 /// If it cannot be read, or ends before the range does.
 pub fn read(name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, ReadError> {
     let len = range.as_ref().map(|range| range.end.saturating_sub(range.start));
-    let bytes = if is_url(name) { remote::get(name, range)? } else { read_local(name, range).map_err(unread(name))? };
+    let bytes =
+        if is_url(name) { remote::get(name, range)? } else { read_local(name, range).map_err(read_error(name))? };
     match (&bytes, len) {
-        (Some(bytes), Some(len)) if bytes.len() as u64 != len => Err(unread(name)(ErrorKind::UnexpectedEof.into())),
+        (Some(bytes), Some(len)) if bytes.len() as u64 != len => Err(read_error(name)(ErrorKind::UnexpectedEof.into())),
         _ => Ok(bytes),
     }
 }
 
 fn read_local(path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>> {
-    let Some(file) = if_there(File::open(path))? else { return Ok(None) };
+    let Some(file) = none_if_missing(File::open(path))? else { return Ok(None) };
     let len = file.metadata()?.len();
     let range = range.unwrap_or(0..len);
-    // The range may come from a damaged file, so memory is taken only for what is there.
+    // The range may come from a corrupt file, so the allocation is clamped to the file's size.
     let end = range.end.min(len);
     let mut bytes = vec![0; end.saturating_sub(range.start) as usize];
     file.read_exact_at(&mut bytes, range.start)?;
@@ -59,15 +60,15 @@ fn read_local(path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>
 /// The size of a file in bytes; `None` if there is no such file.
 ///
 /// # Errors
-/// If it cannot be found out.
+/// If the metadata cannot be read.
 pub fn size(name: &str) -> Result<Option<u64>, ReadError> {
     if is_url(name) {
         return remote::size(name);
     }
-    Ok(if_there(fs::metadata(name)).map_err(unread(name))?.map(|metadata| metadata.len()))
+    Ok(none_if_missing(fs::metadata(name)).map_err(read_error(name))?.map(|metadata| metadata.len()))
 }
 
-/// Writes a file, which replaces an earlier one once it is whole. Creates missing directories.
+/// Writes or replaces a file atomically. Creates missing directories.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -77,13 +78,13 @@ pub fn write(name: &str, bytes: Bytes) -> Result<(), ReadError> {
     }
     let path = Path::new(name);
     let folder = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(folder).and_then(|()| whole_file::write(path, &bytes)).map_err(unwritten(path))
+    fs::create_dir_all(folder).and_then(|()| whole_file::write(path, &bytes)).map_err(write_error(path))
 }
 
-/// Fails if files cannot be written at a URL.
+/// Checks that the URL's scheme supports writing. Paths always pass.
 ///
 /// # Errors
-/// If that is so.
+/// If the scheme is read-only.
 pub fn check_writable(name: &str) -> Result<(), ReadError> {
     if is_url(name) { remote::check_writable(name) } else { Ok(()) }
 }
@@ -96,10 +97,10 @@ pub fn remove(name: &str) -> Result<(), ReadError> {
     if is_url(name) {
         return remote::remove(&[name.to_owned()]);
     }
-    if_there(fs::remove_file(name)).map(drop).map_err(unwritten(Path::new(name)))
+    none_if_missing(fs::remove_file(name)).map(drop).map_err(write_error(Path::new(name)))
 }
 
-/// The names directly below a folder, in no order. Those of folders end with a slash.
+/// Lists a folder's direct children, in no particular order. Folder names end with a slash.
 ///
 /// # Errors
 /// If they cannot be listed.
@@ -107,16 +108,18 @@ pub fn names(folder: &str) -> Result<Vec<String>, ReadError> {
     if is_url(folder) {
         return remote::names(folder);
     }
-    let Some(entries) = if_there(fs::read_dir(folder)).map_err(unread(folder))? else { return Ok(Vec::new()) };
+    let Some(entries) = none_if_missing(fs::read_dir(folder)).map_err(read_error(folder))? else {
+        return Ok(Vec::new());
+    };
     let name = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;
         let slash = if entry.path().is_dir() { "/" } else { "" };
         Ok(format!("{}{slash}", entry.file_name().to_string_lossy()))
     };
-    entries.map(name).collect::<io::Result<_>>().map_err(unread(folder))
+    entries.map(name).collect::<io::Result<_>>().map_err(read_error(folder))
 }
 
-/// Removes a folder with all that is in it, if it exists.
+/// Removes a folder recursively, if it exists.
 ///
 /// # Errors
 /// If something cannot be removed.
@@ -124,7 +127,7 @@ pub fn remove_folder(folder: &str) -> Result<(), ReadError> {
     if is_url(folder) {
         return remote::remove_below(folder);
     }
-    if_there(fs::remove_dir_all(folder)).map(drop).map_err(unwritten(Path::new(folder)))
+    none_if_missing(fs::remove_dir_all(folder)).map(drop).map_err(write_error(Path::new(folder)))
 }
 
 #[cfg(test)]
@@ -134,7 +137,7 @@ mod tests {
     use crate::stores::server::{KEY, Server};
 
     #[test]
-    fn files_come_and_go_with_their_folders() {
+    fn local_files_are_written_listed_and_removed() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("a").display().to_string();
         let file = format!("{root}/b/c");
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_in_a_bucket_come_and_go_too() {
+    fn objects_are_written_listed_and_removed() {
         let server = Server::s3();
         let environment = [
             ("AWS_ENDPOINT_URL", &*server.url),

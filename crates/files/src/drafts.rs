@@ -1,15 +1,15 @@
-//! Puts the files of one write on nodes' disks. They get their names once all of them are whole; otherwise none is
-//! left.
+//! The output commit protocol for local disks. Tasks write temporary files ("drafts"), which are renamed once all are
+//! complete, or removed on failure.
 //!
 //! ```text
 //!  task:    content -> .part-WRITE-RANDOM.tmp   in the write's directory, synced to the disk
-//!  client:  all tasks are done -> their files get their names, on the nodes that wrote them
+//!  client:  all tasks are done -> the files are renamed, on the nodes that wrote them
 //!           otherwise          -> every file with WRITE in its name is removed, on all nodes
 //! ```
 //!
-//! `WRITE` is the number of the write. A task that runs twice writes two files, and one of them gets a name. If a node
-//! is lost before its files have names, another node that sees the same disk renames them. If there is none, the files
-//! are lost, and all of them must be written again.
+//! `WRITE` is the id of the write. A task that runs twice writes two drafts, of which one is committed. If a node is
+//! lost before the commit, another node that shares its disk renames the files. If there is none, the files are lost,
+//! and the entire write must be repeated.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs;
@@ -25,12 +25,12 @@ use starling_macros::task;
 use starling_runtime::task::{Call, ClientError};
 use starling_runtime::whole_file::sync_directory;
 
-/// The number of finished writes that a node remembers. It stops their tasks that still run or arrive late.
-const ENDED_MAX: usize = 4096;
-/// The priority of the tasks that end a write. They go before tasks that wait.
+/// The number of finished writes that a node remembers, to reject their straggling tasks.
+const FINISHED_WRITES_MAX: usize = 4096;
+/// The priority of commit and cleanup tasks, which run ahead of queued ones.
 const PRIORITY: i32 = 1000;
 
-/// The failure of a write's files.
+/// An error from committing or cleaning up a write.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// A file could not be renamed or removed.
@@ -43,7 +43,7 @@ pub enum WriteError {
     /// The write has failed or was cancelled while one of its tasks ran.
     #[error("this write has already finished or was cancelled")]
     Over,
-    /// Files were lost before they got their names.
+    /// Files were lost before the commit.
     #[error("{files} written files were lost with their nodes at each attempt: write again once no node leaves")]
     Lost { files: usize },
 }
@@ -54,22 +54,22 @@ impl WriteError {
     }
 }
 
-/// A number that no other write has.
+/// Generates a random id for a write or draft.
 pub fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// The beginning of the names of a write's files until they get their final names. Listings ignore such files.
+/// The name prefix of a write's drafts. Listings ignore such files.
 fn draft_prefix(write: u64) -> String {
     format!(".part-{write:016x}-")
 }
 
-/// A new name for a file that a task of the write makes.
+/// Generates a unique draft name for this write.
 pub fn draft_name(write: u64) -> String {
     format!("{}{:016x}.tmp", draft_prefix(write), random())
 }
 
-/// A file that is being written. It is removed when this is dropped, unless it is kept.
+/// A temporary file, which is removed on drop unless it is kept.
 pub struct Draft {
     path: String,
     is_kept: bool,
@@ -80,7 +80,7 @@ impl Draft {
         Draft { path, is_kept: false }
     }
 
-    /// Keeps the file, which is whole, and returns its path.
+    /// Keeps the completed file and returns its path.
     pub fn keep(mut self) -> String {
         self.is_kept = true;
         std::mem::take(&mut self.path)
@@ -90,13 +90,13 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_kept {
-            // If the file cannot be removed, the end of the write removes it.
+            // If this fails, the write's final cleanup removes the file.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// The writes that have running tasks on a node, and those that are over.
+/// A node's registry of running and finished writes.
 #[derive(Debug, Default)]
 pub struct Writes {
     state: Mutex<WritesState>,
@@ -138,12 +138,12 @@ impl Writes {
         self.lock().over.contains(&write)
     }
 
-    /// Lets no more tasks of the write begin, and waits for the running ones. These fail at their next rows.
+    /// Rejects new tasks of the write and waits for the running ones, which fail at their next batch of rows.
     fn end(&self, write: u64) {
         let mut state = self.lock();
         if !state.over.contains(&write) {
             state.over.push_back(write);
-            if state.over.len() > ENDED_MAX {
+            if state.over.len() > FINISHED_WRITES_MAX {
                 state.over.pop_front();
             }
         }
@@ -173,7 +173,7 @@ impl Drop for RunningWrite {
     }
 }
 
-/// Gives files their names. Returns the number of files that were not found.
+/// Renames drafts to their final paths. Returns the number of files that were not found.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteError> {
     let mut lost = 0;
@@ -204,8 +204,8 @@ fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteErro
     Ok(lost)
 }
 
-/// Ends a write on this node. Stops its tasks and removes its files from the directory. After a successful write
-/// (`is_good`) the files with final names stay.
+/// Finishes a write on this node: stops its tasks and removes its files from the directory. On success (`is_good`),
+/// committed files are kept.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn finish(write: u64, directory: Option<String>, is_good: bool) -> Result<(), WriteError> {
     if let Some(node) = CurrentNode::get() {
@@ -241,8 +241,7 @@ fn remove(path: &Path) -> Result<(), WriteError> {
     }
 }
 
-/// Returns true if the write made a file with this name. With `only_drafts`, files with
-/// final names do not count.
+/// Returns true if a file of this name belongs to the write. With `only_drafts`, committed files do not count.
 pub fn is_of(name: &str, write: u64, only_drafts: bool) -> bool {
     name.starts_with(&draft_prefix(write))
         || !only_drafts && name.starts_with("part-") && name.contains(&format!("-{write:016x}."))
@@ -254,16 +253,16 @@ fn remove_files(paths: Vec<String>) -> Result<(), WriteError> {
     paths.iter().try_for_each(|path| remove(Path::new(path)))
 }
 
-/// Sends the call to this node. If the node has left, another one runs it, since it may see the same disk.
+/// Prefers `node` for the call. If the node has left, another one runs it, since it may share the disk.
 pub fn on<R>(node: &str, call: Call<R>) -> Call<R> {
     call.workers([node]).allow_other_workers().priority(PRIORITY)
 }
 
-/// Values for files, by the node that has the files.
+/// Per-file values, grouped by the node that has the file.
 pub type ByNode<T> = BTreeMap<String, Vec<T>>;
 
-/// Gives the files their names, each on the node that wrote it. Returns the number of lost files. `are_new` is set if
-/// only this write can have made files with these names.
+/// Commits the drafts, each on the node that wrote it. Returns the number of lost files. `are_new` is set if the final
+/// names are unique to this write.
 pub async fn publish_all(
     cluster: &Cluster,
     files: ByNode<(String, String)>,
@@ -282,7 +281,7 @@ pub async fn remove_all(cluster: &Cluster, files: ByNode<String>) -> Result<(), 
     try_join_all(removed.iter().map(|removed| removed.result())).await.map(drop)
 }
 
-/// Ends a write when it is finished or dropped.
+/// A guard that cleans up after a write when it is finished or dropped.
 pub struct WriteCleanup {
     cluster: Cluster,
     write: u64,
@@ -298,16 +297,15 @@ impl WriteCleanup {
         WriteCleanup { cluster: cluster.clone(), write, directory, undo, is_over: false }
     }
 
-    /// Stops the running tasks of the write and removes its files. After a successful write (`is_good`) the files with
-    /// final names stay.
+    /// Stops the write's running tasks and removes its files. On success (`is_good`), committed files are kept.
     pub async fn end(mut self, is_good: bool) {
         self.is_over = true;
         if !is_good || self.directory.is_some() {
-            self.ended(is_good).await;
+            self.clean_up(is_good).await;
         }
     }
 
-    fn ended(&mut self, is_good: bool) -> impl Future<Output = ()> + Send + use<> {
+    fn clean_up(&mut self, is_good: bool) -> impl Future<Output = ()> + Send + use<> {
         let (cluster, write, directory) = (self.cluster.clone(), self.write, self.directory.clone());
         let undo = self.undo.take().filter(|_| !is_good);
         async move {
@@ -337,7 +335,7 @@ impl Drop for WriteCleanup {
             return;
         }
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn(self.ended(false))),
+            Ok(runtime) => drop(runtime.spawn(self.clean_up(false))),
             Err(_) => tracing::warn!(
                 directory = self.directory,
                 "a write was dropped outside of a runtime, so its unfinished files are left"
@@ -351,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_is_over_stops_its_tasks_and_waits_for_them() {
+    fn finished_write_stops_and_awaits_its_tasks() {
         let writes = Arc::new(Writes::default());
         let running = Arc::clone(&writes).begin(1).unwrap();
         let ending = std::thread::spawn({

@@ -1,11 +1,11 @@
-//! Errors of files on nodes, with their remedies.
+//! Errors from listing, reading and copying files on nodes.
 
 use std::io;
 
 use starling_runtime::command::command_name;
 use starling_runtime::task::ClientError;
 
-/// The reason why files could not be listed, read or copied. No file was changed, unless the variant says otherwise.
+/// An error from listing, reading or copying files. No file was changed, unless the variant documents otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
     /// A file or directory could not be read or written.
@@ -129,7 +129,7 @@ pub enum FilesError {
     /// The node for a task has left the cluster, so that another one ran the task.
     #[error("the node {0} has left the cluster")]
     NodeGone(String),
-    /// A name fits no worker.
+    /// A name matches no worker.
     #[error("there is no worker {name}: the cluster has {known}")]
     NoSuchWorker {
         /// The name.
@@ -137,12 +137,12 @@ pub enum FilesError {
         /// The existing workers.
         known: String,
     },
-    /// A name fits several workers.
+    /// A name matches several workers.
     #[error("{name} may be any of {matching}: use the first digits of its node's id")]
     AmbiguousWorker {
         /// The name.
         name: String,
-        /// The workers that it fits.
+        /// The matching workers.
         matching: String,
     },
     /// There are fewer workers than requested copies.

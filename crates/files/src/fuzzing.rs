@@ -1,4 +1,4 @@
-//! CSV, lines and gzip members, in files with any content.
+//! Fuzz targets for CSV parsing, line reading and multi-member gzip.
 
 use std::io::{Cursor, Read, Write};
 

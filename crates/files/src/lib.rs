@@ -1,16 +1,16 @@
-//! Finds, reads and copies files, for bags and for tables.
+//! File access for bags and tables: listing, reading, writing and copying.
 //!
-//! - [`input`] finds and opens files on disks and in stores, and unpacks them.
-//! - `stores` reaches `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` and `hdfs://`.
-//! - `csv_parse` detects the dialect of CSV files and finds their fields.
+//! - [`input`] lists, opens and decompresses files on disks and in object stores.
+//! - `stores` implements `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` and `hdfs://`.
+//! - `csv_parse` sniffs and tokenizes CSV.
 //!
-//! The other modules handle files on the workers' disks. The client has only paths. [`list`] asks each worker for its
-//! files under a path and merges the answers. [`put`] and [`get`] copy files over the mesh, in pieces and with a
-//! checksum. Tasks do all of this. So it needs no port or protocol of its own, and sees the same files as other tasks.
-//! Such a task waits for a slot on its worker, but goes before all others in the queue.
+//! The other modules handle files on the workers' disks, of which the client knows only the paths. [`list`] merges the
+//! listings of all workers. [`put`] and [`get`] copy files over the mesh, in chunks and with a checksum. These
+//! operations run as tasks, so they need no port or protocol of their own and see the same files as other tasks. Such a
+//! task waits for a slot on its worker, but has the highest priority in the queue.
 //!
-//! Only copying compares the content of files. Elsewhere two copies are the same if their sizes are. Their times may
-//! differ, since many tools copy files without them.
+//! Only copying compares file contents. Elsewhere two copies count as equal if their sizes are. Modification times may
+//! differ, since many tools do not preserve them.
 //!
 //! Hidden items are for Starling's own crates.
 

@@ -1,4 +1,4 @@
-//! The files of all nodes under a path, merged from each node's answer.
+//! A cluster-wide file listing, merged from the listings of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ pub struct Copy {
 pub struct MeshFile {
     /// Its absolute path.
     pub path: String,
-    /// The copies, at least one, and at most one a node.
+    /// The copies: at least one, and at most one per node.
     pub copies: Vec<Copy>,
 }
 

@@ -1,4 +1,4 @@
-//! Lists and reads the files of other nodes from a client.
+//! Client-side listing and reading of files on workers' disks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,18 +16,18 @@ use super::paths::absolute;
 use super::read::READ_BYTES_MAX;
 use super::tasks;
 
-/// The priority of tasks on files. They go before queued ones, since the plan of a query waits for them.
+/// The priority of file tasks. They run ahead of queued tasks, since query planning waits for them.
 const PRIORITY: i32 = 1 << 20;
-/// The number of pieces of a file that travel at the same time.
-pub(super) const PIECES_AT_ONCE: usize = 4;
+/// The maximum number of chunks in flight per file.
+pub(super) const CHUNKS_IN_FLIGHT: usize = 4;
 
-/// Sends the call to this node. If the node has left, the call runs on another one instead of waiting for ever, and the
-/// task reports that.
-pub(super) fn on<R>(node: NodeId, call: Call<R>) -> Call<R> {
+/// Prefers `node` for the call. If the node has left, the task runs on another one and reports that, instead of waiting
+/// forever.
+pub(super) fn on_node<R>(node: NodeId, call: Call<R>) -> Call<R> {
     call.workers([node.hex()]).allow_other_workers().priority(PRIORITY)
 }
 
-/// The number of rounds in which nodes are asked. A node may be away for a moment when another scheduler takes over.
+/// The maximum number of listing rounds. A node may be briefly absent during a scheduler failover.
 const ROUNDS_MAX: usize = 3;
 
 /// The names of the workers. Waits until the scheduler knows them.
@@ -36,7 +36,7 @@ pub(super) async fn names(cluster: &Cluster) -> Result<BTreeMap<NodeId, String>,
 }
 
 /// The name of a node, if it is known at this moment, or else its id.
-pub(super) fn name_now(cluster: &Cluster, node: NodeId) -> String {
+pub(super) fn node_name(cluster: &Cluster, node: NodeId) -> String {
     let names = cluster.worker_infos().into_iter().map(|info| (info.node, info.name)).collect();
     name_of(&names, [node])
 }
@@ -44,36 +44,36 @@ pub(super) fn name_now(cluster: &Cluster, node: NodeId) -> String {
 /// Lists the workers' files under `path`: a file, a directory with all files below it, or a pattern with `*`, `?`,
 /// `[..]` or `**`. A relative path starts from the client's working directory.
 ///
-/// This waits for an answer of every worker, so also for a free slot on a busy one. While another scheduler takes over,
-/// it waits until the workers have joined it.
+/// This waits for every worker, and so for a free slot on a busy one. During a scheduler failover, it waits until the
+/// workers have rejoined.
 ///
 /// # Errors
 /// [`FilesError::NoWorkers`], and [`FilesError::Client`] if a node cannot list the path, as with more than
 /// [`FILES_MAX`](super::FILES_MAX) files or a directory without permission. A path that no worker has is not an error
 /// here; use [`Listing::check`].
 pub async fn list(cluster: &Cluster, path: &str) -> Result<Listing, FilesError> {
-    asking(cluster, path).await
+    list_boxed(cluster, path).await
 }
 
-/// Does the work of [`list`], so that the crate that awaits it need not compile it.
+/// The boxed body of [`list`], so that the calling crate need not compile it.
 #[inline(never)]
-fn asking<'a>(cluster: &'a Cluster, path: &'a str) -> BoxFuture<'a, Result<Listing, FilesError>> {
+fn list_boxed<'a>(cluster: &'a Cluster, path: &'a str) -> BoxFuture<'a, Result<Listing, FilesError>> {
     Box::pin(async move {
         let path = absolute(path);
-        ask_all(cluster, &path, || tasks::find::task(path.clone())).await
+        list_on_all_workers(cluster, &path, || tasks::find::task(path.clone())).await
     })
 }
 
 /// As [`list`], for those of these absolute paths that are files. The listing has the name of the first one.
 pub fn list_files<'a>(cluster: &'a Cluster, paths: &'a [String]) -> BoxFuture<'a, Result<Listing, FilesError>> {
     let name = paths.first().map_or("", String::as_str);
-    Box::pin(ask_all(cluster, name, move || tasks::find_files::task(paths.to_vec())))
+    Box::pin(list_on_all_workers(cluster, name, move || tasks::find_files::task(paths.to_vec())))
 }
 
-async fn ask_all(
+async fn list_on_all_workers(
     cluster: &Cluster,
     path: &str,
-    question: impl Fn() -> Call<(Option<NodeId>, Found)>,
+    list_call: impl Fn() -> Call<(Option<NodeId>, Found)>,
 ) -> Result<Listing, FilesError> {
     let mut names = names(cluster).await?;
     if names.is_empty() {
@@ -82,7 +82,7 @@ async fn ask_all(
     let mut answers = BTreeMap::new();
     let mut unanswered: Vec<NodeId> = names.keys().copied().collect();
     for _ in 0..ROUNDS_MAX {
-        let requests = unanswered.iter().map(|&node| cluster.submit(on(node, question())));
+        let requests = unanswered.iter().map(|&node| cluster.submit(on_node(node, list_call())));
         let requests: Vec<_> = requests.collect();
         let answered = try_join_all(requests.iter().map(|answer| answer.result())).await?;
         answers.extend(answered.into_iter().filter_map(|(node, found)| Some((node?, found))));
@@ -90,7 +90,7 @@ async fn ask_all(
         if unanswered.is_empty() {
             break;
         }
-        // Other workers ran the tasks of the unanswered nodes. These have left, or were away for a moment.
+        // Other workers ran the tasks of the missing nodes, which have left or were briefly absent.
         let present = self::names(cluster).await?;
         unanswered.retain(|node| present.contains_key(node));
         names.extend(present);
@@ -98,28 +98,28 @@ async fn ask_all(
     Ok(Listing::merge(path, &names, answers.into_iter().collect()))
 }
 
-/// Reads a range of a file in pieces, from all nodes that have it. If a node fails, the next one gives its piece.
+/// Reads a range of a file in chunks, spread over the nodes that have it. A failed chunk is retried on the next node.
 ///
 /// # Errors
-/// [`FilesError::Changed`] if the file has changed on one of these nodes, and no other gives the piece. Otherwise the
+/// [`FilesError::Changed`] if the file has changed on one of these nodes, and no other has the chunk. Otherwise the
 /// last error of a node.
 pub async fn read(cluster: &Cluster, file: &MeshFile, range: Range<u64>) -> Result<Bytes, FilesError> {
     let end = range.end.min(file.size());
     let starts = (range.start..end).step_by(READ_BYTES_MAX as usize);
-    let pieces = stream::iter(starts.enumerate())
-        .map(|(turn, start)| piece(cluster, file, turn, start..(start + READ_BYTES_MAX).min(end)))
-        .buffered(PIECES_AT_ONCE);
-    let mut pieces: Vec<Bytes> = pieces.try_collect().await?;
-    if pieces.len() == 1 {
-        return Ok(pieces.remove(0));
+    let chunks = stream::iter(starts.enumerate())
+        .map(|(turn, start)| read_chunk(cluster, file, turn, start..(start + READ_BYTES_MAX).min(end)))
+        .buffered(CHUNKS_IN_FLIGHT);
+    let mut chunks: Vec<Bytes> = chunks.try_collect().await?;
+    if chunks.len() == 1 {
+        return Ok(chunks.remove(0));
     }
     let mut whole = BytesMut::with_capacity(end.saturating_sub(range.start) as usize);
-    pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
+    chunks.iter().for_each(|chunk| whole.extend_from_slice(chunk));
     Ok(whole.freeze())
 }
 
-/// Reads one piece. `turn` selects the copy that is tried first.
-pub(super) async fn piece(
+/// Reads one chunk. `turn` selects the copy that is tried first.
+pub(super) async fn read_chunk(
     cluster: &Cluster,
     file: &MeshFile,
     turn: usize,
@@ -128,8 +128,7 @@ pub(super) async fn piece(
     let mut failed = None;
     let copies = file.copies.len();
     for number in 0..2 * copies {
-        // All nodes may have been away while another scheduler took over. So a second round follows if any of them is
-        // back.
+        // All nodes may have been absent during a scheduler failover, so a second round follows if any is back.
         if number == copies {
             let present = names(cluster).await?;
             if matches!(failed, Some(FilesError::Changed { .. }))
@@ -139,7 +138,7 @@ pub(super) async fn piece(
             }
         }
         let copy = &file.copies[(turn + number) % file.copies.len()];
-        match piece_of(cluster, file, copy, range.clone()).await {
+        match read_chunk_from(cluster, file, copy, range.clone()).await {
             Ok(bytes) => return Ok(bytes),
             Err(error @ FilesError::Client(ClientError::SchedulerLost(_))) => return Err(error),
             Err(error) => {
@@ -154,16 +153,16 @@ pub(super) async fn piece(
     Err(failed.unwrap_or_else(|| FilesError::Nowhere { path: file.path.clone(), asked: "nobody".into() }))
 }
 
-pub(super) async fn piece_of(
+pub(super) async fn read_chunk_from(
     cluster: &Cluster,
     file: &MeshFile,
     copy: &Copy,
     range: Range<u64>,
 ) -> Result<Bytes, FilesError> {
     let call = tasks::read_range::task(copy.node, entry_of(file, copy), range.start, range.end);
-    match cluster.submit(on(copy.node, call)).result().await? {
+    match cluster.submit(on_node(copy.node, call)).result().await? {
         Some(bytes) => Ok(bytes.0),
-        None => Err(FilesError::Changed { path: file.path.clone(), node: name_now(cluster, copy.node) }),
+        None => Err(FilesError::Changed { path: file.path.clone(), node: node_name(cluster, copy.node) }),
     }
 }
 

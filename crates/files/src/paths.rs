@@ -67,7 +67,7 @@ pub fn is_url(name: &str) -> bool {
     })
 }
 
-/// The URL without its user and query, which may be secret.
+/// Redacts a URL: removes its user and query, which may be secret.
 pub fn shown_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://").filter(|_| is_url(url)) else { return url.to_owned() };
     // In the key of an object in a store `?` and `#` have no special meaning.
@@ -77,7 +77,8 @@ pub fn shown_url(url: &str) -> String {
     format!("{scheme}://{}{path}", without_user(scheme, host))
 }
 
-/// The part of a URL's authority that identifies the store. Azure has the container in the place of a user, so it stays.
+/// The part of a URL's authority that identifies the store. Azure has the container in the place of a user, so it
+/// stays.
 pub fn without_user<'a>(scheme: &str, authority: &'a str) -> &'a str {
     match authority.rsplit_once('@') {
         Some((user, host)) if !is_azure(scheme) || user.contains([':', '@']) => host,
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_be_secret_in_a_url_is_not_shown() {
+    fn url_secrets_are_redacted() {
         assert_eq!(shown_url("https://me:pass@host:1/a/b?sig=x#y"), "https://host:1/a/b");
         assert_eq!(shown_url("http://host?sig=x"), "http://host");
         assert_eq!(shown_url("s3://bucket/a?/b#1"), "s3://bucket/a?/b#1");

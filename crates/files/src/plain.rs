@@ -1,5 +1,4 @@
-//! Files as plain bytes, which are read at any place, for other crates of this workspace. Reading blocks, so only tasks
-//! do it.
+//! Blocking random-access reads of raw bytes, for tasks in other crates of this workspace.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -94,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_at_any_place_until_it_changes() {
+    fn random_reads_fail_once_the_file_changes() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("numbers");
         fs::write(&path, [0, 1, 2, 3, 4, 5]).unwrap();

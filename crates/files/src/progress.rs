@@ -1,4 +1,4 @@
-//! The progress of a copy, for whoever shows it.
+//! Progress counters for file copies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +42,7 @@ mod tests {
     use super::super::{GetOptions, PutOptions, Targets, get_counted, put_counted};
     use super::CopyProgress;
 
-    /// More than one piece.
+    /// More than one chunk.
     const SIZE: usize = 5 << 20;
 
     #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Finds and reads files on this node.
+//! Worker-side listing, reading and checksumming of local files.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -31,13 +31,13 @@ pub(super) fn find(path: &str) -> Result<Found, FilesError> {
     }
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
-            let mut walk = Walk { root: path, files: Vec::new(), entries: 0 };
+            let mut walk = DirectoryWalk { root: path, files: Vec::new(), entries: 0 };
             walk.directory(Path::new(path), 0)?;
             walk.files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
             Ok(Found::Files(walk.files))
         }
         Ok(metadata) => Ok(Found::File(entry(Path::new(path), &metadata)?)),
-        Err(error) if is_absent(&error) && path.contains(['*', '?', '[']) => matching(path),
+        Err(error) if is_absent(&error) && path.contains(['*', '?', '[']) => find_matching(path),
         Err(error) if is_absent(&error) => Ok(Found::Nothing),
         Err(source) => Err(FilesError::Io { path: path.to_owned(), source }),
     }
@@ -47,7 +47,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn matching(pattern: &str) -> Result<Found, FilesError> {
+fn find_matching(pattern: &str) -> Result<Found, FilesError> {
     let invalid = |message: String| FilesError::Pattern { pattern: pattern.to_owned(), message };
     let mut files = Vec::new();
     for (number, path) in glob::glob(pattern).map_err(|error| invalid(error.to_string()))?.enumerate() {
@@ -69,13 +69,13 @@ fn matching(pattern: &str) -> Result<Found, FilesError> {
     Ok(if files.is_empty() { Found::Nothing } else { Found::Files(files) })
 }
 
-struct Walk<'a> {
+struct DirectoryWalk<'a> {
     root: &'a str,
     files: Vec<FileEntry>,
     entries: usize,
 }
 
-impl Walk<'_> {
+impl DirectoryWalk<'_> {
     fn directory(&mut self, path: &Path, depth: usize) -> Result<(), FilesError> {
         let failed = |source| FilesError::Io { path: path.display().to_string(), source };
         if depth > DEPTH_MAX {

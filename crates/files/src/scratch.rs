@@ -1,8 +1,8 @@
-//! Read buffers that threads use again, since touching fresh memory costs more than scanning it.
+//! Reusable thread-local read buffers. Faulting in fresh memory costs more than scanning it.
 
 use std::cell::RefCell;
 
-/// The number of bytes that are read at once. So much stays in the cache between reading and scanning.
+/// The size of a read, small enough to stay in the CPU cache until it is scanned.
 pub const READ_BYTES: usize = 256 * 1024;
 
 thread_local! {

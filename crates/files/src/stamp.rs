@@ -1,4 +1,4 @@
-//! Finds files on a worker, and checks that they have not changed when they are read.
+//! Change detection for local files: records size and modification time at listing, and checks them when reading.
 //!
 //! Workers on different machines may have copies of a file, with the same path, size and time. Their contents are not
 //! compared.
@@ -13,8 +13,8 @@ use starling_runtime::unix_time;
 use super::csv_parse::CsvError;
 use super::scratch::{self, READ_BYTES};
 
-/// The identity of a file at the time when it was found. Reading it fails if its size or its time of change is another
-/// one. If one of two times has no fraction of a second, only their seconds are compared.
+/// A file and its version at the time of listing. Reading fails if its size or modification time has changed. If either
+/// time has no fractional part, only the seconds are compared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileStamp {
     /// Its absolute path.
@@ -23,8 +23,8 @@ pub struct FileStamp {
     pub len: u64,
     /// The time of the last change, in nanoseconds since 1970.
     pub modified: u64,
-    /// If set, an older file of the same size is accepted, too. Then the nodes had copies with several times, and
-    /// `modified` is the newest.
+    /// Whether an older file of the same size is accepted too. Set if the nodes' copies had different modification
+    /// times; `modified` is then the newest.
     pub or_older: bool,
 }
 
@@ -99,8 +99,8 @@ impl FileStamp {
     }
 }
 
-/// Returns true if two times in nanoseconds are equal. If one of them has no fraction of a second, only their seconds
-/// count, as of copies that lose it.
+/// Returns true if two times in nanoseconds are equal. If either has no fractional part, only the seconds count, since
+/// some copies truncate it.
 pub fn same_time(one: u64, other: u64) -> bool {
     const SECOND: u64 = 1_000_000_000;
     let is_whole = one.is_multiple_of(SECOND) || other.is_multiple_of(SECOND);
@@ -113,7 +113,7 @@ pub fn modified(metadata: &Metadata) -> u64 {
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Reads `input` to its end, piece by piece, into a buffer that stays in the cache.
+/// Reads `input` to its end through a cache-sized buffer, calling `look` on each chunk.
 pub fn for_each_piece(mut input: impl Read, mut look: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut buffer = scratch::take();
     buffer.resize(buffer.len().max(READ_BYTES), 0);

@@ -1,5 +1,5 @@
-//! Tasks that handle a node's files for a client. Each is meant for one node. If that has left and another one runs the
-//! task, the result says so.
+//! Tasks that list, read and write a node's files for a client. Each targets one node. If that node has left and
+//! another runs the task, the result reports it.
 
 use starling_client::CurrentNode;
 use starling_core::ids::NodeId;
@@ -68,21 +68,21 @@ pub(super) fn put_begin(
     write::begin(path, transfer, size, overwrite, make_directories)
 }
 
-/// Writes a piece of the file.
+/// Writes a chunk of the file.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_piece(node: NodeId, path: &str, transfer: u64, at: u64, bytes: &Buffer) -> Result<(), FilesError> {
     check_node(node)?;
-    write::piece(path, transfer, at, bytes)
+    write::write_chunk(path, transfer, at, bytes)
 }
 
-/// Checks the file's SHA-256 and gives the file its name. Returns false if the SHA-256 is wrong.
+/// Verifies the SHA-256 and renames the file into place. Returns false on a mismatch.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_end(node: NodeId, path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Result<bool, FilesError> {
     check_node(node)?;
     write::end(path, transfer, sent, time)
 }
 
-/// Removes the pieces that have arrived.
+/// Removes the partial file.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_abort(node: NodeId, path: &str, transfer: u64) -> Result<(), FilesError> {
     check_node(node)?;

@@ -1,3 +1,5 @@
+//! Tests merging of listings, local file search, and the receiving side of transfers.
+
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -21,7 +23,7 @@ fn file(path: &str, size: u64, modified: u64) -> FileEntry {
 }
 
 #[test]
-fn a_file_that_all_have_is_fine_whatever_its_times() {
+fn copies_may_differ_in_mtime() {
     let answers = [(1, 7), (2, 9), (3, 8)].map(|(number, time)| (node(number), Found::File(file("/x", 5, time))));
     let listing = Listing::merge("/x", &names(), answers.into());
     listing.check(true).unwrap();
@@ -30,7 +32,7 @@ fn a_file_that_all_have_is_fine_whatever_its_times() {
 }
 
 #[test]
-fn what_nobody_has_names_who_was_asked() {
+fn missing_path_error_names_the_workers() {
     let answers = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
     let error = Listing::merge("/x", &names(), answers).check(false).unwrap_err();
     assert!(matches!(error, FilesError::Nowhere { .. }));
@@ -38,7 +40,7 @@ fn what_nobody_has_names_who_was_asked() {
 }
 
 #[test]
-fn an_empty_directory_is_something() {
+fn empty_directory_exists() {
     let answers = vec![(node(1), Found::Files(Vec::new())), (node(2), Found::Nothing)];
     let listing = Listing::merge("/x", &names(), answers);
     listing.check(true).unwrap();
@@ -54,7 +56,7 @@ fn copies_of_other_sizes_are_named_with_their_sizes() {
 }
 
 #[test]
-fn who_lacks_a_file_is_an_error_only_if_it_is_to_be_everywhere() {
+fn missing_copy_fails_only_if_required_everywhere() {
     let answers = vec![
         (node(1), Found::Files(vec![file("/d/x", 1, 0), file("/d/y", 2, 0)])),
         (node(2), Found::Files(vec![file("/d/y", 2, 0)])),
@@ -70,7 +72,7 @@ fn who_lacks_a_file_is_an_error_only_if_it_is_to_be_everywhere() {
 }
 
 #[test]
-fn a_node_that_answers_twice_or_never_counts_once_or_not() {
+fn merge_handles_duplicate_and_missing_responses() {
     // After a worker had left, another one ran its task and so answered twice.
     let answers = vec![(node(1), Found::File(file("/x", 1, 0))), (node(1), Found::File(file("/x", 1, 0)))];
     let listing = Listing::merge("/x", &names(), answers);
@@ -79,7 +81,7 @@ fn a_node_that_answers_twice_or_never_counts_once_or_not() {
 }
 
 #[test]
-fn names_that_are_not_enough_come_with_ids() {
+fn ambiguous_node_names_include_ids() {
     let names = [(node(1), "w"), (node(2), "w"), (node(3), "")].map(|(node, name)| (node, name.to_owned())).into();
     let answers = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
     let listing = Listing::merge("/x", &names, answers);
@@ -114,7 +116,7 @@ fn paths_directories_and_patterns_are_found() {
 }
 
 #[test]
-fn links_in_a_circle_are_an_error_and_not_endless() {
+fn symlink_loop_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(folder.path(), folder.path().join("self")).unwrap();
     // Either the system refuses so many links, or the search does.
@@ -138,16 +140,16 @@ fn a_file_that_was_replaced_is_not_opened() {
 }
 
 #[test]
-fn pieces_in_any_order_become_a_file_with_its_time_once_they_are_right() {
+fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     use sha2::Digest;
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("x");
     let path = target.to_str().unwrap();
     let digest: [u8; 32] = sha2::Sha256::digest(b"hello world").into();
     assert_eq!(write::begin(path, 7, 11, false, false).unwrap(), Begun::Ready);
-    write::piece(path, 7, 6, b"world").unwrap();
+    write::write_chunk(path, 7, 6, b"world").unwrap();
     assert!(!target.exists());
-    write::piece(path, 7, 0, b"hello ").unwrap();
+    write::write_chunk(path, 7, 0, b"hello ").unwrap();
     let time = 1_600_000_000_123_456_789;
     assert!(write::end(path, 7, digest, time).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
@@ -160,14 +162,14 @@ fn pieces_in_any_order_become_a_file_with_its_time_once_they_are_right() {
     assert_eq!(write::begin(path, 8, 11, false, false).unwrap(), Begun::SameSize(digest));
     assert_eq!(write::begin(path, 8, 12, false, false).unwrap(), Begun::Another);
     assert_eq!(write::begin(path, 8, 12, true, false).unwrap(), Begun::Ready);
-    write::piece(path, 8, 0, b"hello worse!").unwrap();
+    write::write_chunk(path, 8, 0, b"hello worse!").unwrap();
     assert!(!write::end(path, 8, digest, time).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
     assert!(!part_path(path, 8).exists());
 }
 
 #[test]
-fn directories_are_made_only_when_that_is_wanted() {
+fn directories_are_created_only_on_request() {
     let folder = tempfile::tempdir().unwrap();
     let inner = folder.path().join("d/e");
     let path = inner.join("x");

@@ -1,7 +1,7 @@
 //! Copies files from the client to nodes, and back.
 //!
-//! The client sends each piece to one worker, and the others fetch it from there. So the client's traffic does not grow
-//! with the number of copies. At most [`PIECES_AT_ONCE`] pieces of [`PIECE_BYTES`] bytes travel at the same time.
+//! The client sends each chunk to one worker, from which the others fetch it, so the client's traffic does not grow
+//! with the number of copies. At most [`CHUNKS_IN_FLIGHT`] chunks of [`CHUNK_BYTES`] bytes are in flight.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,7 +16,7 @@ use starling_runtime::value::Buffer;
 
 use super::error::FilesError;
 use super::listing::{Copy, MeshFile, name_of};
-use super::mesh::{PIECES_AT_ONCE, entry_of, list, name_now, names, on, piece_of};
+use super::mesh::{CHUNKS_IN_FLIGHT, entry_of, list, names, node_name, on_node, read_chunk_from};
 use super::paths::absolute;
 use super::progress::CopyProgress;
 use super::read;
@@ -24,8 +24,8 @@ use super::stamp::modified;
 use super::tasks;
 use super::write::{self, Begun};
 
-/// The size of a piece in bytes.
-const PIECE_BYTES: u64 = 4 << 20;
+/// The chunk size in bytes.
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The workers that get a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +65,7 @@ pub struct Put {
 /// Options for fetching a file.
 #[derive(Clone, Debug, Default)]
 pub struct GetOptions {
-    /// The node that gives the file, by its name or by the first digits of its id. By default it is any node that has
-    /// the file.
+    /// The source node, by name or id prefix. By default it is any node that has the file.
     pub node: Option<String>,
     /// The local file or directory to write to. By default it is the working directory.
     pub to: Option<PathBuf>,
@@ -81,17 +80,17 @@ pub struct Got {
     pub path: PathBuf,
     /// Its size in bytes.
     pub size: u64,
-    /// The name of the node that gave the file.
+    /// The name of the source node.
     pub from: String,
 }
 
-/// Copies a local file to workers, with its time. Each copy gets its name once it is whole and has the SHA-256 of the
-/// original.
+/// Copies a local file to workers, preserving its modification time. Each copy is renamed into place once its SHA-256
+/// is verified.
 ///
 /// # Errors
 /// [`FilesError::Exists`] and [`FilesError::NoDirectory`], before anything was written. Later [`FilesError::NotCopied`]
-/// or [`FilesError::Damaged`] names a node that has no copy. The pieces there were removed, but other nodes may have
-/// the file.
+/// or [`FilesError::Damaged`] names a node that has no copy. Its partial file was removed, but other nodes may have the
+/// file.
 pub async fn put(cluster: &Cluster, file: &Path, to: &Targets, options: &PutOptions) -> Result<Put, FilesError> {
     put_counted(cluster, file, to, options, &CopyProgress::default()).await
 }
@@ -129,20 +128,20 @@ pub async fn put_counted(
         transfer: write::transfer_number(),
         progress,
     };
-    let (wanting, had) = match sending.begin(&nodes, options).await {
+    let (missing_on, had) = match sending.begin(&nodes, options).await {
         Ok(begun) => begun,
         Err(error) => {
             sending.abort(&nodes).await;
             return Err(error);
         }
     };
-    let done = if wanting.is_empty() { Ok(()) } else { sending.send(&wanting, modified(&metadata)).await };
+    let done = if missing_on.is_empty() { Ok(()) } else { sending.send(&missing_on, modified(&metadata)).await };
     if let Err(error) = done {
-        sending.abort(&wanting).await;
+        sending.abort(&missing_on).await;
         return Err(error);
     }
     let named = |nodes: &[NodeId]| nodes.iter().map(|&node| name_of(&names, [node])).collect();
-    Ok(Put { size: metadata.len(), copied: named(&wanting), had: named(&had), path })
+    Ok(Put { size: metadata.len(), copied: named(&missing_on), had: named(&had), path })
 }
 
 /// A file that is being copied to nodes.
@@ -157,7 +156,7 @@ struct PutTransfer<'a> {
 }
 
 impl PutTransfer<'_> {
-    /// The number of the transfer to one node. Nodes that share a disk would otherwise write into one file.
+    /// The transfer id for one node. Nodes that share a disk would otherwise write to the same temporary file.
     fn transfer_to(&self, node: NodeId) -> u64 {
         self.transfer ^ node.0.iter().fold(0, |bits: u64, byte| bits.rotate_left(8) ^ u64::from(*byte))
     }
@@ -173,10 +172,10 @@ impl PutTransfer<'_> {
 
     /// Prepares the nodes. Returns those that need the file, and those that have it.
     async fn begin(&self, nodes: &[NodeId], options: &PutOptions) -> Result<(Vec<NodeId>, Vec<NodeId>), FilesError> {
-        let (mut wanting, mut had, mut others, mut digest) = (Vec::new(), Vec::new(), Vec::new(), None);
+        let (mut missing_on, mut had, mut others, mut digest) = (Vec::new(), Vec::new(), Vec::new(), None);
         for (node, begun) in self.prepare(nodes, options, false).await? {
             match begun {
-                Begun::Ready => wanting.push(node),
+                Begun::Ready => missing_on.push(node),
                 Begun::Another => others.push(node),
                 Begun::SameSize(theirs) => {
                     let ours = match digest {
@@ -185,22 +184,22 @@ impl PutTransfer<'_> {
                     };
                     if ours == theirs { had.push(node) } else { others.push(node) }
                 }
-                Begun::NoDirectory(_) | Begun::IsDirectory => return Err(self.refused(node, begun)),
+                Begun::NoDirectory(_) | Begun::IsDirectory => return Err(self.rejection_error(node, begun)),
             }
         }
         if let Some(&node) = others.first().filter(|_| !options.force) {
-            return Err(self.refused(node, Begun::Another));
+            return Err(self.rejection_error(node, Begun::Another));
         }
         for (node, begun) in self.prepare(&others, options, true).await? {
             match begun {
-                Begun::Ready => wanting.push(node),
-                begun => return Err(self.refused(node, begun)),
+                Begun::Ready => missing_on.push(node),
+                begun => return Err(self.rejection_error(node, begun)),
             }
         }
-        Ok((wanting, had))
+        Ok((missing_on, had))
     }
 
-    /// Has each of these nodes prepare the file's place, and returns the answers.
+    /// Prepares the destination on each node, and returns the responses.
     async fn prepare(
         &self,
         nodes: &[NodeId],
@@ -216,7 +215,7 @@ impl PutTransfer<'_> {
                 overwrite,
                 options.make_directories,
             );
-            let begun = self.cluster.submit(on(node, call));
+            let begun = self.cluster.submit(on_node(node, call));
             async move {
                 let begun = begun.result().await.map_err(|error| self.not_copied(node)(error.into()))?;
                 Ok((node, begun))
@@ -226,8 +225,8 @@ impl PutTransfer<'_> {
         join_all(nodes.iter().map(begin)).await.into_iter().collect()
     }
 
-    /// The error for a node that cannot take the file.
-    fn refused(&self, node: NodeId, begun: Begun) -> FilesError {
+    /// The error for a node that cannot accept the file.
+    fn rejection_error(&self, node: NodeId, begun: Begun) -> FilesError {
         let (path, on) = (self.path.to_owned(), self.name(node));
         match begun {
             Begun::NoDirectory(path) => FilesError::NoDirectory { path, on },
@@ -239,23 +238,23 @@ impl PutTransfer<'_> {
     async fn send(&self, nodes: &[NodeId], time: u64) -> Result<(), FilesError> {
         self.progress.begin(self.size);
         let mut hash = Sha256::new();
-        // The hash needs the pieces in order. They are sent several at a time.
-        let pieces = (0..self.size).step_by(PIECE_BYTES as usize).map(|at| {
+        // Chunks are hashed in order, but sent concurrently.
+        let chunks = (0..self.size).step_by(CHUNK_BYTES as usize).map(|at| {
             let bytes =
-                read::read_at(self.file, at, (at + PIECE_BYTES).min(self.size)).map_err(FilesError::io(self.path));
+                read::read_at(self.file, at, (at + CHUNK_BYTES).min(self.size)).map_err(FilesError::io(self.path));
             let bytes = bytes.and_then(|bytes| {
-                let is_whole = bytes.len() as u64 == PIECE_BYTES.min(self.size - at);
+                let is_whole = bytes.len() as u64 == CHUNK_BYTES.min(self.size - at);
                 let changed = || FilesError::Changed { path: self.path.to_owned(), node: "this machine".into() };
                 is_whole.then_some(bytes).ok_or_else(changed)
             })?;
             hash.update(&bytes);
-            Ok(self.piece(nodes, at, bytes.into()))
+            Ok(self.send_chunk(nodes, at, bytes.into()))
         });
-        stream::iter(pieces).try_buffer_unordered(PIECES_AT_ONCE).try_collect::<()>().await?;
+        stream::iter(chunks).try_buffer_unordered(CHUNKS_IN_FLIGHT).try_collect::<()>().await?;
         let sent: [u8; 32] = hash.finalize().into();
         let end = |&node: &NodeId| {
             let call = tasks::put_end::task(node, self.path.to_owned(), self.transfer_to(node), sent, time);
-            let ended = self.cluster.submit(on(node, call));
+            let ended = self.cluster.submit(on_node(node, call));
             async move {
                 match ended.result().await {
                     Ok(true) => Ok(()),
@@ -267,13 +266,13 @@ impl PutTransfer<'_> {
         join_all(nodes.iter().map(end)).await.into_iter().collect()
     }
 
-    /// Sends one piece to all nodes.
-    async fn piece(&self, nodes: &[NodeId], at: u64, bytes: Buffer) -> Result<(), FilesError> {
+    /// Sends one chunk to all nodes.
+    async fn send_chunk(&self, nodes: &[NodeId], at: u64, bytes: Buffer) -> Result<(), FilesError> {
         let nbytes = bytes.len() as u64;
         let bytes = self.cluster.scatter(bytes).await?;
         let written = nodes.iter().map(|&node| {
             let call = tasks::put_piece::task(node, self.path.to_owned(), self.transfer_to(node), at, &bytes);
-            let written = self.cluster.submit(on(node, call));
+            let written = self.cluster.submit(on_node(node, call));
             async move { written.result().await.map_err(|error| self.not_copied(node)(error.into())) }
         });
         try_join_all(written).await?;
@@ -281,10 +280,11 @@ impl PutTransfer<'_> {
         Ok(())
     }
 
-    /// Removes the pieces from the nodes. Errors are only logged, since the copy has failed for another reason already.
+    /// Removes the partial files. Errors are only logged, since the copy has already failed.
     async fn abort(&self, nodes: &[NodeId]) {
         let abort = |&node: &NodeId| {
-            self.cluster.submit(on(node, tasks::put_abort::task(node, self.path.to_owned(), self.transfer_to(node))))
+            self.cluster
+                .submit(on_node(node, tasks::put_abort::task(node, self.path.to_owned(), self.transfer_to(node))))
         };
         let aborted: Vec<_> = nodes.iter().map(abort).collect();
         for (aborted, &node) in join_all(aborted.iter().map(|aborted| aborted.result())).await.iter().zip(nodes) {
@@ -332,8 +332,8 @@ fn by_name(names: &BTreeMap<NodeId, String>, wanted: &str) -> Result<NodeId, Fil
     let fits = |(node, name): &(&NodeId, &String)| *name == wanted || node.hex().starts_with(wanted);
     let all =
         |nodes: &[NodeId]| nodes.iter().map(|node| format!("{} ({node})", names[node])).collect::<Vec<_>>().join(", ");
-    let fitting: Vec<NodeId> = names.iter().filter(fits).map(|(&node, _)| node).collect();
-    match fitting[..] {
+    let matches: Vec<NodeId> = names.iter().filter(fits).map(|(&node, _)| node).collect();
+    match matches[..] {
         _ if wanted.is_empty() => Err(FilesError::NoSuchWorker {
             name: "without a name".into(),
             known: all(&names.keys().copied().collect::<Vec<_>>()),
@@ -343,12 +343,12 @@ fn by_name(names: &BTreeMap<NodeId, String>, wanted: &str) -> Result<NodeId, Fil
             name: wanted.to_owned(),
             known: all(&names.keys().copied().collect::<Vec<_>>()),
         }),
-        _ => Err(FilesError::AmbiguousWorker { name: wanted.to_owned(), matching: all(&fitting) }),
+        _ => Err(FilesError::AmbiguousWorker { name: wanted.to_owned(), matching: all(&matches) }),
     }
 }
 
-/// Fetches a file from a worker, with its time. The copy gets its name once it is whole and has the SHA-256 of the
-/// original.
+/// Fetches a file from a worker, preserving its modification time. The copy is renamed into place once its SHA-256 is
+/// verified.
 ///
 /// # Errors
 /// [`FilesError::Nowhere`], [`FilesError::Differs`] if no node is named and copies differ, and [`FilesError::Exists`].
@@ -426,8 +426,8 @@ async fn fetch(
     let local = to.to_str().ok_or_else(|| FilesError::NotUtf8 { path: to.display().to_string() })?;
     let local = absolute(local);
     let call = tasks::digest::task(copy.node, entry_of(file, copy));
-    let original = cluster.submit(on(copy.node, call)).result().await?;
-    let changed = || FilesError::Changed { path: file.path.clone(), node: name_now(cluster, copy.node) };
+    let original = cluster.submit(on_node(copy.node, call)).result().await?;
+    let changed = || FilesError::Changed { path: file.path.clone(), node: node_name(cluster, copy.node) };
     let original = original.ok_or_else(changed)?;
     let transfer = write::transfer_number();
     match write::begin(&local, transfer, copy.size, force, false)? {
@@ -438,13 +438,13 @@ async fn fetch(
         Begun::IsDirectory => return Err(FilesError::IsDirectory { path: local }),
     }
     progress.begin(copy.size);
-    let pieces = (0..copy.size).step_by(PIECE_BYTES as usize).map(|at| async move {
-        Ok::<_, FilesError>((at, piece_of(cluster, file, copy, at..(at + PIECE_BYTES).min(copy.size)).await?))
+    let chunks = (0..copy.size).step_by(CHUNK_BYTES as usize).map(|at| async move {
+        Ok::<_, FilesError>((at, read_chunk_from(cluster, file, copy, at..(at + CHUNK_BYTES).min(copy.size)).await?))
     });
-    let written = stream::iter(pieces)
-        .buffer_unordered(PIECES_AT_ONCE)
+    let written = stream::iter(chunks)
+        .buffer_unordered(CHUNKS_IN_FLIGHT)
         .try_for_each(|(at, bytes)| {
-            let written = write::piece(&local, transfer, at, &bytes);
+            let written = write::write_chunk(&local, transfer, at, &bytes);
             progress.add(bytes.len() as u64);
             std::future::ready(written)
         })

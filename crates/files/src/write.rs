@@ -1,5 +1,5 @@
-//! Receives a file in pieces. They go to a hidden file beside its place. The file gets its name once its checksum is
-//! right.
+//! The receiving side of a file transfer. Chunks go to a hidden temporary file next to the destination, which is
+//! renamed into place once its checksum is verified.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,13 +13,13 @@ use starling_runtime::whole_file;
 use super::error::FilesError;
 use super::read::digest;
 
-/// The age at which pieces of a lost client's file are removed.
-const LEFT_BEHIND: Duration = Duration::from_secs(3600);
+/// The age at which the partial file of an abandoned transfer is removed.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-/// The state of the place for a new file.
+/// The state of a transfer's destination.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Begun {
-    /// The place is free or may be overwritten, and is ready for pieces.
+    /// The destination is free or may be overwritten, and is ready for chunks.
     Ready,
     /// There is a file of another size.
     Another,
@@ -31,7 +31,7 @@ pub(super) enum Begun {
     IsDirectory,
 }
 
-/// The path of the hidden file that collects the pieces of a transfer.
+/// The path of a transfer's temporary file.
 pub(super) fn part_path(path: &str, transfer: u64) -> PathBuf {
     let path = Path::new(path);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -42,7 +42,7 @@ fn part_prefix(name: &str) -> String {
     format!(".{name}.starling-")
 }
 
-/// Prepares the place for a file of `size` bytes.
+/// Prepares the destination for a file of `size` bytes.
 pub(super) fn begin(
     path: &str,
     transfer: u64,
@@ -68,7 +68,7 @@ pub(super) fn begin(
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(FilesError::Io { path: path.to_owned(), source }),
     }
-    remove_left_behind(directory, path);
+    remove_abandoned(directory, path);
     let part = part_path(path, transfer);
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(&part);
     // This reserves the space, so that a full disk is noticed before anything is sent.
@@ -76,28 +76,28 @@ pub(super) fn begin(
     Ok(Begun::Ready)
 }
 
-fn remove_left_behind(directory: &Path, path: &str) {
+fn remove_abandoned(directory: &Path, path: &str) {
     let prefix = part_prefix(&Path::new(path).file_name().unwrap_or_default().to_string_lossy());
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name();
         let is_part = name.to_str().is_some_and(|name| name.starts_with(&prefix) && name.ends_with(".part"));
         let age = entry.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
-        if is_part && age.is_some_and(|age| age > LEFT_BEHIND) {
+        if is_part && age.is_some_and(|age| age > ABANDONED_AFTER) {
             // Another node that shares the disk may have removed the file already.
             let _ = fs::remove_file(entry.path());
         }
     }
 }
 
-/// Writes a piece. Pieces may arrive in any order and repeatedly.
-pub(super) fn piece(path: &str, transfer: u64, at: u64, bytes: &[u8]) -> Result<(), FilesError> {
+/// Writes a chunk. Chunks may arrive in any order and repeatedly.
+pub(super) fn write_chunk(path: &str, transfer: u64, at: u64, bytes: &[u8]) -> Result<(), FilesError> {
     let part = part_path(path, transfer);
     let file = OpenOptions::new().write(true).open(&part);
     file.and_then(|file| file.write_all_at(bytes, at)).map_err(FilesError::io(part.display().to_string()))
 }
 
-/// Gives the file its name if its checksum is `sent`. Otherwise removes it and returns false.
+/// Renames the file into place if its checksum equals `sent`. Otherwise removes it and returns false.
 pub(super) fn end(path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Result<bool, FilesError> {
     let part = part_path(path, transfer);
     let failed = || FilesError::io(part.display().to_string());
@@ -119,7 +119,7 @@ pub(super) fn end(path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Resul
     Ok(true)
 }
 
-/// Removes the pieces of a transfer.
+/// Removes a transfer's temporary file.
 pub(super) fn abort(path: &str, transfer: u64) {
     // There is no file if the transfer did not begin.
     let _ = fs::remove_file(part_path(path, transfer));
@@ -129,7 +129,7 @@ fn set_time(file: &File, time: u64) -> io::Result<()> {
     file.set_modified(UNIX_EPOCH + Duration::from_nanos(time))
 }
 
-/// A number that no other transfer has.
+/// Generates a random transfer id.
 pub(super) fn transfer_number() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let mut hash = RandomState::new().build_hasher();

@@ -1,8 +1,8 @@
-//! Detects the dialect of a CSV file from its first records.
+//! CSV sniffing: detects the dialect of a file from a sample of its first records.
 //!
-//! The right separator makes a table of the records: a header of several names, and rows with as many fields. A comma
-//! that does so wins, so that no other separator in the strings of a file with commas can. Lines above the header are
-//! skipped if they are narrower than it and it looks like a header.
+//! A delimiter is a candidate if it yields a header with several names and rows with the same field count. A comma wins
+//! if it is a candidate, so other delimiters inside the values of a comma-separated file do not matter. Title lines
+//! above the header are skipped if they have fewer fields and the header looks like one.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -11,27 +11,27 @@ use csv::ByteRecord;
 use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{ENCODING_NAMES, Encoding, Unknown};
+use super::encoding::{ENCODING_NAMES, Encoding, UnknownEncoding};
 use super::error::CsvError;
 use super::fields::{FieldSpan, Form, FoundRecord, Splitter};
 use super::marks::{BYTE_ORDER_MARK, Marks};
-use super::values::{Commas, commas, plain_number};
+use super::values::{Commas, commas, normalize_number};
 
-/// The number of bytes that are inspected at the beginning of a file.
+/// The size of the sample in bytes.
 pub const LOOK_BYTES: u64 = 64 << 10;
 
-/// The largest number of bytes that are inspected if the first record is very long.
-const LONG_LOOK_BYTES: u64 = 16 << 20;
+/// The maximum sample size, which is used if the first record is very long.
+const SAMPLE_BYTES_MAX: u64 = 16 << 20;
 
-/// The largest number of records that are inspected.
+/// The maximum number of sampled records.
 const LINES_MAX: usize = 200;
 
-/// The largest number of lines that a title may have.
+/// The maximum number of title lines above the header.
 const TITLE_LINES_MAX: usize = 10;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
-/// The user's options for the dialect of files. The first records show what is `None`.
+/// The dialect options that the user set. The encoding, delimiter, escape and decimal separator are detected if `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Given {
     pub encoding: Option<Encoding>,
@@ -40,14 +40,14 @@ pub struct Given {
     pub escape: Option<u8>,
     pub comment: Option<u8>,
     pub has_header: bool,
-    /// The byte before the decimals of numbers, and the byte between their thousands.
+    /// The decimal and thousands separators.
     pub decimal: Option<u8>,
     pub thousands: Option<u8>,
-    /// Strings that stand for no value, besides the empty one.
+    /// Strings that mean null, besides the empty string.
     pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
     pub truncated_rows: bool,
-    /// If set, records that do not fit are left out.
+    /// If set, malformed records are skipped.
     pub skips_bad_rows: bool,
 }
 
@@ -70,8 +70,8 @@ impl Default for Given {
 }
 
 impl Given {
-    /// Returns true if the user's options are needed to read the values of a column as numbers, and all of them are
-    /// numbers then. Returns `None` if the user set no such option.
+    /// Returns true if all `values` are numbers in the user's non-default notation, or `None` if the user set no
+    /// separators.
     fn are_numbers(&self, values: &[&[u8]]) -> Option<bool> {
         match (self.decimal, self.thousands) {
             (None, None) => None,
@@ -79,7 +79,7 @@ impl Given {
             (decimal, thousands) => {
                 let mut number = Vec::new();
                 let is_number = |value: &&[u8]| {
-                    let is_other = plain_number(value, decimal, thousands, &mut number);
+                    let is_other = normalize_number(value, decimal, thousands, &mut number);
                     let plain = if is_other { number.as_slice() } else { *value };
                     std::str::from_utf8(plain).is_ok_and(|plain| plain.parse::<f64>().is_ok())
                 };
@@ -89,14 +89,14 @@ impl Given {
     }
 }
 
-/// The way in which a file is written: its encoding, and the bytes with a special meaning.
+/// A file's encoding and special characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Dialect {
     pub encoding: Encoding,
     pub marks: Marks,
-    /// The byte that makes the next one in a quoted field plain text.
+    /// The escape character within quoted fields.
     pub escape: Option<u8>,
-    /// The first byte of lines that are not records.
+    /// The comment character.
     pub comment: Option<u8>,
     /// The length of the byte-order mark in the file.
     pub mark: u64,
@@ -104,17 +104,16 @@ pub struct Dialect {
     pub head: u64,
 }
 
-/// The columns that the first records of a file show.
+/// The column information sniffed from a file's first records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beginning {
-    /// The fields of the header, or of the first record if there is no header. Empty names at the end are left out.
+    /// The fields of the header, or of the first record if there is no header, without trailing empty names.
     pub names: Vec<String>,
-    /// The number of empty names that were left out.
+    /// The number of trailing empty names.
     pub unnamed: u32,
     /// True if records have empty fields after the last column.
     pub(crate) has_trailing: bool,
-    /// The numbers of the columns whose numbers have a comma before their decimals, or are written as the user's
-    /// options say.
+    /// The indices of the numeric columns that use a decimal comma or the user's separators.
     pub commas: Vec<u32>,
 }
 
@@ -127,37 +126,42 @@ impl Beginning {
 
 /// The result of inspecting a file.
 pub struct InspectedFile {
-    /// The bytes that were read for that: the beginning of the file, or all of it.
+    /// The sample: the start of the file, or all of it.
     pub first: Vec<u8>,
     pub dialect: Dialect,
     pub beginning: Beginning,
 }
 
 impl Dialect {
-    /// As [`look`](Dialect::look), but reads as much of `input` as is needed to see the first record. Broken letters
-    /// behind the header are not an error here, since nobody may want their fields.
+    /// As [`look`](Dialect::look), but reads enough of `input` to include the first record. Invalid UTF-8 after the
+    /// header is not an error here, since the affected columns may not be projected.
     pub fn look_into(path: &str, input: &mut impl Read, given: &Given) -> io::Result<Result<InspectedFile, CsvError>> {
         let mut first = Vec::new();
-        let mut enough = LOOK_BYTES;
+        let mut sample_bytes = LOOK_BYTES;
         loop {
-            input.by_ref().take(enough - first.len() as u64).read_to_end(&mut first)?;
-            let is_all = (first.len() as u64) < enough;
-            let (dialect, beginning) = match Dialect::look_at_header(path, &first, is_all, given) {
-                Ok(looked) => looked,
+            input.by_ref().take(sample_bytes - first.len() as u64).read_to_end(&mut first)?;
+            let is_all = (first.len() as u64) < sample_bytes;
+            let (dialect, beginning) = match Dialect::sniff_leniently(path, &first, is_all, given) {
+                Ok(sniffed) => sniffed,
                 Err(error) => return Ok(Err(error)),
             };
-            if is_all || !beginning.names.is_empty() || enough >= LONG_LOOK_BYTES {
+            if is_all || !beginning.names.is_empty() || sample_bytes >= SAMPLE_BYTES_MAX {
                 return Ok(Ok(InspectedFile { first, dialect, beginning }));
             }
-            enough *= 4;
+            sample_bytes *= 4;
         }
     }
 
-    /// As [`look`](Dialect::look), but takes a file of unknown encoding for one in UTF-8 if its header is.
-    fn look_at_header(path: &str, first: &[u8], is_all: bool, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
+    /// As [`look`](Dialect::look), but falls back to UTF-8 if the encoding is unknown and the header is valid UTF-8.
+    fn sniff_leniently(
+        path: &str,
+        first: &[u8],
+        is_all: bool,
+        given: &Given,
+    ) -> Result<(Dialect, Beginning), CsvError> {
         let error = match Dialect::look(path, first, is_all, given) {
             Err(error @ CsvError::NotUtf8 { .. }) if given.encoding.is_none() => error,
-            looked => return looked,
+            sniffed => return sniffed,
         };
         let given = Given { encoding: Some(Encoding::Utf8), ..given.clone() };
         let (dialect, beginning) = Dialect::look(path, first, is_all, &given)?;
@@ -165,61 +169,64 @@ impl Dialect {
         if is_broken { Err(error) } else { Ok((dialect, beginning)) }
     }
 
-    /// Detects the dialect and the columns of the file at `path`, which begins with the bytes `first`. `is_all` is set
-    /// if these are the whole file. The options in `given` are not detected.
+    /// Sniffs the dialect and columns of the file at `path` from `first`, its first bytes. `is_all` is set if they are
+    /// the entire file. Options in `given` override detection.
     pub fn look(path: &str, first: &[u8], is_all: bool, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
         if let Some(name) = given.encoding.as_ref().and_then(Encoding::unknown) {
             let message = format!("the option encoding is {name:?}; it may be {ENCODING_NAMES}");
             return Err(CsvError::Row { path: path.to_owned(), line: 1, message });
         }
         let encoding = match &given.encoding {
-            Some(encoding) => encoding.clone().marked(first),
-            None => Encoding::find(first, is_all).map_err(|Unknown| no_text(path, first))?,
+            Some(encoding) => encoding.clone().with_byte_order(first),
+            None => Encoding::find(first, is_all).map_err(|UnknownEncoding| undetected_encoding_error(path, first))?,
         };
         let mark = match (&encoding, encoding_rs::Encoding::for_bom(first)) {
             (found, Some((marked, length))) if *found == Encoding::of(marked) => length as u64,
             _ => 0,
         };
-        let text = text_of(first, is_all, &encoding);
+        let text = decode_sample(first, is_all, &encoding);
         let marks = Marks { quote: given.quote, delimiter: given.delimiter.unwrap_or(b',') };
         let mut dialect = Dialect { encoding, marks, escape: given.escape, comment: given.comment, mark, head: 0 };
         let mut delimiter = given.delimiter;
-        if let Some((announced, length)) = announced(&text) {
-            delimiter = delimiter.or(Some(announced));
+        if let Some((declared, length)) = declared_delimiter(&text) {
+            delimiter = delimiter.or(Some(declared));
             dialect.head = length as u64;
         }
         let text = text.get(dialect.head as usize..).unwrap_or_default();
         let separators = delimiter.map_or(SEPARATORS.to_vec(), |delimiter| vec![delimiter]);
-        let mut best: Option<(Sheet, SheetTable)> = None;
+        let mut best: Option<(RecordSample, TableCandidate)> = None;
         for separator in separators {
             dialect.marks.delimiter = separator;
-            let sheet = Sheet::of(text, is_all, &dialect);
-            let Some(table) = sheet.table(given.has_header) else { continue };
+            let sample = RecordSample::of(text, is_all, &dialect);
+            let Some(table) = sample.table(given.has_header) else { continue };
             if best.as_ref().is_none_or(|(other, best)| table.is_better(separator, best, other.separator)) {
-                best = Some((sheet, table));
+                best = Some((sample, table));
             }
-            if matches!(&best, Some((_, best)) if best.header == 0 && best.misfits == 0) {
-                // This table is perfect. Commas are tried first, so that they win.
+            if matches!(&best, Some((_, best)) if best.header == 0 && best.mismatches == 0) {
+                // A perfect match. The comma is tried first, so it wins ties.
                 break;
             }
         }
-        let (sheet, table) = best.unwrap_or_else(|| {
+        let (sample, table) = best.unwrap_or_else(|| {
             dialect.marks.delimiter = delimiter.unwrap_or(b',');
-            (Sheet::of(text, is_all, &dialect), SheetTable { header: 0, width: 1, misfits: 0 })
+            (RecordSample::of(text, is_all, &dialect), TableCandidate { header: 0, width: 1, mismatches: 0 })
         });
-        dialect.marks.delimiter = sheet.separator;
-        let beginning = sheet.beginning(&table, given);
+        dialect.marks.delimiter = sample.separator;
+        let beginning = sample.beginning(&table, given);
         if given.has_header {
-            dialect.head += sheet.lines.get(table.header).map_or(0, |header| header.start);
+            dialect.head += sample.lines.get(table.header).map_or(0, |header| header.start);
         }
-        if given.escape.is_none() && memmem::find(text, b"\\\"").is_some() && dialect.strays(text, is_all, None) > 0 {
+        if given.escape.is_none()
+            && memmem::find(text, b"\\\"").is_some()
+            && dialect.count_stray_quotes(text, is_all, None) > 0
+        {
             let escape = Some(b'\\');
-            dialect.escape = escape.filter(|_| dialect.strays(text, is_all, escape) == 0);
+            dialect.escape = escape.filter(|_| dialect.count_stray_quotes(text, is_all, escape) == 0);
         }
         Ok((dialect, beginning))
     }
 
-    /// Returns true if quotes show where records end. Then parts of the file can be read, unless it is compressed.
+    /// Returns true if quote parity determines record boundaries, so that an uncompressed file can be split.
     pub fn is_cuttable(&self) -> bool {
         self.encoding == Encoding::Utf8 && self.escape.is_none() && self.comment.is_none()
     }
@@ -229,7 +236,7 @@ impl Dialect {
         Dialect { mark: 0, ..self.clone() } == Dialect::default()
     }
 
-    /// Reads the records of a string in this dialect, from a place where a record begins.
+    /// Creates a CSV reader for this dialect. `text` must start at a record boundary.
     pub fn records<R: Read>(&self, text: R) -> csv::Reader<R> {
         csv::ReaderBuilder::new()
             .has_headers(false)
@@ -242,8 +249,8 @@ impl Dialect {
             .from_reader(text)
     }
 
-    /// The number of fields with quotes in a wrong place.
-    fn strays(&self, text: &[u8], is_all: bool, escape: Option<u8>) -> usize {
+    /// Counts the fields with misplaced quotes.
+    fn count_stray_quotes(&self, text: &[u8], is_all: bool, escape: Option<u8>) -> usize {
         const COLUMNS_MAX: usize = 1000;
         let columns: Vec<usize> = (0..COLUMNS_MAX).collect();
         let splitter = Splitter::new(self.marks, escape, self.comment, &columns);
@@ -262,8 +269,8 @@ impl Dialect {
     }
 }
 
-/// The first bytes of files that hold no text, each with the remedy.
-const PACKED: [(&[u8], &str); 6] = [
+/// The magic bytes of binary formats, each with its error message.
+const BINARY_FORMATS: [(&[u8], &str); 6] = [
     (
         b"\x1f\x8b",
         "the file is compressed; give it the extension .gz, or name the codec (option compression=gzip of tables)",
@@ -285,8 +292,8 @@ const PACKED: [(&[u8], &str); 6] = [
 ];
 
 /// The error for a file with these first bytes, whose encoding cannot be detected.
-fn no_text(path: &str, first: &[u8]) -> CsvError {
-    if let Some((_, message)) = PACKED.iter().find(|(begin, _)| first.starts_with(begin)) {
+fn undetected_encoding_error(path: &str, first: &[u8]) -> CsvError {
+    if let Some((_, message)) = BINARY_FORMATS.iter().find(|(begin, _)| first.starts_with(begin)) {
         return CsvError::Row { path: path.to_owned(), line: 1, message: (*message).to_owned() };
     }
     let valid = std::str::from_utf8(first).map_or_else(|error| error.valid_up_to(), str::len);
@@ -294,8 +301,8 @@ fn no_text(path: &str, first: &[u8]) -> CsvError {
     CsvError::NotUtf8 { path: path.to_owned(), line }
 }
 
-/// The text of the first bytes in UTF-8, without the byte-order mark.
-fn text_of<'a>(first: &'a [u8], is_all: bool, encoding: &Encoding) -> Cow<'a, [u8]> {
+/// Decodes the sample to UTF-8, without the byte-order mark.
+fn decode_sample<'a>(first: &'a [u8], is_all: bool, encoding: &Encoding) -> Cow<'a, [u8]> {
     match encoding.transcoder() {
         None => Cow::Borrowed(first.strip_prefix(BYTE_ORDER_MARK).unwrap_or(first)),
         Some(mut transcoder) => {
@@ -307,7 +314,7 @@ fn text_of<'a>(first: &'a [u8], is_all: bool, encoding: &Encoding) -> Cow<'a, [u
 }
 
 /// The separator that a first line such as `sep=;` names, and the length of that line.
-fn announced(text: &[u8]) -> Option<(u8, usize)> {
+fn declared_delimiter(text: &[u8]) -> Option<(u8, usize)> {
     let end = memchr::memchr(b'\n', text)?;
     let line = text[..end].strip_suffix(b"\r").unwrap_or(&text[..end]);
     let line = line.strip_prefix(b"\"").and_then(|line| line.strip_suffix(b"\"")).unwrap_or(line);
@@ -319,56 +326,56 @@ fn announced(text: &[u8]) -> Option<(u8, usize)> {
     }
 }
 
-/// The first records of a file, split by one separator. Lines without any text are left out.
-struct Sheet {
+/// The sampled records, split by one candidate delimiter. Blank lines are omitted.
+struct RecordSample {
     separator: u8,
-    lines: Vec<SheetLine>,
+    lines: Vec<SampleLine>,
 }
 
-struct SheetLine {
-    /// The place in the text where the line, or an empty line before it, begins.
+struct SampleLine {
+    /// The offset of the line, or of an empty line before it.
     start: u64,
     fields: ByteRecord,
-    /// The number of fields up to the last one with a string.
+    /// The number of fields up to the last non-blank one.
     filled: usize,
     /// True if an empty line precedes this one.
     is_after_gap: bool,
 }
 
-impl SheetLine {
+impl SampleLine {
     /// Returns true if this could be a record under `header`.
-    fn fits(&self, header: &SheetLine) -> bool {
+    fn fits(&self, header: &SampleLine) -> bool {
         let (columns, fields) = (header.fields.len(), self.fields.len());
         fields == columns || (fields > columns || header.filled < columns) && self.filled <= header.filled
     }
 
-    /// Returns true if an empty field stands between two with strings.
+    /// Returns true if an empty field lies between two non-blank ones.
     fn has_gap(&self) -> bool {
         let mut fields = self.fields.iter().take(self.filled).skip_while(|field| field.trim_ascii().is_empty());
         fields.any(|field| field.trim_ascii().is_empty())
     }
 }
 
-/// A table among the first records of a file.
-struct SheetTable {
-    /// The place of the header among the lines.
+/// A candidate table within the sample.
+struct TableCandidate {
+    /// The line index of the header.
     header: usize,
     width: usize,
-    /// The number of records with another number of fields.
-    misfits: usize,
+    /// The number of records whose field count differs from the header's.
+    mismatches: usize,
 }
 
-impl SheetTable {
-    fn is_better(&self, separator: u8, other: &SheetTable, others: u8) -> bool {
+impl TableCandidate {
+    fn is_better(&self, separator: u8, other: &TableCandidate, others: u8) -> bool {
         let is_wider = self.width > other.width && others != b',' && separator != b',';
         self.header < other.header || self.header == other.header && is_wider
     }
 }
 
-impl Sheet {
-    fn of(text: &[u8], is_all: bool, dialect: &Dialect) -> Sheet {
+impl RecordSample {
+    fn of(text: &[u8], is_all: bool, dialect: &Dialect) -> RecordSample {
         let mut reader = dialect.records(text);
-        let mut lines: Vec<SheetLine> = Vec::new();
+        let mut lines: Vec<SampleLine> = Vec::new();
         let mut fields = ByteRecord::new();
         let mut is_after_gap = false;
         while lines.len() < LINES_MAX {
@@ -386,28 +393,28 @@ impl Sheet {
                 is_after_gap = true;
                 continue;
             }
-            lines.push(SheetLine { start, fields: fields.clone(), filled, is_after_gap });
+            lines.push(SampleLine { start, fields: fields.clone(), filled, is_after_gap });
             is_after_gap = false;
         }
-        Sheet { separator: dialect.marks.delimiter, lines }
+        RecordSample { separator: dialect.marks.delimiter, lines }
     }
 
     /// The first table with several columns, if most of its records have as many fields as its header.
-    fn table(&self, has_header: bool) -> Option<SheetTable> {
+    fn table(&self, has_header: bool) -> Option<TableCandidate> {
         let titles_max = if has_header { TITLE_LINES_MAX } else { 0 };
         for (number, header) in self.lines.iter().enumerate().take(titles_max + 1) {
             let rest = &self.lines[number + 1..];
-            let misfits = rest.iter().filter(|line| !line.fits(header)).count();
-            if header.filled < 2 || misfits * 4 > rest.len() {
+            let mismatches = rest.iter().filter(|line| !line.fits(header)).count();
+            if header.filled < 2 || mismatches * 4 > rest.len() {
                 continue;
             }
             let is_header = match number {
-                // A line with the names of groups may stand above the column names.
+                // A line of column group names may precede the header.
                 0 => !has_header || !header.has_gap() || !self.is_below_titles(1),
                 _ => self.is_below_titles(number),
             };
             if is_header {
-                return Some(SheetTable { header: number, width: header.filled, misfits });
+                return Some(TableCandidate { header: number, width: header.filled, mismatches });
             }
         }
         None
@@ -419,7 +426,7 @@ impl Sheet {
         table.split_first().is_some_and(|(header, rest)| is_below_title(titles, header, rest))
     }
 
-    fn beginning(&self, table: &SheetTable, given: &Given) -> Beginning {
+    fn beginning(&self, table: &TableCandidate, given: &Given) -> Beginning {
         let Some(header) = self.lines.get(table.header) else { return Beginning::default() };
         let rest = &self.lines[table.header + usize::from(given.has_header)..];
         // Column names may be missing at the end, but only if no record has a value there.
@@ -443,8 +450,8 @@ impl Sheet {
             values.iter().any(|text| commas(text) == Some(Commas::Decimals))
                 && values.iter().all(|text| is_number(text))
         };
-        let is_said = given.decimal.is_some() || given.thousands.is_some();
-        let numbers = if self.separator == b',' && !is_said { 0..0 } else { 0..columns as u32 };
+        let has_separators = given.decimal.is_some() || given.thousands.is_some();
+        let numbers = if self.separator == b',' && !has_separators { 0..0 } else { 0..columns as u32 };
         Beginning {
             names: names.collect(),
             unnamed: (header.fields.len() - columns) as u32,
@@ -454,17 +461,17 @@ impl Sheet {
     }
 }
 
-/// Returns true if the reader stands before an empty line. It may still stand before the end of the last line.
+/// Returns true if an empty line follows `at`, which may be within the previous line's terminator.
 fn has_gap(text: &[u8], at: usize) -> bool {
     let ends = text.get(at..).unwrap_or_default().iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
     let is_within_end = at > 0 && text.get(at - 1) == Some(&b'\r');
     ends.filter(|byte| **byte == b'\n').count() > usize::from(is_within_end)
 }
 
-/// Returns true if `titles` do not belong to the table that begins with `header`. They must be narrower. The header
-/// must hold names, and either follow an empty line or stand over a column of numbers.
-fn is_below_title(titles: &[SheetLine], header: &SheetLine, rest: &[SheetLine]) -> bool {
-    let is_narrower = |title: &SheetLine| {
+/// Returns true if `titles` are title lines above the table that starts with `header`. They must have fewer fields.
+/// The header must hold names, and either follow an empty line or head a numeric column.
+fn is_below_title(titles: &[SampleLine], header: &SampleLine, rest: &[SampleLine]) -> bool {
+    let is_narrower = |title: &SampleLine| {
         title.filled < header.filled && (title.fields.len() < header.fields.len() || header.fields.len() > 2)
     };
     let mut names = header.fields.iter().take(header.filled);
@@ -497,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn the_separator_is_the_one_that_makes_a_table() {
+    fn delimiter_with_consistent_field_counts_wins() {
         assert_eq!(delimiter("a;b;c\n1;2,5;x\n2;3,5;y\n"), ';');
         assert_eq!(delimiter("a\tb\n1,2\tx\n"), '\t');
         assert_eq!(delimiter("a|b\n1|\"x|\ny\"\n2|z\n"), '|');
@@ -513,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_files_are_plain() {
+    fn default_dialect_is_recognized() {
         for text in
             ["a,b\n1,x\n", "\u{feff}a,b\n1,x\n", "a\n1\n\n2\n", "", "\n\na,b\n1,2\n", "a,b\n", "a,b\r\n1,\"x\r\n\"\r\n"]
         {
@@ -524,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_above_the_header_is_left_out() {
+    fn title_lines_are_skipped() {
         let tables = [
             ("sep=;\r\n", "id;name\r\n1;x\r\n"),
             ("Report of 2024\n", "id,name,sum\n1,x,2\n2,y,3\n"),
@@ -540,7 +547,7 @@ mod tests {
             let rest = &format!("{head}{table}")[dialect.head as usize..];
             assert_eq!(rest.trim_start(), table, "{dialect:?}");
         }
-        // A short header is an error of the file and not a title.
+        // A short header is an error in the file, not a title.
         assert_eq!(look("text\nhello, world\nof, texts\n").0.head, 0);
         assert_eq!(look("a,b,c\n1,2\n3,4\n").0.head, 0);
         // A column without a name still counts.
@@ -549,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_text_is_told_for_what_it_is() {
+    fn binary_formats_are_named_in_the_error() {
         let error = |first: &[u8]| Dialect::look("a.csv", first, true, &Given::default()).unwrap_err().to_string();
         assert!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x4b\x04").contains("option compression=gzip"));
         assert!(error(b"PK\x03\x04\x14\0\x06\0\x08\0\0\0!\0\xff").contains("the file is a workbook or an archive"));
@@ -564,14 +571,14 @@ mod tests {
     }
 
     #[test]
-    fn decimal_commas_are_those_of_columns_that_show_it() {
+    fn decimal_commas_are_detected_per_column() {
         let (_, beginning) = look("a;b;c;d\n1,5;1,200;x;1,5\n2;2,300;y;none\n");
         assert_eq!(beginning.commas, [0]);
         assert_eq!(look("a;b\n1,200;1\n0,5;2\n").1.commas, [0]);
     }
 
     #[test]
-    fn names_end_with_the_last_column_that_has_one_or_has_values() {
+    fn trailing_empty_columns_are_dropped() {
         let (_, beginning) = look("a,b,\n1,2,\n");
         assert_eq!(
             (beginning.names.as_slice(), beginning.has_trailing),
@@ -584,10 +591,10 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_letter_behind_the_header_is_for_the_reader_to_tell() {
+    fn invalid_utf8_after_the_header_is_left_to_the_reader() {
         let look = |mut first: &[u8]| Dialect::look_into("a.csv", &mut first, &Given::default()).unwrap();
-        let looked = look("name;n\nZoë;1\n".as_bytes()).map(|looked| looked.dialect).unwrap();
-        assert_eq!(look(b"name;n\nZo\xc3\xab;1\nZo\xeb;2\n").map(|looked| looked.dialect).unwrap(), looked);
+        let sniffed = look("name;n\nZoë;1\n".as_bytes()).map(|sniffed| sniffed.dialect).unwrap();
+        assert_eq!(look(b"name;n\nZo\xc3\xab;1\nZo\xeb;2\n").map(|sniffed| sniffed.dialect).unwrap(), sniffed);
         assert!(matches!(look(b"Zo\xc3\xab;Zo\xeb\n1;2\n"), Err(CsvError::NotUtf8 { line: 1, .. })));
     }
 }

@@ -1,8 +1,8 @@
-//! Errors of CSV files, with their remedies.
+//! CSV errors.
 
 use std::io;
 
-/// The reason why a CSV file cannot be read. Nothing was changed, and the same file gives the same error.
+/// An error from reading a CSV file. Retrying with the same file gives the same error.
 #[derive(Debug, thiserror::Error)]
 pub enum CsvError {
     /// Reading failed.
@@ -33,7 +33,7 @@ pub enum CsvError {
         /// The file.
         path: String,
     },
-    /// The file has changed since it was cut in blocks.
+    /// The file has changed since it was listed.
     #[error(
         "{path} is not the file that was found: it has changed, or this worker has another copy; start again when \
          nothing writes to it, or copy it with its modification time (cp -p, rsync -t)"
@@ -75,7 +75,7 @@ pub enum CsvError {
         /// The physical line, from 1.
         line: u64,
     },
-    /// A quote stands where none may be. No reader reports this: such a quote is text.
+    /// A misplaced quote. No reader returns this, since such a quote is read literally.
     #[error("{path}, line {line}: a stray quote; put the field in quotes and write each quote in it twice")]
     StrayQuote {
         /// The file.
@@ -125,12 +125,12 @@ pub enum CsvError {
         /// The reason.
         message: String,
     },
-    /// A record does not fit the items' type. The client found that, and it does not count lines.
+    /// The client could not deserialize a record. It knows the byte offset, but not the line.
     #[error("{path}, in the record at byte {offset}: {message}")]
     Record {
         /// The file, or the pattern that matches it.
         path: String,
-        /// The place of the record's first byte in the file.
+        /// The byte offset of the record in the file.
         offset: u64,
         /// The reason.
         message: String,
@@ -138,7 +138,7 @@ pub enum CsvError {
 }
 
 impl CsvError {
-    /// Converts the error of a record. `line_at` returns the line of a place in the file.
+    /// Converts a record error. `line_at` maps a byte offset to its line number.
     #[doc(hidden)]
     pub fn malformed(path: &str, malformed: Malformed, line_at: impl FnOnce(u64) -> u64) -> CsvError {
         let path = path.to_owned();
@@ -157,23 +157,23 @@ impl CsvError {
 /// A record that does not end, does not fit the header, or cannot be read.
 #[derive(Debug)]
 pub struct Malformed {
-    /// The place of the fault in the file.
+    /// The byte offset of the error in the file.
     pub offset: u64,
     /// The fault.
     pub fault: RecordFault,
 }
 
 impl Malformed {
-    /// Returns true if the record only has another number of fields, so that the next one can be read.
+    /// Returns true if only the field count is wrong, so that reading can continue with the next record.
     pub fn is_misfit(&self) -> bool {
         matches!(self.fault, RecordFault::FieldCount { .. })
     }
 }
 
-/// The fault of a record.
+/// Why a record is malformed.
 #[derive(Debug)]
 pub enum RecordFault {
-    /// A quoted field goes on past the end.
+    /// A quoted field is not closed before the end of the input.
     Unclosed,
     /// The record has another number of fields than the header.
     FieldCount {

@@ -1,14 +1,14 @@
-//! Finds the fields of a record: by RFC 4180, and beyond it as the csv crate does.
+//! The CSV tokenizer: finds the fields of a record, following RFC 4180 with the leniency of the csv crate.
 //!
-//! This neither copies nor decodes. In a quoted field it searches only for the closing quote. In an unquoted one it
-//! searches for the next delimiter or line end, eight bytes at a time. Unwanted fields cost no more than that.
+//! It neither copies nor decodes. In a quoted field it searches only for the closing quote. In an unquoted one it
+//! searches for the next delimiter or line end, eight bytes at a time. Unprojected fields cost only this search.
 
 use memchr::{memchr, memchr_iter, memchr2};
 
 use super::marks::Marks;
 use super::mask::{WINDOW, mask};
 
-/// The place of a wanted field in the bytes of its record.
+/// The byte range of a projected field within its record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FieldSpan {
     pub start: usize,
@@ -16,28 +16,28 @@ pub struct FieldSpan {
     pub form: Form,
 }
 
-/// The relation between the bytes of a field and its text.
+/// How a field is quoted, which determines the unescaping that it needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// The bytes are the text.
+    /// No unescaping is needed.
     #[default]
     Plain,
-    /// The bytes are the text with doubled quotes or escapes.
+    /// The field contains doubled quotes or escapes.
     Escaped,
-    /// The bytes begin with the opening quote, and more text follows the closing one.
+    /// Text follows the closing quote. The span includes the opening quote.
     Tailed,
 }
 
-/// The first record of some bytes, as far as it was found.
+/// The result of searching a buffer for its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundRecord {
     /// A record at `start..end` with this many fields. Empty lines and comments may precede it.
     Record { start: usize, end: usize, fields: usize },
-    /// Only empty lines and comments, up to this place, and then the end of the file.
+    /// Only empty lines and comments up to this offset, which is the end of the file.
     Nothing(usize),
-    /// More bytes are needed. Those before this place can be dropped.
+    /// More input is needed. The bytes before this offset can be dropped.
     More(usize),
-    /// A field whose opening quote, at this place, is never closed.
+    /// The quote at this offset is never closed.
     Unclosed(usize),
 }
 
@@ -49,7 +49,7 @@ impl FoundRecord {
         let FoundRecord::Record { start, end, fields } = self else { return self };
         match bytes[end - 1..] {
             [b'\r', b'\n', ..] => FoundRecord::Record { start, end: end + 1, fields },
-            // Windows makes this of CRLF that is written in text mode.
+            // Writing CRLF in text mode on Windows produces this.
             [b'\r', b'\r', b'\n', ..] => FoundRecord::Record { start, end: end + 2, fields },
             [b'\r'] | [b'\r', b'\r'] if !at_end => FoundRecord::More(start),
             _ => self,
@@ -57,17 +57,17 @@ impl FoundRecord {
     }
 }
 
-/// The closing quote of a field, as far as it was found.
-enum Closing {
-    /// The quote is at this place, and the text before it has this form.
+/// The result of searching for a field's closing quote.
+enum ClosingQuote {
+    /// The quote's offset, and the form of the text before it.
     At(usize, Form),
     /// The last byte may be the quote. The next one decides.
-    Cut,
+    Undecided,
     /// The bytes do not hold the quote.
     Missing,
 }
 
-/// The place of a column that is not wanted.
+/// The span index of a column that is not projected.
 const UNWANTED: u32 = u32::MAX;
 
 /// Finds the fields of records.
@@ -77,23 +77,23 @@ pub struct Splitter {
     quote: u8,
     escape: Option<u8>,
     comment: Option<u8>,
-    /// The place of each column's span; [`UNWANTED`] for unwanted columns.
-    places: Vec<u32>,
+    /// The span index of each column; [`UNWANTED`] if it is not projected.
+    span_indices: Vec<u32>,
 }
 
 impl Splitter {
-    /// Finds the columns with the numbers `wanted`, which are distinct.
+    /// Creates a splitter that projects the distinct column indices `wanted`.
     pub fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, wanted: &[usize]) -> Splitter {
-        let mut places = vec![UNWANTED; wanted.iter().max().map_or(0, |last| last + 1)];
-        for (place, &column) in (0..).zip(wanted) {
-            places[column] = place;
+        let mut span_indices = vec![UNWANTED; wanted.iter().max().map_or(0, |last| last + 1)];
+        for (index, &column) in (0..).zip(wanted) {
+            span_indices[column] = index;
         }
         Splitter {
             delimiter: marks.delimiter,
             quote: marks.quote,
             escape: escape.filter(|escape| *escape != marks.quote),
             comment,
-            places,
+            span_indices,
         }
     }
 
@@ -110,20 +110,20 @@ impl Splitter {
         loop {
             let mut span = FieldSpan { start: at, end: at, form: Form::Plain };
             if bytes.get(at) == Some(&self.quote) {
-                at = match self.quoted(bytes, at, at_end, start, &mut span) {
+                at = match self.scan_quoted(bytes, at, at_end, start, &mut span) {
                     Ok(after) => after,
                     Err(found) => return found,
                 };
             } else {
-                at = self.plain_end(bytes, at);
+                at = self.unquoted_end(bytes, at);
                 span.end = at;
             }
             let byte = bytes.get(at);
             if byte.is_none() && !at_end {
                 return FoundRecord::More(start);
             }
-            if let Some(&place) = self.places.get(fields)
-                && let Some(slot) = spans.get_mut(place as usize)
+            if let Some(&index) = self.span_indices.get(fields)
+                && let Some(slot) = spans.get_mut(index as usize)
             {
                 *slot = span;
             }
@@ -176,7 +176,7 @@ impl Splitter {
 
     /// Finds the end of the quoted field that begins at `open`. `start` is the start of its record.
     #[inline]
-    fn quoted(
+    fn scan_quoted(
         &self,
         bytes: &[u8],
         open: usize,
@@ -189,10 +189,10 @@ impl Splitter {
             Some(escape) => self.closing_quote_escaped(bytes, open + 1, at_end, escape),
         };
         let (close, form) = match closing {
-            Closing::At(close, form) => (close, form),
-            Closing::Cut => return Err(FoundRecord::More(start)),
-            Closing::Missing if at_end => return Err(FoundRecord::Unclosed(open)),
-            Closing::Missing => return Err(FoundRecord::More(start)),
+            ClosingQuote::At(close, form) => (close, form),
+            ClosingQuote::Undecided => return Err(FoundRecord::More(start)),
+            ClosingQuote::Missing if at_end => return Err(FoundRecord::Unclosed(open)),
+            ClosingQuote::Missing => return Err(FoundRecord::More(start)),
         };
         *span = FieldSpan { start: open + 1, end: close, form };
         let after = close + 1;
@@ -205,25 +205,25 @@ impl Splitter {
         if memchr(b'\n', &bytes[open..close]).is_some() {
             return Err(FoundRecord::Unclosed(open));
         }
-        let end = self.plain_end(bytes, after);
+        let end = self.unquoted_end(bytes, after);
         *span = FieldSpan { start: open, end, form: Form::Tailed };
         Ok(end)
     }
 
     /// Finds the closing quote of a field whose text begins at `at`.
     #[inline]
-    fn closing_quote(&self, bytes: &[u8], mut at: usize, at_end: bool) -> Closing {
+    fn closing_quote(&self, bytes: &[u8], mut at: usize, at_end: bool) -> ClosingQuote {
         let mut form = Form::Plain;
         while let Some(window) = bytes.get(at..).and_then(|rest| rest.first_chunk::<WINDOW>()) {
             let mut quotes = mask(window, self.quote);
             let mut next = at + WINDOW;
             while quotes != 0 {
-                let place = quotes.trailing_zeros();
-                if quotes >> place & 3 == 3 {
+                let index = quotes.trailing_zeros();
+                if quotes >> index & 3 == 3 {
                     form = Form::Escaped;
-                    quotes &= !(3 << place);
-                } else if place as usize + 1 < WINDOW {
-                    return Closing::At(at + place as usize, form);
+                    quotes &= !(3 << index);
+                } else if index as usize + 1 < WINDOW {
+                    return ClosingQuote::At(at + index as usize, form);
                 } else {
                     // The last byte of the window is a quote, and the next byte decides what it is.
                     match bytes.get(next) {
@@ -231,8 +231,8 @@ impl Splitter {
                             form = Form::Escaped;
                             next += 1;
                         }
-                        None if !at_end => return Closing::Cut,
-                        _ => return Closing::At(at + place as usize, form),
+                        None if !at_end => return ClosingQuote::Undecided,
+                        _ => return ClosingQuote::At(at + index as usize, form),
                     }
                     quotes = 0;
                 }
@@ -241,7 +241,7 @@ impl Splitter {
         }
         loop {
             let Some(found) = bytes.get(at..).and_then(|rest| memchr(self.quote, rest)) else {
-                return Closing::Missing;
+                return ClosingQuote::Missing;
             };
             match bytes.get(at + found + 1) {
                 Some(byte) if *byte == self.quote => {
@@ -249,38 +249,39 @@ impl Splitter {
                     at += found + 2;
                 }
                 // This may be the first half of a doubled quote.
-                None if !at_end => return Closing::Cut,
-                _ => return Closing::At(at + found, form),
+                None if !at_end => return ClosingQuote::Undecided,
+                _ => return ClosingQuote::At(at + found, form),
             }
         }
     }
 
-    /// Finds the closing quote of a field in which `escape` makes the next byte plain text.
-    fn closing_quote_escaped(&self, bytes: &[u8], mut at: usize, at_end: bool, escape: u8) -> Closing {
+    /// Finds the closing quote of a field that uses the escape character `escape`.
+    fn closing_quote_escaped(&self, bytes: &[u8], mut at: usize, at_end: bool, escape: u8) -> ClosingQuote {
         let mut form = Form::Plain;
         loop {
             let found = bytes.get(at..).and_then(|rest| memchr2(self.quote, escape, rest));
-            let Some(found) = found.map(|found| at + found) else { return Closing::Missing };
+            let Some(found) = found.map(|found| at + found) else { return ClosingQuote::Missing };
             let is_quote = bytes[found] == self.quote;
             match bytes.get(found + 1) {
                 Some(&next) if !is_quote || next == self.quote => {
                     form = Form::Escaped;
                     at = found + 2;
                 }
-                None if !at_end => return Closing::Cut,
-                None if !is_quote => return Closing::Missing,
-                _ => return Closing::At(found, form),
+                None if !at_end => return ClosingQuote::Undecided,
+                None if !is_quote => return ClosingQuote::Missing,
+                _ => return ClosingQuote::At(found, form),
             }
         }
     }
 
-    /// The place of the next delimiter or line end, or the end of the bytes.
+    /// The offset of the next delimiter or line end, or the length of `bytes`.
     #[inline]
-    fn plain_end(&self, bytes: &[u8], mut at: usize) -> usize {
+    fn unquoted_end(&self, bytes: &[u8], mut at: usize) -> usize {
         let delimiters = u64::from(self.delimiter) * ONES;
         while let Some(word) = word(bytes, at) {
-            let marks =
-                zeros(word ^ delimiters) | zeros(word ^ (b'\n' as u64 * ONES)) | zeros(word ^ (b'\r' as u64 * ONES));
+            let marks = zero_byte_mask(word ^ delimiters)
+                | zero_byte_mask(word ^ (b'\n' as u64 * ONES))
+                | zero_byte_mask(word ^ (b'\r' as u64 * ONES));
             if marks != 0 {
                 return at + marks.trailing_zeros() as usize / 8;
             }
@@ -317,7 +318,7 @@ impl Splitter {
         }
     }
 
-    /// Appends the text up to the closing quote of `field`. Returns the place after that quote, or the field's length
+    /// Appends the text up to the closing quote of `field`. Returns the offset after that quote, or the field's length
     /// if there is none.
     fn unescape_quoted(&self, field: &[u8], text: &mut Vec<u8>) -> usize {
         let mut at = 0;
@@ -357,7 +358,7 @@ pub fn is_blank(record: &[u8]) -> bool {
 }
 
 const ONES: u64 = u64::from_le_bytes([1; 8]);
-const TOPS: u64 = u64::from_le_bytes([0x80; 8]);
+const HIGH_BITS: u64 = u64::from_le_bytes([0x80; 8]);
 
 /// The eight bytes from `at` on, if there are as many.
 #[inline(always)]
@@ -368,6 +369,6 @@ fn word(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// Sets the top bit of the lowest byte that is zero. Higher bits have no meaning.
 #[inline(always)]
-fn zeros(word: u64) -> u64 {
-    word.wrapping_sub(ONES) & !word & TOPS
+fn zero_byte_mask(word: u64) -> u64 {
+    word.wrapping_sub(ONES) & !word & HIGH_BITS
 }

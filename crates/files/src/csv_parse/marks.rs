@@ -1,16 +1,16 @@
-//! The bytes that separate the records and fields of a string.
+//! The special bytes of CSV: quote, delimiter and byte-order mark.
 
 use serde::{Deserialize, Serialize};
 
-/// The three bytes that may precede a text in UTF-8, and are not part of it.
+/// The UTF-8 byte-order mark.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The bytes that separate fields.
+/// The quote and delimiter characters of a dialect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Marks {
-    /// The byte that opens and closes a field. Written twice, it is text.
+    /// The quote character, which is escaped by doubling.
     pub quote: u8,
-    /// The byte between fields.
+    /// The field delimiter.
     pub delimiter: u8,
 }
 
@@ -21,7 +21,7 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// Returns true if `byte` may stand before an opening quote and after a closing one.
+    /// Returns true if `byte` may precede an opening quote or follow a closing one.
     pub fn is_edge(self, byte: u8) -> bool {
         byte == self.delimiter || byte == b'\n' || byte == b'\r' || byte == self.quote
     }

@@ -1,4 +1,4 @@
-//! Finds a byte among 64 others. Compilers turn this code into vector instructions, without calls.
+//! Auto-vectorized byte search: computes a bitmask of the matches in a 64-byte window.
 
 /// The number of bytes that are searched together.
 pub const WINDOW: usize = 64;
@@ -31,13 +31,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bit_says_whether_a_byte_is_the_needle() {
+    fn mask_has_a_bit_per_match() {
         let mut window = [b'a'; WINDOW];
         assert_eq!(mask(&window, b'"'), 0);
         assert_eq!(mask(&window, b'a'), u64::MAX);
-        for place in 0..WINDOW {
-            window[place] = b'"';
-            window[(place * 7 + 3) % WINDOW] = b'"';
+        for index in 0..WINDOW {
+            window[index] = b'"';
+            window[(index * 7 + 3) % WINDOW] = b'"';
             let expected = window.iter().rev().fold(0, |mask, byte| mask << 1 | u64::from(*byte == b'"'));
             assert_eq!(mask(&window, b'"'), expected);
         }

@@ -1,8 +1,8 @@
-//! Reads CSV files for bags and for tables of SQL: detects their dialect, and finds their fields.
+//! CSV parsing for bags and SQL tables: dialect sniffing and tokenizing.
 //!
-//! [`Dialect::look`] inspects the beginning of a file for its encoding, its delimiter, and lines above the header.
-//! Options of the user always win. Ambiguous values stay as they are: `1,200` is a string, unless other values of its
-//! column show what the comma means.
+//! [`Dialect::look`] sniffs the encoding, the delimiter and any title lines from the start of a file. The user's
+//! options override detection. Ambiguous values are left unchanged: `1,200` is a string, unless other values in its
+//! column disambiguate the comma.
 
 mod dialect;
 mod encoding;

@@ -1,4 +1,4 @@
-//! Makes the column names of a header unique, and finds columns by their names.
+//! Column names: deduplication and lookup.
 
 use std::collections::HashSet;
 
@@ -7,14 +7,13 @@ pub fn trimmed(name: &str) -> &str {
     name.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}')
 }
 
-/// The place of the column with this name. If no column has exactly this name, white space around names is ignored.
+/// The index of the column with this name. Falls back to ignoring surrounding whitespace.
 pub fn find_column(columns: &[String], name: &str) -> Option<usize> {
     let exact = columns.iter().position(|column| column == name);
     exact.or_else(|| columns.iter().position(|column| trimmed(column) == trimmed(name)))
 }
 
-/// The columns that [`find_column`] finds for the `wanted` names, in the order of the file. Each has its number and the
-/// name that found it.
+/// Resolves the `wanted` names with [`find_column`]. Returns (column index, wanted name) in file order.
 pub fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
     let find = |name: &'a str| Some((find_column(columns, name)? as u32, name));
     let mut found: Vec<(u32, &'a str)> = wanted.filter_map(find).collect();
@@ -23,19 +22,19 @@ pub fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = &'a str
     found
 }
 
-/// The names, each once. A repeated name gets a number: `phone`, `phone_1`. If several names are empty, all but the
-/// first are named by their place: `column_3`.
+/// Deduplicates column names with a suffix: `phone`, `phone_1`. Empty names after the first are named by position:
+/// `column_3`.
 pub fn unique(names: Vec<String>) -> Vec<String> {
     let mut taken: HashSet<String> = HashSet::with_capacity(names.len());
     let written: HashSet<String> = names.iter().cloned().collect();
-    let mut place = 0;
+    let mut position = 0;
     let name = |name: String| {
-        place += 1;
+        position += 1;
         if taken.insert(name.clone()) {
             return name;
         }
         let stem = if name.is_empty() { "column" } else { name.as_str() };
-        let first = if name.is_empty() { place } else { 1 };
+        let first = if name.is_empty() { position } else { 1 };
         let mut number = first;
         loop {
             let other = format!("{stem}_{number}");
@@ -62,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_comes_again_has_a_number_that_no_other_has() {
+    fn duplicate_names_get_unique_suffixes() {
         let unique = |texts: &[&str]| super::unique(names(texts));
         assert_eq!(unique(&["phone", "phone", "x", "phone"]), ["phone", "phone_1", "x", "phone_2"]);
         assert_eq!(unique(&["a", "a", "a_1"]), ["a", "a_2", "a_1"]);

@@ -1,7 +1,7 @@
-//! Splits the text of a file, or of a range of it, into records. Bags and tables both read through this.
+//! A sans-I/O buffer that splits CSV text into records, for both bags and tables.
 //!
-//! The caller fills [`RecordBuffer::room`] whenever [`RecordBuffer::advance`] asks for more. This module does no input,
-//! and neither counts nor converts fields.
+//! The caller fills [`RecordBuffer::room`] whenever [`RecordBuffer::advance`] needs more input. Field counts and
+//! conversions are left to the caller.
 
 use std::ops::Range;
 
@@ -25,13 +25,13 @@ pub struct RecordBuffer {
     /// The length of the unfinished record when it was last scanned.
     scanned_bytes: usize,
     /// True until a long unfinished record has doubled. Scanning it after each short read would take quadratic time.
-    is_gathering: bool,
+    defers_rescan: bool,
     preamble: Preamble,
     title_bytes: usize,
     has_header: bool,
 }
 
-/// The result of asking for a record.
+/// The result of [`RecordBuffer::advance`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextRecord {
     /// A record with this many fields. `bytes` includes its line end, or a part of that.
@@ -56,8 +56,8 @@ enum Preamble {
 }
 
 impl RecordBuffer {
-    /// Finds the columns with the distinct indices `wanted`, in text that begins at the byte `offset` of its file. A
-    /// record begins there, or at 0 the lines above the first one. `buffer` only saves an allocation.
+    /// Creates a buffer that projects the distinct column indices `wanted`. The text starts at byte `offset` of its
+    /// file, which is a record boundary or 0. `buffer` is an allocation to reuse.
     pub fn new(dialect: &Dialect, has_header: bool, wanted: &[usize], offset: u64, buffer: Vec<u8>) -> RecordBuffer {
         RecordBuffer {
             splitter: Splitter::new(dialect.marks, dialect.escape, dialect.comment, wanted),
@@ -68,7 +68,7 @@ impl RecordBuffer {
             end: 0,
             at_end: false,
             scanned_bytes: 0,
-            is_gathering: false,
+            defers_rescan: false,
             preamble: if offset == 0 { Preamble::Mark } else { Preamble::Passed },
             title_bytes: usize::try_from(dialect.head).unwrap_or(usize::MAX),
             has_header,
@@ -78,7 +78,7 @@ impl RecordBuffer {
     /// Moves to the next record. With `KEEPS_EMPTY_LINES`, an empty line is a record of one empty field.
     #[inline(always)]
     pub fn advance<const KEEPS_EMPTY_LINES: bool>(&mut self) -> NextRecord {
-        if self.is_gathering {
+        if self.defers_rescan {
             return NextRecord::More;
         }
         if self.preamble != Preamble::Passed
@@ -167,12 +167,12 @@ impl RecordBuffer {
         &self.buffer[..self.end]
     }
 
-    /// The beginning of the text that is split already, and that [`room`](RecordBuffer::room) drops.
+    /// The already parsed prefix of the text, which [`room`](RecordBuffer::room) drops.
     pub fn consumed(&self) -> &[u8] {
         &self.buffer[..self.start]
     }
 
-    /// Drops the consumed text, and returns the room for more.
+    /// Drops the consumed text, and returns the free space to read into.
     pub fn room(&mut self) -> &mut [u8] {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -185,11 +185,11 @@ impl RecordBuffer {
         &mut self.buffer[self.end..]
     }
 
-    /// Says that `nbytes` bytes were put into the room; 0 means that there are no more.
+    /// Records that `nbytes` bytes were read into the free space; 0 means end of input.
     pub fn filled(&mut self, nbytes: usize) {
         self.end += nbytes;
         self.at_end |= nbytes == 0;
-        self.is_gathering =
+        self.defers_rescan =
             !self.at_end && self.scanned_bytes > READ_BYTES && self.end - self.start < 2 * self.scanned_bytes;
     }
 
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
     use crate::csv_parse::Given;
 
-    /// The lengths of the records of a text that arrives in pieces of 1 KiB, and the reason why they end.
+    /// Feeds `text` in 1 KiB chunks. Returns the record lengths and the final result.
     fn split(text: &str) -> (Vec<usize>, NextRecord) {
         let (dialect, _) = Dialect::look("a.csv", b"a,b\n1,2\n", true, &Given::default()).unwrap();
         let mut records = RecordBuffer::new(&dialect, true, &[0, 1], 0, Vec::new());
@@ -224,7 +224,7 @@ mod tests {
         }
     }
 
-    /// A scan after each piece would go through 128 GiB here.
+    /// Rescanning after each chunk would process 128 GiB here.
     #[test]
     fn a_long_record_in_short_reads_is_split_in_linear_time() {
         let long = "x".repeat(16 << 20);

@@ -1,4 +1,4 @@
-//! Reads the records of a file in any dialect, or of a range of it, in the columns of the whole table.
+//! A blocking CSV row reader, which maps the columns of a file or range to those of its table.
 
 use std::io::{self, Read};
 
@@ -11,10 +11,10 @@ use super::encoding::Encoding;
 use super::error::{Malformed, RecordFault};
 use super::fields::{Form, fields_but_trailing, is_blank};
 use super::records::{NextRecord, RecordBuffer};
-use super::values::plain_number;
+use super::values::normalize_number;
 use crate::scratch;
 
-/// The dialect of a file, and the relation of its columns to those of the whole table.
+/// The dialect of a file, and the mapping of the table's columns to the file's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CsvLayout {
     pub dialect: Dialect,
@@ -22,10 +22,9 @@ pub struct CsvLayout {
     pub columns: u32,
     /// The number of fields at the end that a record may lack, since their columns have no names.
     pub unnamed: u32,
-    /// For each column of the table, its number in the file; `None` if the file lacks it.
+    /// For each column of the table, its index in the file; `None` if the file lacks it.
     pub places: Vec<Option<u32>>,
-    /// The file's columns whose numbers have a comma before their decimals, or are written as the user's options say.
-    /// The reader converts them to the usual notation.
+    /// The file's numeric columns that use a decimal comma or the user's separators. The reader normalizes them.
     pub commas: Vec<u32>,
 }
 
@@ -62,9 +61,8 @@ pub struct RowReader {
 }
 
 impl RowReader {
-    /// Reads the records of `input`, which holds the file from byte `start` on. A record begins there, or the lines
-    /// above the first one if `start` is 0. `given` holds the user's options. `numbers` are those of the wanted columns
-    /// in the whole table.
+    /// Reads `input`, which holds the file from byte `start`, a record boundary or 0. `given` holds the user's options.
+    /// `numbers` are the table indices of the projected columns.
     pub fn new(
         input: Box<dyn Read + Send>,
         layout: &CsvLayout,
@@ -134,7 +132,7 @@ impl RowReader {
         }
     }
 
-    /// The wanted fields of the current record. Missing columns and strings that stand for no value are empty.
+    /// The projected fields of the current record. Missing columns and null values are empty.
     pub fn fields(&mut self) -> &ByteRecord {
         self.fields.clear();
         let (spans, bytes) = self.records.fields();
@@ -152,7 +150,7 @@ impl RowReader {
                 field = &self.unescaped;
             }
             let mut number = Vec::new();
-            if wanted.has_commas && plain_number(field, self.given.decimal, self.given.thousands, &mut number) {
+            if wanted.has_commas && normalize_number(field, self.given.decimal, self.given.thousands, &mut number) {
                 field = &number;
             }
             if self.given.null_values.iter().any(|null| null.as_bytes() == field) {
@@ -225,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_any_form_have_their_columns_and_lines() {
+    fn records_of_any_dialect_have_columns_and_lines() {
         let text = "sep=;\r\nid;name;sum\r\n1;\"Łó;\r\ndź\";3,5\r\n\r\n  \r\n2;ab;4;;\r\n";
         let places = [Some(2), None, Some(1)];
         let expected = [row(3, &["3.5", "", "Łó;\r\ndź"]), row(7, &["4", "", "ab"])];
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_taken_as_somebody_has_said() {
+    fn user_options_are_applied() {
         let places = [Some(0), Some(1), Some(2)];
         let given = Given { has_header: false, null_values: vec!["N/A".into(), "-".into()], ..Given::default() };
         let read_rows = |text: &str, given: &Given| read_as(text.as_bytes(), &places, given);
@@ -271,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_told_with_its_place() {
+    fn malformed_record_error_has_offset() {
         let places = [Some(0), Some(1)];
         let text = |last: &str| format!("a;b\n{}{last}", "1;2\n".repeat(10)).into_bytes();
         let malformed = read(&text("1;2;3\n"), &places).unwrap_err();

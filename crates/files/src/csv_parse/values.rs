@@ -1,14 +1,13 @@
-//! Numbers, dates and times in notations that people use: with a comma before the decimals, with separators between
-//! thousands, or with typographic signs.
+//! Normalizes locale-specific numbers, dates and times: decimal commas, thousands separators and typographic signs.
 
 use std::borrow::Cow;
 
 /// The meaning of a comma in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commas {
-    /// The decimals follow the comma.
+    /// A decimal separator.
     Decimals,
-    /// The decimals or the last thousands follow the comma, as in `1,200`.
+    /// Ambiguous: a decimal or thousands separator, as in `1,200`.
     Either,
 }
 
@@ -32,10 +31,9 @@ pub fn with_point(text: &[u8], number: &mut Vec<u8>) -> bool {
     !text.contains(&b'.')
 }
 
-/// Writes a number in the usual notation. `decimal` is the byte before its decimals, and `thousands` the one between
-/// its thousands. Without `decimal` a comma precedes the decimals, unless it separates thousands. Returns false if the
-/// text is in the usual notation already, or is not a number.
-pub(super) fn plain_number(text: &[u8], decimal: Option<u8>, thousands: Option<u8>, number: &mut Vec<u8>) -> bool {
+/// Normalizes a number with the given decimal and thousands separators. `decimal` defaults to a comma, unless the comma
+/// separates thousands. Returns false if the text is already normalized or is not a number.
+pub(super) fn normalize_number(text: &[u8], decimal: Option<u8>, thousands: Option<u8>, number: &mut Vec<u8>) -> bool {
     let decimal = decimal.unwrap_or(match thousands {
         Some(b',') => b'.',
         Some(b' ' | b'\'') if !text.contains(&b',') => b'.',
@@ -73,9 +71,8 @@ pub fn without_thousands(text: &[u8], separator: u8, decimal: u8, number: &mut V
     groups > 1 && !rest.contains(&separator)
 }
 
-/// Converts a number, date or time to the usual notation, if it is not ambiguous. The result has a plain minus sign,
-/// plain spaces and apostrophes between thousands, hyphens in dates, and seconds in times. White space around any text
-/// is removed.
+/// Normalizes an unambiguous number, date or time. The result has ASCII minus signs, spaces and apostrophes, hyphens in
+/// dates, and seconds in times. Surrounding whitespace is always trimmed.
 pub fn respelled(text: &str) -> Cow<'_, str> {
     const NUMBER_BYTES_MAX: usize = 64;
     let text = text.trim();
@@ -135,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comma_before_three_digits_may_be_either() {
+    fn comma_before_three_digits_is_ambiguous() {
         for text in ["3,9432", "-0,125", "1234,567", ",5", "12,3"] {
             assert_eq!(commas(text.as_bytes()), Some(Commas::Decimals), "{text}");
         }
@@ -148,10 +145,10 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_rewritten_as_somebody_says_that_they_are_written() {
+    fn numbers_are_normalized_with_user_separators() {
         let plain = |text: &str, decimal: Option<u8>, thousands: Option<u8>| {
             let mut number = Vec::new();
-            let is_other = plain_number(text.as_bytes(), decimal, thousands, &mut number);
+            let is_other = normalize_number(text.as_bytes(), decimal, thousands, &mut number);
             is_other.then(|| String::from_utf8(number).unwrap())
         };
         assert_eq!(plain("1.200,50", Some(b','), Some(b'.')).as_deref(), Some("1200.50"));
@@ -181,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_times_are_respelled_if_there_is_no_doubt() {
+    fn unambiguous_numbers_and_times_are_normalized() {
         let spelled = [
             (" 12.50 ", "12.50"),
             ("\u{2212}0.75", "-0.75"),

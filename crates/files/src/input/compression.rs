@@ -1,4 +1,4 @@
-//! Kinds of compression, and compressors that take data piece by piece.
+//! Compression codecs, and a streaming compressor.
 
 use std::io::{self, Write};
 
@@ -9,7 +9,7 @@ use super::error::ReadError;
 /// The compression of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compression {
-    /// The one that the end of the file's name shows: `.gz`, `.zst`, `.bz2`, `.xz`, or none.
+    /// Inferred from the file extension: `.gz`, `.zst`, `.bz2`, `.xz`, or none.
     #[default]
     ByName,
     /// No compression.
@@ -52,7 +52,7 @@ impl Compression {
         }
     }
 
-    /// The end of names of such files.
+    /// The file extension, including the dot.
     #[doc(hidden)]
     pub fn extension(self) -> &'static str {
         match self {
@@ -64,7 +64,7 @@ impl Compression {
         }
     }
 
-    /// The name without an end that shows a compression.
+    /// Strips a compression extension from `name`.
     #[doc(hidden)]
     pub fn without_extension(name: &str) -> &str {
         let end = |compression: Compression| Some(compression.extension()).filter(|end| !end.is_empty());
@@ -72,7 +72,7 @@ impl Compression {
         all.into_iter().filter_map(end).find_map(|end| name.strip_suffix(end)).unwrap_or(name)
     }
 
-    /// A compressor with an empty output.
+    /// Creates a compressor that writes to memory.
     #[doc(hidden)]
     pub fn pack(self) -> Result<Packer, ReadError> {
         let bytes = Vec::new();

@@ -1,5 +1,4 @@
-//! Errors of reading and writing files, with their remedies. They never contain the query or user of a URL, which may
-//! be secret.
+//! Errors from reading and writing files. They never contain the query or user of a URL, which may be secret.
 
 use std::io;
 
@@ -21,7 +20,7 @@ pub enum ReadError {
         path: String,
         /// The physical line, from 1, as `line 2, `; empty if it is not known.
         line: String,
-        /// The place of the first invalid byte in the unpacked file, from 0.
+        /// The offset of the first invalid byte in the decompressed file.
         offset: u64,
     },
     /// A line is longer than the limit.
@@ -34,7 +33,7 @@ pub enum ReadError {
         path: String,
         /// The physical line, from 1, as `line 2, `; empty if it is not known.
         line: String,
-        /// The place in the unpacked file where the line starts.
+        /// The offset of the line in the decompressed file.
         offset: u64,
         /// The largest length of a line in bytes.
         limit: u64,
@@ -51,7 +50,7 @@ pub enum ReadError {
         /// The remedy, if there is a general one.
         remedy: &'static str,
     },
-    /// A compressed file cannot be unpacked.
+    /// Decompression failed.
     #[error("{path} is not a complete {compression} file; copy it again, or set its compression")]
     Unpack {
         /// The file.

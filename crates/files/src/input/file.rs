@@ -1,4 +1,4 @@
-//! A file on a disk or in a store, as readers of bags need it.
+//! An input file of a bag, on a local disk or in an object store.
 
 use std::io::{BufReader, Read};
 
@@ -13,11 +13,10 @@ use crate::paths::is_url;
 use crate::paths::shown_url;
 use crate::stamp::{FileStamp, for_each_piece};
 
-/// To find the line of a fault, the file is read again up to the fault, unless that is further away than this many
-/// bytes.
-const COUNTED_BYTES_MAX: u64 = 1 << 30;
+/// The maximum number of bytes that are reread to find the line number of an error.
+const LINE_SCAN_BYTES_MAX: u64 = 1 << 30;
 
-/// The identity of a file at the time when it was found.
+/// A file and its version at the time of listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InputFile {
     /// A file on the worker's disk.
@@ -58,7 +57,7 @@ impl InputFile {
         }
     }
 
-    /// Returns true if parts of the file can be read.
+    /// Returns true if the file supports range reads.
     pub fn has_ranges(&self) -> bool {
         match self {
             InputFile::Local(_) => true,
@@ -67,20 +66,20 @@ impl InputFile {
         }
     }
 
-    /// Opens the file at byte `start`. Bytes before `soon` are read in large pieces, and later ones only on demand.
-    pub fn open(&self, start: u64, soon: u64) -> Result<Box<dyn Read + Send>, ReadError> {
+    /// Opens the file at byte `start`. Bytes before `prefetch_end` are prefetched, and later ones are read on demand.
+    pub fn open(&self, start: u64, prefetch_end: u64) -> Result<Box<dyn Read + Send>, ReadError> {
         match self {
             InputFile::Local(stamp) => {
                 // The operating system reads local files ahead by itself.
-                let _ = soon;
+                let _ = prefetch_end;
                 Ok(Box::new(stamp.open(start.min(stamp.len), stamp.len)?))
             }
             #[cfg(feature = "object-store")]
-            InputFile::Remote(stamp) => Ok(Box::new(stamp.open(start, soon)?)),
+            InputFile::Remote(stamp) => Ok(Box::new(stamp.open(start, prefetch_end)?)),
         }
     }
 
-    /// Opens the whole file and unpacks it.
+    /// Opens a decompressing reader over the entire file.
     pub fn unpacked(&self, compression: Compression) -> Result<Box<dyn Read + Send>, ReadError> {
         let input = self.open(0, self.len())?;
         compression.unpack(BufReader::with_capacity(1 << 18, input))
@@ -96,11 +95,11 @@ impl InputFile {
         }
     }
 
-    /// The physical line of the unpacked file that holds byte `offset`, from 1, as `line 2, `. It is empty if the file
+    /// The physical line of the decompressed file that holds byte `offset`, from 1, as `line 2, `. Empty if the file
     /// would have to be read too far. For errors only.
     pub fn line_of(&self, compression: Compression, offset: u64) -> String {
         let is_far = !matches!(self, InputFile::Local(_)) && offset > 16 << 20;
-        if is_far || offset > COUNTED_BYTES_MAX {
+        if is_far || offset > LINE_SCAN_BYTES_MAX {
             return String::new();
         }
         let Ok(input) = self.unpacked(compression) else { return String::new() };

@@ -1,17 +1,17 @@
 //! Finds the end of an item in a JSON array by its brackets and quotes, even if the item is not valid JSON.
 
-/// Scans an item byte by byte, in any pieces.
+/// An incremental scanner for one item, which accepts chunks of any size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ItemScan {
-    /// The closing brackets that are still to come.
+    /// The stack of expected closing brackets.
     closing: Vec<u8>,
-    last: Last,
+    last: ScanState,
 }
 
 /// The kind of the last byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Last {
-    /// White space, a bracket, a comma or a colon. A text may begin after it.
+enum ScanState {
+    /// Whitespace, a bracket, a comma or a colon. A string may begin after it.
     #[default]
     Between,
     /// Part of a number or a name, or of something invalid.
@@ -24,7 +24,7 @@ enum Last {
     Quote,
 }
 
-/// The end of an item, as far as it was found.
+/// The result of scanning for the end of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemEnd {
     /// The item ends before this byte, which is a comma or closes the array.
@@ -44,26 +44,26 @@ impl ItemScan {
     pub fn end(&mut self, bytes: &[u8]) -> ItemEnd {
         for (at, &byte) in bytes.iter().enumerate() {
             self.last = match (self.last, byte) {
-                (Last::Text | Last::Escape, b'\n') => return ItemEnd::Lost(OPEN),
-                (Last::Text, b'\\') => Last::Escape,
-                (Last::Text, b'"') => Last::Quote,
-                (Last::Text | Last::Escape, _) => Last::Text,
-                (Last::Between, b'"') => Last::Text,
+                (ScanState::Text | ScanState::Escape, b'\n') => return ItemEnd::Lost(OPEN),
+                (ScanState::Text, b'\\') => ScanState::Escape,
+                (ScanState::Text, b'"') => ScanState::Quote,
+                (ScanState::Text | ScanState::Escape, _) => ScanState::Text,
+                (ScanState::Between, b'"') => ScanState::Text,
                 (_, b'"') => return ItemEnd::Lost(QUOTES),
                 (_, b',' | b']') if self.closing.is_empty() => return ItemEnd::At(at),
                 (_, b'{' | b'[') => {
                     self.closing.push(if byte == b'{' { b'}' } else { b']' });
-                    Last::Between
+                    ScanState::Between
                 }
                 (_, b'}' | b']') => {
                     if self.closing.pop() != Some(byte) {
                         return ItemEnd::Lost(BRACKETS);
                     }
-                    Last::Between
+                    ScanState::Between
                 }
-                (_, b',' | b':' | b' ' | b'\t' | b'\r' | b'\n') => Last::Between,
-                (Last::Quote, _) => return ItemEnd::Lost(QUOTES),
-                _ => Last::Word,
+                (_, b',' | b':' | b' ' | b'\t' | b'\r' | b'\n') => ScanState::Between,
+                (ScanState::Quote, _) => return ItemEnd::Lost(QUOTES),
+                _ => ScanState::Word,
             };
         }
         ItemEnd::ToCome
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_show_its_end_is_told() {
+    fn unbalanced_items_are_errors() {
         let wrong = [
             (r#"{"a": 1, {"a": 2}, {"a": 3}]"#, BRACKETS),
             (r#"}, {"a": 2}]"#, BRACKETS),

@@ -1,22 +1,22 @@
-//! Reads the lines of a file, with a limit for their length.
+//! A line reader with a maximum line length.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Reads the lines of an input one by one.
 pub struct LineReader<R> {
     input: BufReader<R>,
-    /// The place in the unpacked file where the next line starts.
+    /// The offset of the next line in the decompressed file.
     at: u64,
     line_bytes_max: u64,
-    /// A copy of a line that is not in the input's buffer as a whole.
+    /// A copy of a line that spans refills of the input's buffer.
     line: Vec<u8>,
-    /// The number of bytes that the last line takes in the input's buffer.
+    /// The buffered length of the last line, which the next call consumes.
     taken: usize,
 }
 
-/// The next thing in a file.
+/// The result of reading a line.
 pub enum LineRead<'a> {
-    /// A line without its newline, and the place where it starts.
+    /// A line's offset, and its bytes without the terminator.
     Whole(u64, &'a [u8]),
     /// A line that starts here and is longer than the limit.
     TooLong(u64),
@@ -25,12 +25,12 @@ pub enum LineRead<'a> {
 }
 
 impl<R: Read> LineReader<R> {
-    /// Reads the lines of `input`. Its first byte is at `at` in the unpacked file.
+    /// Reads the lines of `input`, which starts at offset `at` of the decompressed file.
     pub fn new(input: R, at: u64, line_bytes_max: u64) -> LineReader<R> {
         LineReader { input: BufReader::with_capacity(1 << 18, input), at, line_bytes_max, line: Vec::new(), taken: 0 }
     }
 
-    /// The place in the unpacked file where the next line starts.
+    /// The offset of the next line in the decompressed file.
     pub fn at(&self) -> u64 {
         self.at
     }
@@ -52,7 +52,7 @@ impl<R: Read> LineReader<R> {
             self.taken = newline + 1;
             self.at += self.taken as u64;
             let line = &self.input.buffer()[..newline];
-            return Ok(self.fitting(start, line));
+            return Ok(self.check_length(start, line));
         }
         self.line.clear();
         // The limit does not include the newline.
@@ -63,11 +63,11 @@ impl<R: Read> LineReader<R> {
         }
         self.at += nread;
         let line = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
-        Ok(self.fitting(start, line))
+        Ok(self.check_length(start, line))
     }
 
     /// Removes the carriage return at the end of a line, and checks the line's length.
-    fn fitting<'a>(&self, start: u64, line: &'a [u8]) -> LineRead<'a> {
+    fn check_length<'a>(&self, start: u64, line: &'a [u8]) -> LineRead<'a> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         if line.len() as u64 > self.line_bytes_max { LineRead::TooLong(start) } else { LineRead::Whole(start, line) }
     }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_may_be_as_long_as_is_allowed_and_no_longer() {
+    fn line_length_limit_is_inclusive() {
         for end in ["", "\n", "\r\n"] {
             assert_eq!(all(&format!("12345{end}"), 5), [Some("12345".to_owned())], "{end:?}");
             assert_eq!(all(&format!("123456{end}"), 5), [None], "{end:?}");

@@ -1,4 +1,4 @@
-//! Finds objects in stores, reads ranges of them, and writes them.
+//! Blocking object store operations: list, range read, write and delete.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -10,19 +10,19 @@ use object_store::{Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectS
 use serde::{Deserialize, Serialize};
 
 use super::error::ReadError;
-use super::stores::{Located, locate, parts, wait};
+use super::stores::{StorePath, block_on_store, locate, split_url};
 use crate::FILES_MAX;
 use crate::csv_parse::CsvError;
 use crate::paths::shown_url;
-use crate::stores::{is_same_tag, is_writable};
+use crate::stores::{is_same_etag, is_writable};
 
-/// The number of bytes in a request beyond those that are needed for sure.
+/// The size of a request past the prefetched range.
 const TAIL_BYTES: u64 = 256 << 10;
 
-/// The number of bytes that the store's thread hands over at once, roughly.
-const HANDED_BYTES: u64 = 1 << 20;
+/// The approximate number of bytes per handoff from the I/O runtime to the reader.
+const HANDOFF_BYTES: u64 = 1 << 20;
 
-/// The identity of an object at the time when it was found.
+/// An object and its version at the time of listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteStamp {
     /// The URL of the object, without secret parts.
@@ -31,7 +31,7 @@ pub struct RemoteStamp {
     etag: Option<String>,
     /// The time of the last change, in milliseconds since 1970.
     modified: i64,
-    /// True if the server gives parts of the object.
+    /// Whether the server supports range requests.
     pub(super) has_ranges: bool,
 }
 
@@ -39,10 +39,10 @@ impl RemoteStamp {
     /// The objects that a URL names. Except on web servers, `*`, `?`, `[..]` and `**` have the same meaning as in
     /// paths.
     pub(super) fn find(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
-        let (scheme, host, path) = parts(url)?;
+        let (scheme, host, path) = split_url(url)?;
         let is_web = scheme.starts_with("http");
         if !is_web && path.contains(['*', '?', '[']) {
-            return matching(url);
+            return list_matching(url);
         }
         if path.contains('*') || path.ends_with('/') {
             return Err(ReadError::BadUrl {
@@ -56,7 +56,7 @@ impl RemoteStamp {
         }
         let located = locate(url)?;
         let (store, path) = (located.remote.store.clone(), located.path.clone());
-        let found = wait(async move {
+        let found = block_on_store(async move {
             let meta = store.head(&path).await?;
             let has_ranges = meta.size == 0 || store.has_ranges(&path).await?;
             Ok((meta, has_ranges))
@@ -74,19 +74,19 @@ impl RemoteStamp {
     }
 
     fn matches(&self, meta: &ObjectMeta) -> bool {
-        let same_tag = is_same_tag(self.etag.as_deref(), meta.e_tag.as_deref());
+        let same_tag = is_same_etag(self.etag.as_deref(), meta.e_tag.as_deref());
         self.len == meta.size && same_tag && self.modified / 1000 == meta.last_modified.timestamp()
     }
 
-    /// Opens the object at byte `start`. One request reads everything before `soon`.
-    pub(super) fn open(&self, start: u64, soon: u64) -> Result<RemoteRead, ReadError> {
+    /// Opens the object at byte `start`. One request prefetches everything before `prefetch_end`.
+    pub(super) fn open(&self, start: u64, prefetch_end: u64) -> Result<RemoteReader, ReadError> {
         let located = locate(&self.url)?;
-        Ok(RemoteRead { located, stamp: self.clone(), at: start, soon, open: None, pieces: VecDeque::new() })
+        Ok(RemoteReader { located, stamp: self.clone(), at: start, prefetch_end, open: None, chunks: VecDeque::new() })
     }
 }
 
-fn matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
-    let (scheme, bucket, pattern) = parts(url)?;
+fn list_matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
+    let (scheme, bucket, pattern) = split_url(url)?;
     let shown = format!("{scheme}://{bucket}/{pattern}");
     let invalid = |message: String| ReadError::from(CsvError::Pattern { pattern: shown.clone(), message });
     let glob = glob::Pattern::new(pattern).map_err(|error| invalid(error.to_string()))?;
@@ -96,13 +96,13 @@ fn matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
     // A recursive listing would fail if the user may not read one of the folders below.
     let is_flat = scheme == "hdfs" && !below.contains('/') && !below.contains("**");
     // Any path in the bucket gives its store.
-    let located = Located {
+    let located = StorePath {
         url: shown.clone(),
         ..locate(&format!("{scheme}://{bucket}/{}", if folder.is_empty() { "x" } else { folder }))?
     };
     let store = located.remote.store.clone();
     let prefix = (!folder.is_empty()).then(|| located.path.clone());
-    let listed = wait(async move {
+    let listed = block_on_store(async move {
         let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
         let mut listing: BoxStream<'static, object_store::Result<ObjectMeta>> = if is_flat {
             stream::iter(store.list_with_delimiter(prefix.as_ref()).await?.objects).map(Ok).boxed()
@@ -133,32 +133,33 @@ fn matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
     Ok(found.iter().map(stamp).collect())
 }
 
-/// Reads an object from some byte on.
-pub(super) struct RemoteRead {
-    located: Located,
+/// A blocking reader of an object.
+pub(super) struct RemoteReader {
+    located: StorePath,
     stamp: RemoteStamp,
-    /// The place of the next byte to return.
+    /// The offset of the next byte to return.
     at: u64,
-    soon: u64,
+    prefetch_end: u64,
     open: Option<ObjectStream>,
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
 }
 
 /// The response to a request, which is being read.
 struct ObjectStream {
     stream: BoxStream<'static, object_store::Result<Bytes>>,
-    /// The number of bytes that are still to come.
+    /// The number of remaining bytes.
     left: u64,
 }
 
-impl RemoteRead {
+impl RemoteReader {
     fn changed(&self) -> ReadError {
         CsvError::Changed { path: self.stamp.url.clone() }.into()
     }
 
     fn request(&self) -> Result<ObjectStream, ReadError> {
         let len = self.stamp.len;
-        let end = if self.at < self.soon { self.soon.min(len) } else { (self.at + TAIL_BYTES).min(len) };
+        let end =
+            if self.at < self.prefetch_end { self.prefetch_end.min(len) } else { (self.at + TAIL_BYTES).min(len) };
         let end = if self.stamp.has_ranges { end } else { len };
         let options = GetOptions {
             range: self.stamp.has_ranges.then_some(GetRange::Bounded(self.at..end)),
@@ -166,7 +167,7 @@ impl RemoteRead {
             ..GetOptions::default()
         };
         let (store, path) = (self.located.remote.store.clone(), self.located.path.clone());
-        let result = wait(async move { store.get_opts(&path, options).await })?;
+        let result = block_on_store(async move { store.get_opts(&path, options).await })?;
         let result = result.map_err(|error| self.refused(&error))?;
         if !self.stamp.matches(&result.meta) {
             return Err(self.changed());
@@ -174,19 +175,19 @@ impl RemoteRead {
         Ok(ObjectStream { stream: result.into_stream(), left: end - self.at })
     }
 
-    fn next_pieces(&mut self) -> Result<(), ReadError> {
+    fn next_chunks(&mut self) -> Result<(), ReadError> {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => self.request()?,
         };
-        let handed = wait(async move {
-            let mut pieces = VecDeque::new();
+        let received = block_on_store(async move {
+            let mut chunks = VecDeque::new();
             let mut nbytes = 0;
-            while nbytes < HANDED_BYTES {
+            while nbytes < HANDOFF_BYTES {
                 match open.stream.next().await {
-                    Some(Ok(piece)) => {
-                        nbytes += piece.len() as u64;
-                        pieces.push_back(piece);
+                    Some(Ok(chunk)) => {
+                        nbytes += chunk.len() as u64;
+                        chunks.push_back(chunk);
                     }
                     Some(Err(error)) => return Err(error),
                     None => break,
@@ -196,10 +197,10 @@ impl RemoteRead {
                 path: String::new(),
                 source: "the response and the file differ in length".into(),
             })?;
-            Ok((pieces, open))
+            Ok((chunks, open))
         })?;
-        let (pieces, open) = handed.map_err(|error| self.refused(&error))?;
-        self.pieces = pieces;
+        let (chunks, open) = received.map_err(|error| self.refused(&error))?;
+        self.chunks = chunks;
         self.open = Some(open).filter(|open| open.left > 0);
         Ok(())
     }
@@ -213,18 +214,18 @@ impl RemoteRead {
     }
 }
 
-impl Read for RemoteRead {
+impl Read for RemoteReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if buffer.is_empty() || self.at >= self.stamp.len {
             return Ok(0);
         }
-        if self.pieces.is_empty() {
-            self.next_pieces().map_err(io::Error::other)?;
+        if self.chunks.is_empty() {
+            self.next_chunks().map_err(io::Error::other)?;
         }
-        let Some(piece) = self.pieces.front_mut() else { return Ok(0) };
-        let given = piece.split_to(buffer.len().min(piece.len()));
-        if piece.is_empty() {
-            self.pieces.pop_front();
+        let Some(chunk) = self.chunks.front_mut() else { return Ok(0) };
+        let given = chunk.split_to(buffer.len().min(chunk.len()));
+        if chunk.is_empty() {
+            self.chunks.pop_front();
         }
         buffer[..given.len()].copy_from_slice(&given);
         self.at += given.len() as u64;
@@ -244,12 +245,12 @@ pub fn check_writable(url: &str) -> Result<(), ReadError> {
     Err(ReadError::BadUrl { url: shown_url(url), problem })
 }
 
-/// Writes an object. After a failure there is no part of it.
+/// Writes an object atomically.
 pub fn put(url: &str, bytes: impl Into<PutPayload>) -> Result<(), ReadError> {
     check_writable(url)?;
     let located = locate(url)?;
     let (store, path, bytes) = (located.remote.store.clone(), located.path.clone(), bytes.into());
-    let put = wait(async move { store.put(&path, bytes).await })?;
+    let put = block_on_store(async move { store.put(&path, bytes).await })?;
     put.map(drop).map_err(|error| located.failed(&error))
 }
 
@@ -259,7 +260,7 @@ pub(crate) fn get(url: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>,
     let located = locate(url)?;
     let (store, path) = (located.remote.store.clone(), located.path.clone());
     let options = GetOptions { range: range.map(GetRange::Bounded), ..GetOptions::default() };
-    match wait(async move { store.get_opts(&path, options).await?.bytes().await })? {
+    match block_on_store(async move { store.get_opts(&path, options).await?.bytes().await })? {
         Ok(bytes) => Ok(Some(bytes)),
         Err(Error::NotFound { .. }) => Ok(None),
         Err(error) => Err(located.failed(&error)),
@@ -270,7 +271,7 @@ pub(crate) fn get(url: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>,
 pub(crate) fn size(url: &str) -> Result<Option<u64>, ReadError> {
     let located = locate(url)?;
     let (store, path) = (located.remote.store.clone(), located.path.clone());
-    match wait(async move { store.head(&path).await })? {
+    match block_on_store(async move { store.head(&path).await })? {
         Ok(meta) => Ok(Some(meta.size)),
         Err(Error::NotFound { .. }) => Ok(None),
         Err(error) => Err(located.failed(&error)),
@@ -282,7 +283,7 @@ pub(crate) fn size(url: &str) -> Result<Option<u64>, ReadError> {
 pub(crate) fn names(url: &str) -> Result<Vec<String>, ReadError> {
     let located = locate(url)?;
     let (store, folder) = (located.remote.store.clone(), located.path.clone());
-    match wait(async move { store.list_with_delimiter(Some(&folder)).await })? {
+    match block_on_store(async move { store.list_with_delimiter(Some(&folder)).await })? {
         Ok(found) => {
             let folders = found.common_prefixes.iter().filter_map(|path| Some(format!("{}/", path.filename()?)));
             let files = found.objects.iter().filter_map(|meta| Some(meta.location.filename()?.to_owned()));
@@ -299,7 +300,7 @@ pub(crate) fn names(url: &str) -> Result<Vec<String>, ReadError> {
 pub(crate) fn remove_below(url: &str) -> Result<(), ReadError> {
     let located = locate(url)?;
     let (store, folder) = (located.remote.store.clone(), located.path.clone());
-    let removed = wait(async move {
+    let removed = block_on_store(async move {
         let found = store.list(Some(&folder)).map_ok(|meta| meta.location).boxed();
         store.delete_stream(found).try_for_each(|_| async { Ok(()) }).await
     })?;
@@ -312,12 +313,12 @@ pub(crate) fn remove_below(url: &str) -> Result<(), ReadError> {
 /// The URLs of the objects in the same folder as this one. The list is empty if the user may write to the folder but
 /// not list it.
 pub fn beside(url: &str) -> Result<Vec<String>, ReadError> {
-    let (scheme, bucket, path) = parts(url)?;
+    let (scheme, bucket, path) = split_url(url)?;
     let located = locate(url)?;
     let folder =
         path.rsplit_once('/').map(|(folder, _)| locate(&format!("{scheme}://{bucket}/{folder}"))).transpose()?;
     let (store, prefix) = (located.remote.store.clone(), folder.map(|folder| folder.path));
-    match wait(async move { store.list_with_delimiter(prefix.as_ref()).await })? {
+    match block_on_store(async move { store.list_with_delimiter(prefix.as_ref()).await })? {
         Ok(found) => Ok(found.objects.iter().map(|it| format!("{scheme}://{bucket}/{}", it.location)).collect()),
         // `object_store` has no error kind for a forbidden listing.
         Err(error) if error.to_string().contains("403 Forbidden") => {
@@ -336,7 +337,7 @@ pub fn remove(urls: &[String]) -> Result<(), ReadError> {
     for url in urls {
         let located = locate(url)?;
         let (store, path) = (located.remote.store.clone(), located.path.clone());
-        match wait(async move { store.delete(&path).await })? {
+        match block_on_store(async move { store.delete(&path).await })? {
             Ok(()) | Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(located.failed(&error)),
         }

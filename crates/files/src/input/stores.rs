@@ -1,4 +1,4 @@
-//! Finds the store of a URL, and makes it when it is first used.
+//! The registry of object stores: resolves a URL to its store, which is created on first use.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -11,7 +11,7 @@ use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
 use crate::paths::{shown_url, without_user};
-use crate::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
+use crate::stores::{AbortOnDrop, MakeError, Remote, environment, io_runtime, open};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -21,14 +21,14 @@ static STORES: Mutex<Option<HashMap<String, Remote>>> = Mutex::new(None);
 
 /// A path in a store.
 #[derive(Clone)]
-pub(super) struct Located {
+pub(super) struct StorePath {
     pub(super) remote: Remote,
     pub(super) path: Path,
     /// The URL without its secret parts.
     pub(super) url: String,
 }
 
-impl Located {
+impl StorePath {
     /// Converts an error of the store, and adds the remedy.
     pub(super) fn failed(&self, error: &object_store::Error) -> ReadError {
         self.refused(error, &self.remote.remedy)
@@ -44,29 +44,29 @@ impl Located {
     }
 }
 
-fn bad(url: &str, problem: impl Into<String>) -> ReadError {
+fn bad_url(url: &str, problem: impl Into<String>) -> ReadError {
     ReadError::BadUrl { url: shown_url(url), problem: problem.into() }
 }
 
 /// Splits a URL into its scheme, its host, and the path after the host's slash.
-pub(super) fn parts(url: &str) -> Result<(&str, &str, &str), ReadError> {
-    let (scheme, rest) = url.split_once("://").ok_or_else(|| bad(url, "it has no scheme"))?;
+pub(super) fn split_url(url: &str) -> Result<(&str, &str, &str), ReadError> {
+    let (scheme, rest) = url.split_once("://").ok_or_else(|| bad_url(url, "it has no scheme"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if without_user(scheme, host) != host {
-        return Err(bad(url, "it contains a user name, which errors would reveal; leave the user out"));
+        return Err(bad_url(url, "it contains a user name, which errors would reveal; leave the user out"));
     }
     if host.is_empty() || path.is_empty() {
-        return Err(bad(url, format!("write it as {scheme}://HOST/PATH, or s3://BUCKET/PATH")));
+        return Err(bad_url(url, format!("write it as {scheme}://HOST/PATH, or s3://BUCKET/PATH")));
     }
     Ok((scheme, host, path))
 }
 
 /// The store of a URL, and the path there.
-pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
-    let (scheme, host, path) = parts(url)?;
+pub(super) fn locate(url: &str) -> Result<StorePath, ReadError> {
+    let (scheme, host, path) = split_url(url)?;
     let location = match scheme {
         "http" | "https" if path.contains(['?', '#']) => {
-            return Err(bad(
+            return Err(bad_url(
                 url,
                 "the part after ? or # would not be sent, so signed URLs cannot be read; download the file",
             ));
@@ -74,7 +74,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
         "http" | "https" => Path::from_url_path(path),
         _ => Path::parse(path),
     };
-    let location = location.map_err(|error| bad(url, error.to_string()))?;
+    let location = location.map_err(|error| bad_url(url, error.to_string()))?;
     let key = format!("{scheme}://{host}");
     let mut stores = STORES.lock();
     let stores = stores.get_or_insert_default();
@@ -82,17 +82,17 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
         Some(remote) => remote.clone(),
         None => {
             let made = open(scheme, host, &environment()).map_err(|error| match error {
-                MakeError::Environment(problem) => bad(url, format!("{problem}, on this node")),
-                other => bad(url, other.to_string()),
+                MakeError::Environment(problem) => bad_url(url, format!("{problem}, on this node")),
+                other => bad_url(url, other.to_string()),
             })?;
             stores.insert(key, made.clone());
             made
         }
     };
-    Ok(Located { remote, path: location, url: shown_url(url) })
+    Ok(StorePath { remote, path: location, url: shown_url(url) })
 }
 
-/// Makes the store of a bucket with this environment.
+/// Registers the store of a bucket with these environment variables.
 #[cfg(feature = "testing")]
 #[allow(clippy::unwrap_used)]
 pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
@@ -101,13 +101,14 @@ pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     STORES.lock().get_or_insert_default().insert(format!("s3://{bucket}"), made);
 }
 
-/// Waits for an operation of a store, which runs on the stores' own threads. So the caller may be a thread of a runtime
-/// or not. If the task is cancelled, the wait ends and so does the operation, since a busy server may ask for a retry
-/// minutes later.
-pub(super) fn wait<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, ReadError> {
+/// Blocks on a store operation, which runs on the stores' I/O runtime, so the caller may be on any thread. Cancelling
+/// the task aborts the operation, since a throttling server may delay a retry by minutes.
+pub(super) fn block_on_store<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, ReadError> {
     let (sender, receiver) = sync_channel(1);
     let threads =
-        threads().map_err(|source| ReadError::Write { path: "the threads for remote files".into(), source })?;
+        io_runtime().map_err(|source| ReadError::Write { path: "the threads for remote files".into(), source })?;
     let _work = AbortOnDrop(threads.spawn(async move {
         // The receiver is gone if the task was cancelled.
         let _ = sender.send(work.await);

@@ -1,4 +1,4 @@
-//! The identity and the server that the environment gives a store. Requests go only to servers of the tests.
+//! Tests how credentials and endpoints are resolved from the environment. Requests go only to local test servers.
 
 use std::fs;
 
@@ -53,7 +53,7 @@ impl AwsMachine {
 }
 
 #[tokio::test]
-async fn a_profile_gives_its_keys_or_an_error_and_never_the_role_of_the_machine() {
+async fn profile_never_falls_back_to_the_instance_role() {
     let machine = AwsMachine::new();
     machine.read(&[("AWS_PROFILE", "work")]).await.unwrap();
     for (profile, expected) in [

@@ -1,4 +1,4 @@
-//! Makes the store of a container in Azure Blob Storage or Data Lake Storage Gen2.
+//! Configures the object store for a container in Azure Blob Storage or Data Lake Storage Gen2.
 //!
 //! ```text
 //! az://CONTAINER/PATH                                    the environment names the account
@@ -10,8 +10,8 @@
 use object_store::ClientOptions;
 use object_store::azure::MicrosoftAzureBuilder;
 
-use super::connection::{Connector, StoreProtocol, threads};
-use super::make::{MakeError, Remote, bucket_retries};
+use super::connection::{Connector, StoreProtocol, io_runtime};
+use super::factory::{MakeError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -62,7 +62,7 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
         .with_account(account)
         .with_container_name(address.container)
         .with_endpoint(endpoint.clone())
-        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::Azure })
+        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Azure })
         .with_retry(bucket_retries(credentials.is_some()));
     let credentials = match credentials {
         Some(name) => format!("access is by {name}"),
@@ -115,7 +115,7 @@ fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, M
     let flag = |name: &'static str| variables.is_true(name).then_some(name);
     let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_PROOF, SAS].concat();
     let name = flag("AZURE_SKIP_SIGNATURE").or(variables.first_of(&names).map(|(name, _)| name));
-    // With half a service principal `object_store` would act as the machine.
+    // With an incomplete service principal, `object_store` would fall back to the managed identity.
     if let Some(name) = name.filter(|name| CLIENT_PROOF.contains(name))
         && let Some(missing) = [CLIENT, TENANT].into_iter().find(|names| variables.first_of(names).is_none())
     {

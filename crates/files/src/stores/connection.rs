@@ -1,8 +1,8 @@
-//! HTTP for stores. All remote stores of a process share the threads that run it.
+//! The HTTP connector for object stores, on an I/O runtime that all stores of a process share.
 //!
-//! The connector of `object_store` buffers responses without a limit, and limits the time of a whole response. So it
-//! cannot read a file that is larger than memory or takes longer than half a minute. Here a fast server waits for the
-//! reader, and only the time without any data is limited.
+//! The default connector of `object_store` buffers responses without a bound and times out the entire response, so it
+//! cannot read a file that exceeds memory or takes over 30 seconds. This one applies backpressure to the server, and
+//! has only an idle timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -26,38 +26,37 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::answers::{PermanentError, pause};
+use super::retry::{PermanentError, throttle_backoff};
 
-/// A query's own runtime ends with the query. Its connections would then break for the next query.
-static THREADS: Mutex<Option<Runtime>> = Mutex::new(None);
-const THREADS_COUNT: usize = 2;
+/// A dedicated runtime: connections on a query's own runtime would break when that query finishes.
+static IO_RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
+const IO_THREADS: usize = 2;
 
-/// The longest time that a server may send nothing, before and within its response.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The server may also take a second for this many bytes of the request.
-const SENT_BYTES_A_SECOND: u64 = 64 << 10;
+/// The idle timeout, before and within a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout grows by one second per this many bytes of request body.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The time after which requests fail if there was never a connection to the server.
-const UNREACHED_MAX: Duration = Duration::from_secs(10);
-/// The number of pieces of a response that may wait for the reader. Each has some hundred KB at most.
-const PIECES_MAX: usize = 8;
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of buffered response chunks. Each is at most a few hundred KB.
+const BUFFERED_CHUNKS_MAX: usize = 8;
 
-/// The size of a file whose server does not tell it.
+/// The placeholder size of a response without `Content-Length`.
 pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
 
-/// The threads for remote files, which start with the first call.
-pub(crate) fn threads() -> io::Result<Handle> {
-    let mut threads = THREADS.lock();
+/// The I/O runtime for remote files, started on first use.
+pub(crate) fn io_runtime() -> io::Result<Handle> {
+    let mut threads = IO_RUNTIME.lock();
     if let Some(runtime) = threads.as_ref() {
         return Ok(runtime.handle().clone());
     }
     let runtime =
-        Builder::new_multi_thread().worker_threads(THREADS_COUNT).thread_name("remote-files").enable_all().build()?;
+        Builder::new_multi_thread().worker_threads(IO_THREADS).thread_name("remote-files").enable_all().build()?;
     Ok(threads.insert(runtime).handle().clone())
 }
 
-/// The outcome of a request, since `object_store` hides it. The caller puts this into the request's extensions. If the
-/// connection breaks, the response's body then ends without an error. With an error `object_store` would resume by
-/// itself, ever more slowly.
+/// A request extension that exposes the status and body error, which `object_store` hides. With it, a broken connection
+/// ends the body without an error; on an error, `object_store` would resume by itself with a growing backoff.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestOutcome {
     status: Arc<AtomicU16>,
@@ -76,7 +75,7 @@ impl RequestOutcome {
     }
 }
 
-/// A task on the threads. Dropping this aborts it.
+/// A handle that aborts its task on drop.
 #[derive(Debug)]
 pub(crate) struct AbortOnDrop(pub(crate) JoinHandle<()>);
 
@@ -98,7 +97,7 @@ pub(super) enum StoreProtocol {
     Azure,
 }
 
-/// Makes HTTP clients that use the threads.
+/// Creates HTTP clients that run on the I/O runtime.
 #[derive(Debug)]
 pub(super) struct Connector {
     pub(super) threads: Handle,
@@ -108,7 +107,7 @@ pub(super) struct Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        let server = ServerClient { client, protocol: self.protocol.clone(), contact: Arc::default() };
+        let server = ServerClient { client, protocol: self.protocol.clone(), reachability: Arc::default() };
         Ok(HttpClient::new(ThreadedService { server, threads: self.threads.clone() }))
     }
 }
@@ -123,28 +122,28 @@ struct ThreadedService {
 struct ServerClient {
     client: HttpClient,
     protocol: StoreProtocol,
-    contact: Arc<Mutex<Contact>>,
+    reachability: Arc<Mutex<Reachability>>,
 }
 
 /// The state of the connection to a server.
 #[derive(Debug, Default)]
-enum Contact {
+enum Reachability {
     #[default]
     Untried,
     /// There was never a connection, and the first failure was at this time.
-    None(Instant),
-    Made,
+    Unreached(Instant),
+    Reached,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum ResponseError {
     #[error("the server has sent nothing for {} s", .0.as_secs())]
-    Silent(Duration),
+    Idle(Duration),
     #[error("the thread for remote files has ended")]
     Ended,
     /// An error with all its causes, since the outermost one only says that a request failed.
     #[error("{0}")]
-    Told(String),
+    WithCauses(String),
 }
 
 /// Converts an error to one with all causes in its text. An untrusted certificate is a permanent error.
@@ -157,11 +156,11 @@ fn with_causes(error: &HttpError) -> HttpError {
     }
     let text = texts.join(": ");
     let kind = if text.contains("invalid peer certificate") { HttpErrorKind::Unknown } else { error.kind() };
-    HttpError::new(kind, ResponseError::Told(text))
+    HttpError::new(kind, ResponseError::WithCauses(text))
 }
 
-fn silent(time_limit: Duration) -> HttpError {
-    HttpError::new(HttpErrorKind::Timeout, ResponseError::Silent(time_limit))
+fn idle_error(time_limit: Duration) -> HttpError {
+    HttpError::new(HttpErrorKind::Timeout, ResponseError::Idle(time_limit))
 }
 
 #[async_trait]
@@ -170,10 +169,10 @@ impl HttpService for ThreadedService {
         let server = self.server.clone();
         let outcome = request.extensions().get::<RequestOutcome>().cloned();
         let (head_sender, head_receiver) = oneshot::channel();
-        let (piece_sender, pieces) = mpsc::channel(PIECES_MAX);
+        let (chunk_sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let work = AbortOnDrop(self.threads.spawn(async move {
-            let (head, body) = match server.answer(request).await {
-                Ok(answer) => answer.into_parts(),
+            let (head, body) = match server.send(request).await {
+                Ok(response) => response.into_parts(),
                 Err(error) => {
                     // The receiver is gone if the read was cancelled.
                     let _ = head_sender.send(Err(error));
@@ -185,31 +184,31 @@ impl HttpService for ThreadedService {
             }
             let mut body = body.bytes_stream();
             loop {
-                let piece = match timeout(SILENCE_MAX, body.next()).await {
-                    Ok(Some(piece)) => piece,
+                let chunk = match timeout(IDLE_TIMEOUT, body.next()).await {
+                    Ok(Some(chunk)) => chunk,
                     Ok(None) => return,
-                    Err(_) => Err(silent(SILENCE_MAX)),
+                    Err(_) => Err(idle_error(IDLE_TIMEOUT)),
                 };
-                if let (Err(fault), Some(outcome)) = (&piece, &outcome) {
+                if let (Err(fault), Some(outcome)) = (&chunk, &outcome) {
                     // Such a request has a single body, so this is set once.
                     let _ = outcome.fault.set(fault.to_string());
                     return;
                 }
-                let is_last = piece.is_err();
-                if piece_sender.send(piece).await.is_err() || is_last {
+                let is_last = chunk.is_err();
+                if chunk_sender.send(chunk).await.is_err() || is_last {
                     return;
                 }
             }
         }));
         let ended = || HttpError::new(HttpErrorKind::Interrupted, ResponseError::Ended);
         let head = head_receiver.await.map_err(|_| ended())??;
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(ResponseBody { pieces, _work: work })))
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(ResponseBody { chunks, _work: work })))
     }
 }
 
 /// The body of a response.
 struct ResponseBody {
-    pieces: mpsc::Receiver<Result<Bytes, HttpError>>,
+    chunks: mpsc::Receiver<Result<Bytes, HttpError>>,
     _work: AbortOnDrop,
 }
 
@@ -221,38 +220,38 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
-        self.pieces.poll_recv(context).map(|piece| piece.map(|piece| piece.map(Frame::data)))
+        self.chunks.poll_recv(context).map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
     }
 }
 
 impl ServerClient {
-    /// Sends the request until the server is not busy.
-    async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    /// Sends the request, retrying while the server throttles it.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let to_send = request.body().content_length() as u64;
-        let time_limit = SILENCE_MAX + Duration::from_secs(to_send / SENT_BYTES_A_SECOND);
-        let mut put_off = Duration::ZERO;
+        let time_limit = IDLE_TIMEOUT + Duration::from_secs(to_send / UPLOAD_BYTES_PER_SECOND_MIN);
+        let mut total_delay = Duration::ZERO;
         loop {
             let executed = timeout(time_limit, self.client.execute(request.clone())).await;
-            let answer = match executed {
-                Ok(answer) => answer.map_err(|error| with_causes(&error)),
-                Err(_) => Err(silent(time_limit)),
+            let response = match executed {
+                Ok(response) => response.map_err(|error| with_causes(&error)),
+                Err(_) => Err(idle_error(time_limit)),
             };
-            let mut answer = self.note_contact(answer)?;
-            let status = answer.status().as_u16();
-            if let Some(pause) = pause(status, answer.headers(), self.is_cloud(), put_off) {
+            let mut response = self.track_reachability(response)?;
+            let status = response.status().as_u16();
+            if let Some(pause) = throttle_backoff(status, response.headers(), self.is_cloud(), total_delay) {
                 tracing::info!(host = request.uri().host(), status, ?pause, "a server throttles requests");
                 tokio::time::sleep(pause).await;
-                put_off += pause;
+                total_delay += pause;
                 continue;
             }
             if let Some(outcome) = request.extensions().get::<RequestOutcome>() {
                 outcome.status.store(status, Ordering::Relaxed);
             }
-            // `object_store` needs a length, but servers do not send one for files that they make on the fly.
-            if answer.status().is_success() && !answer.headers().contains_key("content-length") {
-                answer.headers_mut().insert("content-length", HeaderValue::from(UNKNOWN_SIZE));
+            // `object_store` needs a length, but servers omit it for dynamically generated content.
+            if response.status().is_success() && !response.headers().contains_key("content-length") {
+                response.headers_mut().insert("content-length", HeaderValue::from(UNKNOWN_SIZE));
             }
-            return self.without_permanent_error(answer).await;
+            return self.without_permanent_error(response).await;
         }
     }
 
@@ -260,51 +259,52 @@ impl ServerClient {
         !matches!(self.protocol, StoreProtocol::Http)
     }
 
-    /// Notes if there was a connection. If there never was one for [`UNREACHED_MAX`], the error becomes permanent.
-    fn note_contact(&self, answer: Result<HttpResponse, HttpError>) -> Result<HttpResponse, HttpError> {
-        let mut contact = self.contact.lock();
-        let Err(error) = answer else {
-            *contact = Contact::Made;
-            return answer;
+    /// Tracks reachability. The error becomes permanent if no connection has succeeded within [`UNREACHABLE_TIMEOUT`].
+    fn track_reachability(&self, response: Result<HttpResponse, HttpError>) -> Result<HttpResponse, HttpError> {
+        let mut reachability = self.reachability.lock();
+        let Err(error) = response else {
+            *reachability = Reachability::Reached;
+            return response;
         };
         if !matches!(error.kind(), HttpErrorKind::Connect | HttpErrorKind::Timeout) {
             return Err(error);
         }
-        match *contact {
-            Contact::Made => Err(error),
+        match *reachability {
+            Reachability::Reached => Err(error),
             // `object_store` does not retry after this kind of error.
-            Contact::None(since) if since.elapsed() > UNREACHED_MAX => {
-                *contact = Contact::Untried;
+            Reachability::Unreached(since) if since.elapsed() > UNREACHABLE_TIMEOUT => {
+                *reachability = Reachability::Untried;
                 Err(HttpError::new(HttpErrorKind::Unknown, error))
             }
-            Contact::None(_) => Err(error),
-            Contact::Untried => {
-                *contact = Contact::None(Instant::now());
+            Reachability::Unreached(_) => Err(error),
+            Reachability::Untried => {
+                *reachability = Reachability::Unreached(Instant::now());
                 Err(error)
             }
         }
     }
 
     /// Returns the response, or the permanent error that it shows.
-    async fn without_permanent_error(&self, answer: HttpResponse) -> Result<HttpResponse, HttpError> {
+    async fn without_permanent_error(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let (code, missing) = match self.protocol {
-            StoreProtocol::Http => return Ok(answer),
+            StoreProtocol::Http => return Ok(response),
             StoreProtocol::S3 { .. } => ("NoSuchBucket", PermanentError::Bucket),
             StoreProtocol::Gcs => ("NoSuchBucket", PermanentError::GcsBucket),
             StoreProtocol::Azure => ("ContainerNotFound", PermanentError::Container),
         };
         let permanent = |error| HttpError::new(HttpErrorKind::Unknown, error);
-        let status = answer.status().as_u16();
+        let status = response.status().as_u16();
         if let StoreProtocol::S3 { region } = &self.protocol
-            && let Some(error) = PermanentError::of_head(status, answer.headers(), region.as_deref())
+            && let Some(error) = PermanentError::from_s3_response(status, response.headers(), region.as_deref())
         {
             return Err(permanent(error));
         }
         if status != 404 {
-            return Ok(answer);
+            return Ok(response);
         }
-        let (head, body) = answer.into_parts();
-        let body = timeout(SILENCE_MAX, body.bytes()).await.map_err(|_| silent(SILENCE_MAX)).and_then(|body| body)?;
+        let (head, body) = response.into_parts();
+        let body =
+            timeout(IDLE_TIMEOUT, body.bytes()).await.map_err(|_| idle_error(IDLE_TIMEOUT)).and_then(|body| body)?;
         match memchr::memmem::find(&body, code.as_bytes()) {
             Some(_) => Err(permanent(missing)),
             None => Ok(HttpResponse::from_parts(head, body.into())),

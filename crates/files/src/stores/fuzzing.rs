@@ -1,4 +1,4 @@
-//! The files of AWS profiles, with any content.
+//! A fuzz target for the parser of AWS profile files.
 
 use starling_fuzzing::decoder;
 

@@ -1,4 +1,4 @@
-//! Makes the store of a bucket in Google Cloud Storage.
+//! Configures the object store for a bucket in Google Cloud Storage.
 //!
 //! Credentials come from the first of: the variables of [`CREDENTIALS`], the application default credentials of
 //! `gcloud`, the machine's service account. An emulator and a public bucket get none.
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::{ClientOptions, StaticCredentialProvider};
 
-use super::connection::{Connector, StoreProtocol, threads};
-use super::make::{MakeError, Remote, bucket_retries};
+use super::connection::{Connector, StoreProtocol, io_runtime};
+use super::factory::{MakeError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -50,7 +50,7 @@ pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remo
     let credentials = describe_credentials(&variables);
     let builder = builder
         .with_bucket_name(bucket)
-        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::Gcs })
+        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Gcs })
         .with_retry(bucket_retries(credentials.is_some()));
     let credentials = credentials.as_deref().unwrap_or(
         "the machine's service account is used: set GOOGLE_APPLICATION_CREDENTIALS, or GOOGLE_SKIP_SIGNATURE=true for \

@@ -1,8 +1,8 @@
-//! Joins the parts of a long upload into ever larger ones.
+//! Coalesces the parts of a long multipart upload into progressively larger ones.
 //!
-//! S3 and GCS accept 10,000 parts of a file. A query does not know the size of its result, and writes parts of 10 MiB,
-//! which would end at 98 GiB. So each part after the first 5,000 has 1/1024 of the bytes before it. That reaches
-//! 5 TiB, and only files that need large parts pay for them with memory.
+//! S3 and GCS accept 10,000 parts per file. A query does not know its result size and writes 10 MiB parts, which would
+//! cap a file at 98 GiB. So each part after the first 5,000 holds 1/1024 of the bytes before it. That reaches 5 TiB,
+//! and only files that need large parts pay for them in memory.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl MultipartUpload for GrowingParts {
         let part = is_full.then(|| self.send_pending());
         let permits = Arc::clone(&self.permits);
         async move {
-            // A piece that is only kept waits too. That stops the writer, which limits its unfinished pieces.
+            // A chunk that is only buffered waits too. This applies backpressure, since the writer bounds pending puts.
             let _permit = permits.acquire().await;
             if let Some(part) = part { part.await } else { Ok(()) }
         }

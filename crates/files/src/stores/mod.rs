@@ -1,25 +1,24 @@
-//! Web servers, S3, Google Cloud Storage, Azure and HDFS, for bags, arrays and tables. They handle files of any size
-//! in bounded memory.
+//! Object stores for bags, arrays and tables: HTTP, S3, Google Cloud Storage, Azure and HDFS. They handle files of any
+//! size in bounded memory.
 //!
-//! - [`open`] makes a store from a URL and the node's own environment, so that no plan holds a secret. `s3`,
-//!   `gcs` and `azure` know the variables of each cloud.
-//! - `ranges` reads files in bounded ranges, one ahead of the reader. It retries each range by itself, and all ranges
-//!   are of one version of the file. It writes files in parts, and leaves none after a failure.
-//! - `connection` runs HTTP on threads of its own. It bounds the data that waits for the reader, limits the time
-//!   without any data instead of the time of a response, and waits when a busy server asks for it.
+//! - [`open`] creates a store from a URL and the node's own environment, so that no plan holds a secret. `s3`, `gcs`
+//!   and `azure` read the variables of each cloud.
+//! - `ranges` reads files with bounded range requests and one range of read-ahead. Each range is retried separately,
+//!   and all are pinned to one file version. Large writes are multipart uploads, which are aborted on failure.
+//! - `connection` runs HTTP on a dedicated runtime, with backpressure, an idle timeout, and backoff when throttled.
 
 #[cfg(test)]
 mod access_tests;
-mod answers;
 mod aws_profile;
 mod azure;
 mod connection;
+mod factory;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod gcs;
 mod growing_parts;
-mod make;
 mod ranges;
+mod retry;
 mod s3;
 #[cfg(feature = "testing")]
 #[allow(clippy::unwrap_used)]
@@ -29,7 +28,7 @@ mod tests;
 mod upload;
 mod variables;
 
-pub(crate) use connection::{AbortOnDrop, threads};
-pub use make::{MakeError, Remote, is_writable, open};
-pub(crate) use ranges::is_same_tag;
+pub(crate) use connection::{AbortOnDrop, io_runtime};
+pub use factory::{MakeError, Remote, is_writable, open};
+pub(crate) use ranges::is_same_etag;
 pub use variables::environment;

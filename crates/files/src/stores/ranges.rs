@@ -1,4 +1,4 @@
-//! Reads files in bounded ranges.
+//! An `ObjectStore` wrapper that reads with bounded range requests and read-ahead.
 //!
 //! ```text
 //!  get        ranges of 1, 2, 4, 8, 8, ... MiB: the reader has one, and the next one is requested or ready
@@ -7,8 +7,8 @@
 //!             the server waits for the reader
 //! ```
 //!
-//! If a connection breaks, the rest of its range is requested again. All requests are for the same version of the file.
-//! The tag, size and time in each response show it.
+//! If a connection breaks, the rest of its range is requested again. The ETag, size and modification time of each
+//! response are checked, so that all ranges come from one version of the file.
 
 use std::fmt;
 use std::ops::Range;
@@ -27,17 +27,17 @@ use object_store::{
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::answers::PermanentError;
 use super::azure::hide_signature;
 use super::connection::{AbortOnDrop, RequestOutcome, UNKNOWN_SIZE};
 use super::growing_parts::GrowingParts;
+use super::retry::PermanentError;
 use super::upload::{self, GuardedUpload};
 
 /// The largest range of one request.
 pub(super) const RANGE_BYTES: u64 = 8 << 20;
 /// The first range. It is smaller, since some readers need only the beginning of a file.
 const FIRST_BYTES: u64 = 1 << 20;
-/// The number of times in a row that a range is requested without new data. Each request has its own retries besides.
+/// The maximum number of consecutive retries of a range without progress. Each request also has its own retries.
 const TRIES: u32 = 4;
 
 /// The service behind a store.
@@ -47,9 +47,9 @@ pub(super) enum StoreKind {
     Web,
     /// S3 or GCS, to which large files are written in parts.
     Bucket,
-    /// Azure. It is like a bucket, but has no ranges that count from the end of a file.
+    /// Azure, which is like a bucket but has no suffix ranges.
     Container,
-    /// HDFS. Its client reads ranges piece by piece.
+    /// HDFS, whose client already streams ranges.
     Hdfs,
 }
 
@@ -74,19 +74,19 @@ impl fmt::Display for Ranged {
 }
 
 impl Ranged {
-    /// Returns true if the server can send a part of the file.
+    /// Returns true if the server supports range requests for this file.
     pub(crate) async fn has_ranges(&self, location: &Path) -> Result<bool> {
         if self.service != StoreKind::Web {
             return Ok(true);
         }
         let reader =
             RangeReader::open(&self.store, location, GetOptions::default(), Some(GetRange::Bounded(0..1))).await?;
-        Ok(!reader.is_whole)
+        Ok(!reader.lacks_ranges)
     }
 
-    /// Finds the reason why a file is missing. The response to a `HEAD` request has no body, so it cannot say that the
-    /// whole bucket is missing. The response to a listing can.
-    async fn absence(&self, location: &Path, absent: Error) -> Error {
+    /// Distinguishes a missing file from a missing bucket with a list request, since a `HEAD` response has no error
+    /// body.
+    async fn explain_not_found(&self, location: &Path, absent: Error) -> Error {
         if !self.service.is_cloud() {
             return absent;
         }
@@ -97,13 +97,13 @@ impl Ranged {
     }
 
     async fn head(&self, location: &Path, mut options: GetOptions) -> Result<GetResult> {
-        let (found, outcome) = ask(&self.store, location, options.clone()).await;
+        let (found, outcome) = get_with_outcome(&self.store, location, options.clone()).await;
         match found {
             Ok(found) if found.meta.size != UNKNOWN_SIZE => return Ok(found),
             Ok(_) => {}
             // This server does not support `HEAD` requests.
             Err(_) if matches!(outcome.status(), 405 | 501) => {}
-            Err(absent @ Error::NotFound { .. }) => return Err(self.absence(location, absent).await),
+            Err(absent @ Error::NotFound { .. }) => return Err(self.explain_not_found(location, absent).await),
             Err(error) => return Err(error),
         }
         options.head = false;
@@ -119,7 +119,7 @@ impl ObjectStore for Ranged {
         if self.service == StoreKind::Hdfs {
             return self.store.get_opts(location, options).await;
         }
-        // Servers reject a weak tag in a request for exact bytes. So it is compared here instead.
+        // Servers reject a weak ETag in `If-Match`, so it is compared here instead.
         let weak = options.if_match.take_if(|tag| tag.starts_with("W/"));
         let got = if options.head {
             self.head(location, options).await?
@@ -133,7 +133,7 @@ impl ObjectStore for Ranged {
             RangeReader::open(&self.store, location, options, requested).await?.into_result(&self.threads)
         };
         match &weak {
-            Some(weak) if !is_same_tag(Some(weak), got.meta.e_tag.as_deref()) => Err(changed(location)),
+            Some(weak) if !is_same_etag(Some(weak), got.meta.e_tag.as_deref()) => Err(changed_error(location)),
             _ => Ok(got),
         }
     }
@@ -144,7 +144,7 @@ impl ObjectStore for Ranged {
         }
         let PutOptions { tags, attributes, extensions, .. } = options;
         let options = PutMultipartOptions { tags, attributes, extensions };
-        upload::in_parts(self.put_multipart_opts(location, options).await?, payload).await
+        upload::put_multipart(self.put_multipart_opts(location, options).await?, payload).await
     }
 
     async fn put_multipart_opts(
@@ -184,15 +184,15 @@ impl ObjectStore for Ranged {
     }
 }
 
-/// Returns true if two tags belong to the same version. An unknown tag matches any other.
-pub(crate) fn is_same_tag(one: Option<&str>, other: Option<&str>) -> bool {
+/// Returns true if two ETags identify the same version. A missing ETag matches any other.
+pub(crate) fn is_same_etag(one: Option<&str>, other: Option<&str>) -> bool {
     // Azure quotes a tag in a header, but not in a listing.
     let opaque = |tag: &'_ str| tag.trim_start_matches("W/").trim_matches('"').to_owned();
     one.zip(other).is_none_or(|(one, other)| opaque(one) == opaque(other))
 }
 
 /// Requests a file, and returns the outcome of the request as well.
-async fn ask(
+async fn get_with_outcome(
     store: &Arc<dyn ObjectStore>,
     location: &Path,
     mut options: GetOptions,
@@ -202,7 +202,7 @@ async fn ask(
     (store.get_opts(location, options).await, outcome)
 }
 
-/// Returns true if a store says that a retry cannot help.
+/// Returns true if the error is not retryable.
 fn is_permanent(error: &Error) -> bool {
     let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = source {
@@ -214,11 +214,11 @@ fn is_permanent(error: &Error) -> bool {
     false
 }
 
-fn changed(location: &Path) -> Error {
+fn changed_error(location: &Path) -> Error {
     Error::Precondition { path: location.to_string(), source: "it has changed since it was found".into() }
 }
 
-fn broken(text: impl Into<String>) -> Error {
+fn transfer_error(text: impl Into<String>) -> Error {
     Error::Generic { store: "remote files", source: text.into().into() }
 }
 
@@ -231,10 +231,10 @@ struct RangeReader {
     meta: ObjectMeta,
     attributes: Attributes,
     /// The bytes that are still to be read.
-    left: Range<u64>,
+    remaining: Range<u64>,
     /// True if the server sends only whole files.
-    is_whole: bool,
-    /// True if the server does not tell the file's length, so that it was counted.
+    lacks_ranges: bool,
+    /// True if the server sent no length, so that it was measured by reading the file.
     is_counted: bool,
     open: Option<OpenRange>,
 }
@@ -243,29 +243,29 @@ struct RangeReader {
 struct OpenRange {
     stream: BoxStream<'static, Result<Bytes>>,
     /// The bytes of the response that are still to come.
-    left: Range<u64>,
+    remaining: Range<u64>,
     outcome: RequestOutcome,
 }
 
 impl OpenRange {
     fn new(got: GetResult, outcome: RequestOutcome) -> OpenRange {
-        OpenRange { left: got.range.clone(), stream: got.into_stream(), outcome }
+        OpenRange { remaining: got.range.clone(), stream: got.into_stream(), outcome }
     }
 
     /// Reads the next bytes; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>> {
         match (self.stream.try_next().await?, self.outcome.fault()) {
-            (None, Some(fault)) => Err(broken(fault)),
-            (piece, _) => Ok(piece),
+            (None, Some(fault)) => Err(transfer_error(fault)),
+            (chunk, _) => Ok(chunk),
         }
     }
 
     /// Returns true if the response holds more bytes than expected.
     async fn is_longer(&mut self) -> Result<bool> {
-        let mut is_longer = self.left.start > self.left.end;
+        let mut is_longer = self.remaining.start > self.remaining.end;
         while !is_longer {
-            let Some(piece) = self.next().await? else { break };
-            is_longer = !piece.is_empty();
+            let Some(chunk) = self.next().await? else { break };
+            is_longer = !chunk.is_empty();
         }
         Ok(is_longer)
     }
@@ -286,8 +286,8 @@ impl RangeReader {
             Some(range) => range.clone(),
         };
         let ranged = GetOptions { range: Some(range), ..options.clone() };
-        let (mut got, mut outcome) = ask(store, location, ranged).await;
-        let is_whole = match (&got, outcome.status()) {
+        let (mut got, mut outcome) = get_with_outcome(store, location, ranged).await;
+        let lacks_ranges = match (&got, outcome.status()) {
             (Ok(_), _) => false,
             // The server does not support ranges, or does not say which range it sent.
             (Err(_), 200 | 206) => true,
@@ -295,26 +295,27 @@ impl RangeReader {
             (Err(_), 416) => requested.is_none(),
             (Err(_), _) => false,
         };
-        if is_whole {
-            (got, outcome) = ask(store, location, options.clone()).await;
+        if lacks_ranges {
+            (got, outcome) = get_with_outcome(store, location, options.clone()).await;
         }
         let mut got = got?;
         let is_counted = got.meta.size == UNKNOWN_SIZE;
         if is_counted {
-            // The length is needed and the server does not tell it, so this reads the file and counts.
+            // The server sent no length, so read the file once to measure it.
             let mut open = OpenRange::new(got, outcome);
             let mut size = 0;
             while let Some(bytes) = open.next().await? {
                 size += bytes.len() as u64;
             }
-            let (second, second_outcome) = ask(store, location, options.clone()).await;
+            let (second, second_outcome) = get_with_outcome(store, location, options.clone()).await;
             got = second?;
             outcome = second_outcome;
             got.meta.size = size;
             got.range = 0..size;
         }
         let invalid = |source| Error::Generic { store: "remote files", source: Box::new(source) };
-        let left = requested.map_or(Ok(0..got.meta.size), |range| range.as_range(got.meta.size)).map_err(invalid)?;
+        let remaining =
+            requested.map_or(Ok(0..got.meta.size), |range| range.as_range(got.meta.size)).map_err(invalid)?;
         let tag = got.meta.e_tag.clone().filter(|tag| !tag.starts_with("W/"));
         let options = GetOptions {
             if_match: tag,
@@ -327,8 +328,8 @@ impl RangeReader {
             options,
             meta: got.meta.clone(),
             attributes: std::mem::take(&mut got.attributes),
-            left,
-            is_whole,
+            remaining,
+            lacks_ranges,
             is_counted,
             open: Some(OpenRange::new(got, outcome)),
         })
@@ -336,16 +337,16 @@ impl RangeReader {
 
     /// The rest of the file, read ahead on `threads`.
     fn into_result(self, threads: &Handle) -> GetResult {
-        let (meta, range, attributes) = (self.meta.clone(), self.left.clone(), self.attributes.clone());
+        let (meta, range, attributes) = (self.meta.clone(), self.remaining.clone(), self.attributes.clone());
         let (sender, receiver) = mpsc::channel(1);
         let work = AbortOnDrop(threads.spawn(self.read_ahead(sender)));
-        let pieces = ReadAhead { ranges: Some(receiver), current: Vec::new().into_iter(), _work: work };
-        let payload = stream::unfold(pieces, |mut pieces| async { pieces.next().await.map(|next| (next, pieces)) });
+        let chunks = ReadAhead { ranges: Some(receiver), current: Vec::new().into_iter(), _work: work };
+        let payload = stream::unfold(chunks, |mut chunks| async { chunks.next().await.map(|next| (next, chunks)) });
         GetResult { payload: GetResultPayload::Stream(payload.fuse().boxed()), meta, range, attributes }
     }
 
-    /// Sends the rest of the file, range by range, and then an empty one. It reads a range only when there is room for
-    /// it, so that no connection stalls within a range.
+    /// Sends the rest of the file range by range, then an empty range. A range is read only once the channel has
+    /// capacity for it, so that no connection stalls mid-response.
     async fn read_ahead(mut self, sender: mpsc::Sender<Result<Vec<Bytes>>>) {
         let mut nbytes = FIRST_BYTES;
         while let Ok(permit) = sender.reserve().await {
@@ -361,18 +362,18 @@ impl RangeReader {
 
     /// Reads all of the next `nbytes` bytes, or all that the current response holds.
     async fn range(&mut self, nbytes: u64) -> Result<Vec<Bytes>> {
-        let answered = self.open.as_ref().map_or(0, |open| open.left.end.min(self.left.start + RANGE_BYTES));
-        let end = (self.left.start + nbytes).max(answered).min(self.left.end);
-        let mut pieces = Vec::new();
+        let answered = self.open.as_ref().map_or(0, |open| open.remaining.end.min(self.remaining.start + RANGE_BYTES));
+        let end = (self.remaining.start + nbytes).max(answered).min(self.remaining.end);
+        let mut chunks = Vec::new();
         let mut failures = 0;
-        while self.left.start < end {
-            match self.piece(end).await {
-                Ok(piece) => {
+        while self.remaining.start < end {
+            match self.next_chunk(end).await {
+                Ok(chunk) => {
                     failures = 0;
-                    pieces.push(piece);
+                    chunks.push(chunk);
                 }
                 Err(error @ Error::Generic { .. }) if failures < TRIES => {
-                    tracing::info!(file = %self.meta.location, byte = self.left.start, %error, "a range is read again");
+                    tracing::info!(file = %self.meta.location, byte = self.remaining.start, %error, "retrying a range");
                     self.open = None;
                     tokio::time::sleep(Duration::from_millis(100 << failures)).await;
                     failures += 1;
@@ -380,56 +381,58 @@ impl RangeReader {
                 Err(error) => return Err(error),
             }
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 
-    /// Reads the next piece. Without an open response it requests the bytes up to `end`.
-    async fn piece(&mut self, end: u64) -> Result<Bytes> {
+    /// Reads the next chunk. Without an open response it requests the bytes up to `end`.
+    async fn next_chunk(&mut self, end: u64) -> Result<Bytes> {
         loop {
             let open = match &mut self.open {
                 Some(open) => open,
-                none => none
-                    .insert(again(&self.store, &self.options, &self.meta, self.left.start..end, self.is_whole).await?),
+                none => none.insert(
+                    request_range(&self.store, &self.options, &self.meta, self.remaining.start..end, self.lacks_ranges)
+                        .await?,
+                ),
             };
-            let mut piece = open.next().await?.ok_or_else(|| broken("the response ended too early"))?;
-            let nbytes = piece.len() as u64;
+            let mut chunk = open.next().await?.ok_or_else(|| transfer_error("the response ended too early"))?;
+            let nbytes = chunk.len() as u64;
             // The response with a whole file also holds unwanted bytes.
-            piece.advance(self.left.start.saturating_sub(open.left.start).min(nbytes) as usize);
-            open.left.start += nbytes;
-            piece.truncate((self.left.end - self.left.start).min(piece.len() as u64) as usize);
-            if open.left.is_empty() {
+            chunk.advance(self.remaining.start.saturating_sub(open.remaining.start).min(nbytes) as usize);
+            open.remaining.start += nbytes;
+            chunk.truncate((self.remaining.end - self.remaining.start).min(chunk.len() as u64) as usize);
+            if open.remaining.is_empty() {
                 if self.is_counted && open.is_longer().await? {
-                    return Err(changed(&self.meta.location));
+                    return Err(changed_error(&self.meta.location));
                 }
                 self.open = None;
             }
-            if !piece.is_empty() {
-                self.left.start += piece.len() as u64;
-                return Ok(piece);
+            if !chunk.is_empty() {
+                self.remaining.start += chunk.len() as u64;
+                return Ok(chunk);
             }
         }
     }
 }
 
 /// Requests more of a file. Fails if the file no longer matches `meta`.
-async fn again(
+async fn request_range(
     store: &Arc<dyn ObjectStore>,
     options: &GetOptions,
     meta: &ObjectMeta,
     range: Range<u64>,
-    is_whole: bool,
+    lacks_ranges: bool,
 ) -> Result<OpenRange> {
-    let range = (!is_whole).then_some(GetRange::Bounded(range));
-    let (got, outcome) = ask(store, &meta.location, GetOptions { range, ..options.clone() }).await;
+    let range = (!lacks_ranges).then_some(GetRange::Bounded(range));
+    let (got, outcome) = get_with_outcome(store, &meta.location, GetOptions { range, ..options.clone() }).await;
     let got = got?;
     let is_same = (got.meta.size == meta.size || got.meta.size == UNKNOWN_SIZE)
         && got.meta.last_modified == meta.last_modified
-        && is_same_tag(got.meta.e_tag.as_deref(), meta.e_tag.as_deref());
+        && is_same_etag(got.meta.e_tag.as_deref(), meta.e_tag.as_deref());
     if !is_same {
-        return Err(changed(&meta.location));
+        return Err(changed_error(&meta.location));
     }
     let mut open = OpenRange::new(got, outcome);
-    open.left.end = open.left.end.min(meta.size);
+    open.remaining.end = open.remaining.end.min(meta.size);
     Ok(open)
 }
 
@@ -443,11 +446,11 @@ struct ReadAhead {
 
 impl ReadAhead {
     async fn next(&mut self) -> Option<Result<Bytes>> {
-        if let Some(piece) = self.current.next() {
-            return Some(Ok(piece));
+        if let Some(chunk) = self.current.next() {
+            return Some(Ok(chunk));
         }
         let range = self.ranges.as_mut()?.recv().await;
-        match range.unwrap_or_else(|| Err(broken("the threads for remote files have ended"))) {
+        match range.unwrap_or_else(|| Err(transfer_error("the threads for remote files have ended"))) {
             Ok(range) => {
                 self.current = range.into_iter();
                 self.current.next().map(Ok)

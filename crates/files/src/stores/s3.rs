@@ -1,4 +1,4 @@
-//! Makes the store of a bucket in S3, or in another service with its protocol.
+//! Configures the object store for a bucket in S3 or an S3-compatible service.
 //!
 //! Credentials come from the first of: keys in variables, the profile that `AWS_PROFILE` names, a web identity, the
 //! container's role, the machine's role.
@@ -7,8 +7,8 @@ use object_store::aws::AmazonS3Builder;
 use object_store::{Certificate, ClientOptions};
 
 use super::aws_profile::{Profile, ProfileError};
-use super::connection::{Connector, StoreProtocol, threads};
-use super::make::{MakeError, Remote, bucket_retries};
+use super::connection::{Connector, StoreProtocol, io_runtime};
+use super::factory::{MakeError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -52,7 +52,7 @@ pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remot
     let region = variables.first_of(REGION).map(|(_, region)| region.to_owned());
     let store = builder
         .with_bucket_name(bucket)
-        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::S3 { region } })
+        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::S3 { region } })
         .with_retry(bucket_retries(has_credentials))
         .build()?;
     let remedy =
@@ -60,7 +60,7 @@ pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remot
     Remote::of_bucket(store, StoreKind::Bucket, "S3", &remedy)
 }
 
-/// Sets the variables that the environment lacks from a profile.
+/// Fills in unset variables from a profile.
 fn apply_profile(name: &str, variables: &mut Variables) -> Result<(), ProfileError> {
     let needs_keys = !variables.has(KEY_ID) && !variables.is_true("AWS_SKIP_SIGNATURE");
     let profile = match Profile::read(name, variables) {
@@ -109,13 +109,13 @@ fn check_machine_role(variables: &Variables) -> Result<(), MakeError> {
 fn client_options(variables: &Variables) -> Result<ClientOptions, MakeError> {
     let options = ClientOptions::new().with_timeout_disabled();
     let Some(path) = variables.get("AWS_CA_BUNDLE") else { return Ok(options) };
-    let unread = |error: &dyn std::fmt::Display| {
+    let read_error = |error: &dyn std::fmt::Display| {
         MakeError::Environment(format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}"))
     };
-    let pem = std::fs::read(path).map_err(|error| unread(&error))?;
-    let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| unread(&error))?;
+    let pem = std::fs::read(path).map_err(|error| read_error(&error))?;
+    let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| read_error(&error))?;
     if certificates.is_empty() {
-        return Err(unread(&"it has no certificates in PEM"));
+        return Err(read_error(&"it has no certificates in PEM"));
     }
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }

@@ -1,6 +1,6 @@
-//! An HTTP server on loopback for tests. It can speak the part of S3's protocol that bags and tables need: signed
-//! requests, path style, ranges, listings and uploads in parts. It can be slow, busy and unreliable, like real servers.
-//! It makes large files while they are read, so that they take neither disk nor memory.
+//! A mock HTTP and S3 server on loopback, for tests. It implements what bags and tables need: signed path-style
+//! requests, ranges, listings and multipart uploads. It can inject delays, throttling and broken connections. Large
+//! files are generated on the fly, so they use neither disk nor memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 /// The access key that the S3 server accepts.
 pub const KEY: &str = "starling-test";
 
-/// The size of the pieces in which bodies are sent.
+/// The chunk size of response bodies.
 const SENT_BYTES: usize = 64 << 10;
-/// The server counts as blocked if a client takes nothing for this long.
+/// The server counts as blocked if a client reads nothing for this long.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
 /// A running server, which ends with the process.
@@ -40,19 +40,19 @@ struct ServerData {
     uploads: BTreeMap<u32, StartedUpload>,
     log: Vec<String>,
     manner: Manner,
-    /// The responses to the next requests for files, whatever these are.
-    refusals: VecDeque<Response>,
+    /// Canned responses for the next file requests.
+    canned_responses: VecDeque<Response>,
     is_blocked: bool,
 }
 
-/// The behaviour of a server.
+/// The capabilities and injected faults of a server.
 #[derive(Clone, Default)]
 pub struct Manner {
     /// The server ignores ranges and sends whole files.
     pub is_whole: bool,
     /// The server does not send the length of files.
     pub is_endless: bool,
-    /// The kind of tags that the server sends.
+    /// The kind of ETags that the server sends.
     pub tags: Tags,
     /// The connection breaks after this many bytes of a file.
     pub breaks_after: Option<u64>,
@@ -75,8 +75,7 @@ pub enum Tags {
 #[derive(Clone)]
 struct StoredObject {
     content: ObjectContent,
-    /// The seconds in the object's time. All else in the time is fixed, so that two versions of an object can have the
-    /// same time.
+    /// The seconds of the modification time. The rest is fixed, so that two versions can have the same time.
     time: u8,
     version: usize,
 }
@@ -85,7 +84,7 @@ struct StoredObject {
 enum ObjectContent {
     Bytes(Arc<Vec<u8>>),
     /// This many bytes of [`made`].
-    Made(u64),
+    Generated(u64),
 }
 
 struct StartedUpload {
@@ -115,7 +114,7 @@ struct Response {
     range: (u64, u64),
 }
 
-/// The bytes `start..end` of a file that is made while it is read. It has numbered lines of 16 bytes.
+/// The bytes `start..end` of a generated file, which consists of numbered 16-byte lines.
 pub fn made(start: u64, end: u64) -> Vec<u8> {
     let (first, last) = (start / 16, end.div_ceil(16));
     let mut lines = Vec::with_capacity(((last - first) * 16) as usize);
@@ -137,14 +136,14 @@ impl ObjectContent {
     fn len(&self) -> u64 {
         match self {
             ObjectContent::Bytes(bytes) => bytes.len() as u64,
-            ObjectContent::Made(len) => *len,
+            ObjectContent::Generated(len) => *len,
         }
     }
 
     fn part(&self, start: u64, end: u64) -> Vec<u8> {
         match self {
             ObjectContent::Bytes(bytes) => bytes[start as usize..end as usize].to_vec(),
-            ObjectContent::Made(_) => made(start, end),
+            ObjectContent::Generated(_) => made(start, end),
         }
     }
 }
@@ -216,7 +215,7 @@ impl Server {
 
     /// Puts a file with `nbytes` bytes of [`made`].
     pub fn put_made(&self, path: &str, nbytes: u64) {
-        self.state(|state| put(state, path, ObjectContent::Made(nbytes), 10));
+        self.state(|state| put(state, path, ObjectContent::Generated(nbytes), 10));
     }
 
     pub fn remove(&self, path: &str) {
@@ -231,7 +230,7 @@ impl Server {
     pub fn refuse(&self, times: usize, status: &'static str, headers: &[(&'static str, &str)], body: &str) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned()));
         let one = || Response { headers: headers.clone().collect(), ..response(status, body) };
-        self.state(|state| state.refusals.extend((0..times).map(|_| one())));
+        self.state(|state| state.canned_responses.extend((0..times).map(|_| one())));
     }
 
     pub fn paths(&self) -> Vec<String> {
@@ -279,7 +278,7 @@ fn serve(stream: impl Read + Write, kind: ServerKind, shared: &SharedServer) {
     while let Some(request) = read_request(&mut stream) {
         let (response, manner) = {
             let mut state = shared.state.lock().unwrap();
-            (answer(&request, kind, &mut state), state.manner.clone())
+            (handle_request(&request, kind, &mut state), state.manner.clone())
         };
         if send(stream.get_mut(), &request, &response, &manner, shared).is_err() {
             return;
@@ -319,11 +318,11 @@ fn send(
             std::thread::sleep(manner.pause);
         }
         let next = end.min(start + SENT_BYTES as u64).min(breaks_at.unwrap_or(u64::MAX));
-        let mut piece = response.body.part(start, next);
+        let mut chunk = response.body.part(start, next);
         if is_endless {
-            piece = [format!("{:x}\r\n", piece.len()).as_bytes(), &piece, b"\r\n"].concat();
+            chunk = [format!("{:x}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat();
         }
-        write_all(stream, &piece, shared)?;
+        write_all(stream, &chunk, shared)?;
         if is_file {
             shared.sent.fetch_add(next - start, Ordering::Relaxed);
         }
@@ -376,7 +375,7 @@ fn response(status: &'static str, body: impl Into<Vec<u8>>) -> Response {
     Response { status, headers: Vec::new(), range: (0, body.len()), body }
 }
 
-fn answer(request: &ReceivedRequest, kind: ServerKind, state: &mut ServerData) -> Response {
+fn handle_request(request: &ReceivedRequest, kind: ServerKind, state: &mut ServerData) -> Response {
     let range = request.headers.get("range").map_or("", String::as_str);
     state.log.push(format!("{} {} {range}", request.method, request.path).trim_end().to_owned());
     if kind == ServerKind::S3 {
@@ -398,12 +397,12 @@ fn answer(request: &ReceivedRequest, kind: ServerKind, state: &mut ServerData) -
             return list(request, state);
         }
     }
-    if let Some(refusal) = state.refusals.pop_front() {
+    if let Some(refusal) = state.canned_responses.pop_front() {
         return refusal;
     }
     match (request.method.as_str(), kind) {
         ("GET" | "HEAD", _) => get(request, state),
-        ("PUT" | "POST" | "DELETE", ServerKind::S3) => change(request, state),
+        ("PUT" | "POST" | "DELETE", ServerKind::S3) => handle_write(request, state),
         _ => response("405 Method Not Allowed", ""),
     }
 }
@@ -443,7 +442,7 @@ fn get(request: &ReceivedRequest, state: &ServerData) -> Response {
 }
 
 /// Answers `PUT`, `POST` and `DELETE` as S3 does.
-fn change(request: &ReceivedRequest, state: &mut ServerData) -> Response {
+fn handle_write(request: &ReceivedRequest, state: &mut ServerData) -> Response {
     let written = || Response { headers: vec![("etag", "\"written\"".into())], ..response("200 OK", "") };
     let upload = request.query.get("uploadId").and_then(|id| id.parse::<u32>().ok());
     let part = request.query.get("partNumber").and_then(|number| number.parse::<u32>().ok());

@@ -1,4 +1,4 @@
-//! Files on servers that are slow, unreliable, busy or simple.
+//! Tests stores against servers that are slow, unreliable, throttling, or without range support.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload};
 
-use super::make::http;
+use super::factory::http;
 use super::ranges::{RANGE_BYTES, Ranged};
 use super::s3::s3;
 use super::server::{KEY, Manner, Server, Tags, made};
@@ -47,7 +47,7 @@ fn requested_end(server: &Server) -> u64 {
 }
 
 #[test]
-fn the_store_of_a_url_is_made_without_asking_anybody() {
+fn creating_a_store_sends_no_request() {
     for (scheme, host, name, remedy) in [
         ("http", "files.example:8080", "HTTP", "http://files.example:8080 must answer"),
         ("https", "files.example", "HTTP", "https://files.example must answer"),
@@ -70,7 +70,7 @@ fn the_store_of_a_url_is_made_without_asking_anybody() {
 }
 
 #[tokio::test]
-async fn no_more_of_a_large_file_is_asked_for_than_two_ranges_ahead_of_its_reader() {
+async fn read_ahead_is_at_most_two_ranges() {
     let server = Server::s3();
     let nbytes = 5 * RANGE_BYTES + 12_345;
     server.put_made("/bucket/large", nbytes);
@@ -93,7 +93,7 @@ async fn no_more_of_a_large_file_is_asked_for_than_two_ranges_ahead_of_its_reade
 }
 
 #[tokio::test]
-async fn a_server_without_ranges_waits_for_its_reader() {
+async fn server_without_ranges_gets_backpressure() {
     let server = Server::http();
     server.set_manner(Manner { is_whole: true, ..Manner::default() });
     server.put_made("/large", 4096 * MIB);
@@ -142,7 +142,7 @@ async fn every_kind_of_range_is_read_from_every_kind_of_server() {
 }
 
 #[tokio::test]
-async fn what_a_broken_connection_has_not_brought_is_asked_for_again() {
+async fn broken_connection_resumes_the_range() {
     let server = Server::s3();
     let nbytes = 2 * MIB;
     server.put_made("/bucket/file", nbytes);
@@ -159,7 +159,7 @@ async fn what_a_broken_connection_has_not_brought_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_busy_server_gets_time() {
+async fn throttled_requests_back_off() {
     let server = Server::s3();
     server.put("/bucket/file", "text");
     server.refuse(3, "503 Slow Down", &[], "<Error><Code>SlowDown</Code></Error>");
@@ -200,7 +200,7 @@ async fn a_file_that_changes_while_it_is_read_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_file_without_a_length_that_becomes_longer_is_not_cut() {
+async fn growing_file_without_length_is_not_truncated() {
     let server = Server::http();
     server.set_manner(Manner { is_whole: true, is_endless: true, ..Manner::default() });
     server.put("/file", "another text");
@@ -211,7 +211,7 @@ async fn a_file_without_a_length_that_becomes_longer_is_not_cut() {
 }
 
 #[tokio::test]
-async fn a_large_file_is_written_in_parts_and_leaves_none_if_it_fails() {
+async fn failed_multipart_upload_leaves_no_parts() {
     let server = Server::s3();
     let store = bucket(&server);
     let bytes = made(0, 40 * MIB);
@@ -239,7 +239,7 @@ async fn a_large_file_is_written_in_parts_and_leaves_none_if_it_fails() {
 }
 
 #[tokio::test]
-async fn a_file_may_be_written_in_more_pieces_than_a_store_accepts_parts() {
+async fn upload_may_have_more_chunks_than_the_part_limit() {
     let server = Server::s3();
     server.set_manner(Manner { refused_part: Some(10_001), ..Manner::default() });
     let bytes = made(0, 16 * 12_000);
@@ -254,7 +254,7 @@ async fn a_file_may_be_written_in_more_pieces_than_a_store_accepts_parts() {
 }
 
 #[tokio::test]
-async fn azure_gives_the_end_of_a_file() {
+async fn azure_emulates_suffix_ranges() {
     let server = Server::http();
     server.put("/data/file", "some text");
     let environment = [("AZURE_ENDPOINT", &*server.url), ("AZURE_ALLOW_HTTP", "true"), ("AZURE_STORAGE_KEY", "a2V5")];
@@ -264,7 +264,7 @@ async fn azure_gives_the_end_of_a_file() {
 }
 
 #[tokio::test]
-async fn an_authority_of_ones_own_is_trusted_if_it_is_named() {
+async fn configured_private_ca_is_trusted() {
     let (server, certificate) = Server::s3_with_tls();
     server.put_made("/bucket/file", 3 * MIB);
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -281,7 +281,7 @@ async fn an_authority_of_ones_own_is_trusted_if_it_is_named() {
 }
 
 #[tokio::test]
-async fn a_bucket_that_cannot_be_had_says_what_to_correct() {
+async fn inaccessible_bucket_error_has_advice() {
     let server = Server::s3();
     for (bucket, expected) in [
         ("elsewhere", "the bucket is in region far-away, and AWS_REGION is here: set it to far-away"),

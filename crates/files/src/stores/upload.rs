@@ -1,4 +1,4 @@
-//! Writes files in parts, and leaves none of them after a failure.
+//! Multipart uploads that are aborted on failure or cancellation.
 
 use std::sync::Arc;
 
@@ -22,9 +22,10 @@ pub(super) fn is_large(payload: &PutPayload) -> bool {
 }
 
 /// Sends a file in parts. Aborts the upload after a failure, so that no part stays.
-pub(super) async fn in_parts(mut upload: Box<dyn MultipartUpload>, payload: PutPayload) -> Result<PutResult> {
+pub(super) async fn put_multipart(mut upload: Box<dyn MultipartUpload>, payload: PutPayload) -> Result<PutResult> {
     let part_bytes = payload.content_length().div_ceil(UNCHANGED_PARTS).max(PART_BYTES);
-    let parts: Vec<UploadPart> = cut(payload, part_bytes).into_iter().map(|part| upload.put_part(part)).collect();
+    let parts: Vec<UploadPart> =
+        split_payload(payload, part_bytes).into_iter().map(|part| upload.put_part(part)).collect();
     let sent = stream::iter(parts).buffer_unordered(PARTS_AT_ONCE).try_collect::<()>().await;
     let outcome = match sent {
         Ok(()) => upload.complete().await,
@@ -37,19 +38,19 @@ pub(super) async fn in_parts(mut upload: Box<dyn MultipartUpload>, payload: PutP
     outcome
 }
 
-/// Cuts the payload without copying it. All parts but the last have the same size, as some stores require.
-fn cut(payload: PutPayload, part_bytes: usize) -> Vec<PutPayload> {
+/// Splits the payload without copying. All parts but the last have the same size, as some stores require.
+fn split_payload(payload: PutPayload, part_bytes: usize) -> Vec<PutPayload> {
     let mut parts = Vec::new();
     let mut part: Vec<Bytes> = Vec::new();
-    let mut room = part_bytes;
-    for mut piece in payload {
-        while !piece.is_empty() {
-            let taken = piece.split_to(piece.len().min(room));
-            room -= taken.len();
+    let mut free = part_bytes;
+    for mut chunk in payload {
+        while !chunk.is_empty() {
+            let taken = chunk.split_to(chunk.len().min(free));
+            free -= taken.len();
             part.push(taken);
-            if room == 0 {
+            if free == 0 {
                 parts.push(PutPayload::from_iter(std::mem::take(&mut part)));
-                room = part_bytes;
+                free = part_bytes;
             }
         }
     }
@@ -76,14 +77,14 @@ impl GuardedUpload {
     }
 }
 
-fn over() -> object_store::Error {
+fn finished_error() -> object_store::Error {
     object_store::Error::Generic { store: "remote files", source: "the upload has already ended".into() }
 }
 
 #[async_trait]
 impl MultipartUpload for GuardedUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let Some(upload) = &mut self.upload else { return async { Err(over()) }.boxed() };
+        let Some(upload) = &mut self.upload else { return async { Err(finished_error()) }.boxed() };
         let part = upload.put_part(data);
         let sending = Arc::clone(&self.sending);
         async move {
@@ -94,7 +95,7 @@ impl MultipartUpload for GuardedUpload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let result = self.upload.as_mut().ok_or_else(over)?.complete().await?;
+        let result = self.upload.as_mut().ok_or_else(finished_error)?.complete().await?;
         self.upload = None;
         Ok(result)
     }

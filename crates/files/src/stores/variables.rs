@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::make::MakeError;
+use super::factory::MakeError;
 
 /// The variables of the environment that stores need.
 pub fn environment() -> Vec<(String, String)> {

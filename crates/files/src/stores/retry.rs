@@ -1,18 +1,18 @@
-//! Interprets responses of servers: that a server is busy, or that a request can never succeed.
+//! Retry policy: classifies HTTP responses as throttling or as permanent errors.
 
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use object_store::HeaderMap;
 
-/// The longest total delay of a request for a busy server: if the server names the pause, and if the pause is a guess.
-const TOLD_PAUSE_MAX: Duration = Duration::from_secs(300);
-const GUESSED_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The maximum total backoff of a throttled request, with and without `Retry-After`.
+const RETRY_AFTER_DELAY_MAX: Duration = Duration::from_secs(300);
+const BACKOFF_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The region for requests if none is configured.
 const DEFAULT_REGION: &str = "us-east-1";
 
-/// An error that no retry can solve, with its remedy.
+/// An error that is not retryable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PermanentError {
     #[error(
@@ -34,7 +34,11 @@ fn shown(configured: Option<&str>) -> String {
 
 impl PermanentError {
     /// Finds an error in the status and headers of an S3 response. `configured` is the region that the user set.
-    pub(super) fn of_head(status: u16, headers: &HeaderMap, configured: Option<&str>) -> Option<PermanentError> {
+    pub(super) fn from_s3_response(
+        status: u16,
+        headers: &HeaderMap,
+        configured: Option<&str>,
+    ) -> Option<PermanentError> {
         let actual = headers.get("x-amz-bucket-region")?.to_str().ok()?;
         let is_other = matches!(status, 301 | 307 | 400) && configured.unwrap_or(DEFAULT_REGION) != actual;
         is_other
@@ -42,24 +46,29 @@ impl PermanentError {
     }
 }
 
-/// The pause before a request to a busy server is sent again. Returns `None` if the server is not busy, or if the
-/// request was delayed for too long already. `put_off` is that delay.
-pub(super) fn pause(status: u16, headers: &HeaderMap, is_cloud: bool, put_off: Duration) -> Option<Duration> {
+/// The backoff before retrying a throttled request. Returns `None` if the response is not throttling, or if the total
+/// delay would exceed its limit. `total_delay` is the delay so far.
+pub(super) fn throttle_backoff(
+    status: u16,
+    headers: &HeaderMap,
+    is_cloud: bool,
+    total_delay: Duration,
+) -> Option<Duration> {
     if !matches!(status, 429 | 503) {
         return None;
     }
     let requested = headers.get("retry-after").and_then(|value| retry_after(value.to_str().ok()?));
     let requested = requested.filter(|pause| !pause.is_zero());
     let (pause, max) = match requested {
-        Some(pause) => (pause, TOLD_PAUSE_MAX),
+        Some(pause) => (pause, RETRY_AFTER_DELAY_MAX),
         None if status == 429 || is_cloud => {
-            // Rejected requests return at different times.
+            // Jitter spreads out the retries of rejected requests.
             let spread = rand::random_range(0.5..1.0);
-            ((put_off + Duration::from_millis(500)).mul_f64(spread), GUESSED_PAUSE_MAX)
+            ((total_delay + Duration::from_millis(500)).mul_f64(spread), BACKOFF_DELAY_MAX)
         }
         None => return None,
     };
-    (put_off.saturating_add(pause) <= max).then_some(pause)
+    (total_delay.saturating_add(pause) <= max).then_some(pause)
 }
 
 /// Parses the header, which holds seconds or a date.
@@ -80,32 +89,34 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_elsewhere_only_if_another_region_was_asked_for() {
+    fn wrong_region_is_reported_only_if_it_differs() {
         let headers: HeaderMap =
             [("x-amz-bucket-region".parse().unwrap(), "us-east-1".parse().unwrap())].into_iter().collect();
         for (here, is_elsewhere) in [(None, false), (Some("us-east-1"), false), (Some("eu-west-1"), true)] {
-            assert_eq!(PermanentError::of_head(400, &headers, here).is_some(), is_elsewhere, "{here:?}");
+            assert_eq!(PermanentError::from_s3_response(400, &headers, here).is_some(), is_elsewhere, "{here:?}");
         }
     }
 
     #[test]
-    fn a_server_that_has_too_much_to_do_gets_the_time_that_it_asks_for() {
+    fn throttling_honours_retry_after() {
         let seconds = Duration::from_secs;
         let none = Duration::ZERO;
-        assert_eq!(pause(503, &headers(Some("7")), false, none), Some(seconds(7)));
-        assert_eq!(pause(429, &headers(Some("7")), false, seconds(290)), Some(seconds(7)));
-        assert_eq!(pause(429, &headers(Some("7")), false, seconds(295)), None);
-        assert_eq!(pause(429, &headers(Some("99999999999")), false, none), None);
+        assert_eq!(throttle_backoff(503, &headers(Some("7")), false, none), Some(seconds(7)));
+        assert_eq!(throttle_backoff(429, &headers(Some("7")), false, seconds(290)), Some(seconds(7)));
+        assert_eq!(throttle_backoff(429, &headers(Some("7")), false, seconds(295)), None);
+        assert_eq!(throttle_backoff(429, &headers(Some("99999999999")), false, none), None);
         let date = (Utc::now() + seconds(100)).to_rfc2822();
-        let until = pause(503, &headers(Some(&date)), false, none).unwrap();
+        let until = throttle_backoff(503, &headers(Some(&date)), false, none).unwrap();
         assert!(until > seconds(90) && until <= seconds(100), "{until:?}");
         for now in ["Wed, 21 Oct 2015 07:28:00 GMT", "0"] {
-            assert_eq!(pause(503, &headers(Some(now)), false, none), None);
+            assert_eq!(throttle_backoff(503, &headers(Some(now)), false, none), None);
         }
         // A broken web server returns the same status as a busy S3 server.
-        assert_eq!(pause(503, &headers(None), false, none), None);
-        assert!(pause(503, &headers(None), true, none).is_some_and(|pause| pause <= Duration::from_millis(500)));
-        assert_eq!(pause(503, &headers(None), true, seconds(60)), None);
-        assert_eq!(pause(500, &headers(Some("7")), true, none), None);
+        assert_eq!(throttle_backoff(503, &headers(None), false, none), None);
+        assert!(
+            throttle_backoff(503, &headers(None), true, none).is_some_and(|pause| pause <= Duration::from_millis(500))
+        );
+        assert_eq!(throttle_backoff(503, &headers(None), true, seconds(60)), None);
+        assert_eq!(throttle_backoff(500, &headers(Some("7")), true, none), None);
     }
 }

@@ -1,7 +1,7 @@
-//! Makes the store of a URL, with settings from the node's environment.
+//! Creates the object store for a URL, configured from the node's environment.
 //!
-//! The environment holds the keys and other settings, under the names that the tools of each service use. So no secret
-//! is in a plan or crosses the mesh.
+//! Credentials and other settings use the variable names of each service's own tools, so no secret is in a plan or
+//! crosses the mesh.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use object_store::http::HttpBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
 use super::azure::azure;
-use super::connection::{Connector, StoreProtocol, threads};
+use super::connection::{Connector, StoreProtocol, io_runtime};
 use super::gcs::gcs;
 use super::ranges::{Ranged, StoreKind};
 use super::s3::s3;
@@ -22,7 +22,7 @@ use crate::paths::is_azure;
 const RETRIES_MAX: usize = 7;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store, and the remedies for its errors.
+/// An object store, with the hints for its error messages.
 #[derive(Clone, Debug)]
 pub struct Remote {
     pub store: Arc<Ranged>,
@@ -46,7 +46,7 @@ impl Remote {
     }
 }
 
-/// The reason why a store could not be made.
+/// An error from creating a store.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeError {
     /// No store has URLs of this scheme.
@@ -67,7 +67,7 @@ pub enum MakeError {
     Threads(#[from] io::Error),
 }
 
-/// Makes the store for URLs that begin with `scheme://host`, with these variables of the environment. Sends no request.
+/// Creates the store for URLs that begin with `scheme://host`, from these environment variables. Sends no request.
 /// For Azure, `host` includes the container before an `@`.
 pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
     match scheme {
@@ -84,13 +84,13 @@ pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Resul
     }
 }
 
-/// True if [`open`] makes stores for this scheme in which files can be listed and written.
+/// Returns true if the stores of this scheme support listing and writing.
 pub fn is_writable(scheme: &str) -> bool {
     matches!(scheme, "s3" | "s3a" | "gs" | "gcs" | "hdfs") || is_azure(scheme)
 }
 
 fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>> {
-    Ok(Arc::new(Ranged { store: Arc::new(store), threads: threads()?, service }))
+    Ok(Arc::new(Ranged { store: Arc::new(store), threads: io_runtime()?, service }))
 }
 
 fn retries(max_retries: usize) -> RetryConfig {
@@ -103,14 +103,14 @@ pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
     retries(if has_credentials { RETRIES_MAX } else { 2 })
 }
 
-/// Makes the store of the web server at `base`, a URL without a path.
+/// Creates the store for the web server at `base`, a URL without a path.
 pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
-    // Only the time without any data is limited. A whole response may take longer.
+    // The connector has an idle timeout instead of a total one.
     let options = ClientOptions::new().with_timeout_disabled().with_allow_http(base.starts_with("http://"));
     let store = HttpBuilder::new()
         .with_url(base)
         .with_client_options(options)
-        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::Http })
+        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Http })
         .with_retry(retries(RETRIES_MAX))
         .build()?;
     Ok(Remote {
@@ -133,14 +133,14 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
     })
 }
 
-/// Makes the store of a name node, or of a name service in the configuration under `HADOOP_CONF_DIR`.
+/// Creates the store for a name node, or for a name service configured under `HADOOP_CONF_DIR`.
 fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
     let remedy: Arc<str> = format!(
         "{namenode} and its data nodes must be reachable from every node; the name of a name service needs HADOOP_CONF_DIR, the \
          directory with its core-site.xml and hdfs-site.xml"
     )
     .into();
-    let store = HdfsObjectStoreBuilder::new().with_url(namenode).with_io_runtime(threads()?).build();
+    let store = HdfsObjectStoreBuilder::new().with_url(namenode).with_io_runtime(io_runtime()?).build();
     let store = store.map_err(|source| MakeError::Hdfs { source, remedy: Arc::clone(&remedy) })?;
     Ok(Remote { store: remote(store, StoreKind::Hdfs)?, name: "HDFS", list_remedy: Arc::clone(&remedy), remedy })
 }

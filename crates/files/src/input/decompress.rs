@@ -1,4 +1,4 @@
-//! Unpacks compressed files piece by piece, from a reader or from a stream.
+//! Streaming decompression, from a reader or from an async stream.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
@@ -13,13 +13,12 @@ use super::error::ReadError;
 use crate::csv_parse::CsvError;
 
 impl Compression {
-    /// Unpacks `input`. If `input` returns [`io::ErrorKind::WouldBlock`], so does the result, and reading can go on
-    /// later.
+    /// Decompresses `input`. [`io::ErrorKind::WouldBlock`] is passed through, and reading can resume after it.
     #[doc(hidden)]
     pub fn unpack<'a>(self, input: impl BufRead + Send + 'a) -> Result<Box<dyn Read + Send + 'a>, ReadError> {
         Ok(match self {
             Compression::ByName | Compression::None => Box::new(input),
-            Compression::Gzip => Box::new(Members::new(input)),
+            Compression::Gzip => Box::new(MultiGzDecoder::new(input)),
             #[cfg(feature = "compression")]
             Compression::Zstd => {
                 Box::new(LazyZstdDecoder::Waiting { input: Some(Box::new(input)), window_log_max: window_log_max() })
@@ -45,17 +44,16 @@ impl Compression {
         match self {
             Compression::None | Compression::ByName => CsvError::Io { path, source }.into(),
             #[cfg(feature = "compression")]
-            _ if source.get_ref().is_some_and(|source| source.is::<LongWindow>()) => {
+            _ if source.get_ref().is_some_and(|source| source.is::<WindowTooLarge>()) => {
                 ReadError::Format { path, format: self.name(), message: source.to_string() }
             }
-            packed => ReadError::Unpack { path, compression: packed.name(), source },
+            compressed => ReadError::Unpack { path, compression: compressed.name(), source },
         }
     }
 }
 
-/// Unpacks the members of a gzip file one after the other. Ignores zeros after the last one, which tapes and disks add
-/// as padding.
-struct Members<R> {
+/// A multi-member gzip decoder. Ignores trailing zeros, which tapes and disks add as padding.
+struct MultiGzDecoder<R> {
     decoder: flate2::bufread::GzDecoder<MemberInput<R>>,
     is_between: bool,
 }
@@ -81,9 +79,9 @@ impl<R: BufRead> BufRead for MemberInput<R> {
     }
 }
 
-impl<R: BufRead> Members<R> {
-    fn new(input: R) -> Members<R> {
-        Members { decoder: flate2::bufread::GzDecoder::new(MemberInput(Some(input))), is_between: false }
+impl<R: BufRead> MultiGzDecoder<R> {
+    fn new(input: R) -> MultiGzDecoder<R> {
+        MultiGzDecoder { decoder: flate2::bufread::GzDecoder::new(MemberInput(Some(input))), is_between: false }
     }
 
     /// Moves to the next member. Returns false if there is none.
@@ -106,7 +104,7 @@ impl<R: BufRead> Members<R> {
     }
 }
 
-impl<R: BufRead> Read for Members<R> {
+impl<R: BufRead> Read for MultiGzDecoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !buffer.is_empty() {
             if self.is_between && !self.next_member()? {
@@ -136,12 +134,12 @@ enum LazyZstdDecoder<'a> {
      --memory-limit higher, or compress the file again with `zstd --long={window_log_max}` or less",
     (1_u64 << window_log_max) >> 20
 )]
-struct LongWindow {
+struct WindowTooLarge {
     window_log_max: u32,
 }
 
-/// The binary logarithm of the longest window that is unpacked, since the window is held in memory: a quarter of the
-/// memory limit, and at least what `zstd` itself accepts by default.
+/// The base-2 logarithm of the largest accepted window, which is held in memory: a quarter of the memory limit, and at
+/// least the default of `zstd`.
 #[cfg(feature = "compression")]
 fn window_log_max() -> u32 {
     let limit = starling_client::CurrentNode::get().map(|node| node.memory().limit);
@@ -163,35 +161,35 @@ impl Read for LazyZstdDecoder<'_> {
         match self {
             LazyZstdDecoder::Started { decoder, window_log_max } => decoder.read(buffer).map_err(|error| {
                 let is_long = error.to_string().contains("too much memory");
-                if is_long { io::Error::other(LongWindow { window_log_max: *window_log_max }) } else { error }
+                if is_long { io::Error::other(WindowTooLarge { window_log_max: *window_log_max }) } else { error }
             }),
             LazyZstdDecoder::Waiting { .. } => Err(io::Error::other("the decoder could not be started")),
         }
     }
 }
 
-/// Unpacks a stream as its pieces arrive, without blocking the thread.
+/// Decompresses a stream as its chunks arrive, without blocking the thread.
 pub fn unpacked<E: From<io::Error> + Send + 'static>(
     compression: Compression,
-    packed: BoxStream<'static, Result<Bytes, E>>,
+    compressed: BoxStream<'static, Result<Bytes, E>>,
 ) -> Result<BoxStream<'static, Result<Bytes, E>>, ReadError> {
-    /// The number of bytes that are unpacked at once.
-    const UNPACKED_BYTES: usize = 256 << 10;
-    let next_piece = PackedPiece::default();
-    let decoder = compression.unpack(PackedInput { next_piece: next_piece.clone(), piece: Bytes::new() })?;
-    let unpacked = stream::try_unfold((packed, decoder), move |(mut packed, mut decoder)| {
-        let next_piece = next_piece.clone();
+    /// The size of the output buffer.
+    const OUTPUT_BYTES: usize = 256 << 10;
+    let next_chunk = ChunkSlot::default();
+    let decoder = compression.unpack(ChunkReader { next_chunk: next_chunk.clone(), chunk: Bytes::new() })?;
+    let unpacked = stream::try_unfold((compressed, decoder), move |(mut compressed, mut decoder)| {
+        let next_chunk = next_chunk.clone();
         async move {
-            let mut buffer = BytesMut::zeroed(UNPACKED_BYTES);
+            let mut buffer = BytesMut::zeroed(OUTPUT_BYTES);
             loop {
                 match decoder.read(&mut buffer) {
                     Ok(0) => return Ok(None),
                     Ok(nread) => {
                         buffer.truncate(nread);
-                        return Ok(Some((buffer.freeze(), (packed, decoder))));
+                        return Ok(Some((buffer.freeze(), (compressed, decoder))));
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        next_piece.set(packed.next().await.transpose()?);
+                        next_chunk.set(compressed.next().await.transpose()?);
                     }
                     Err(error) => return Err(error.into()),
                 }
@@ -201,49 +199,49 @@ pub fn unpacked<E: From<io::Error> + Send + 'static>(
     Ok(unpacked.boxed())
 }
 
-/// The next piece for the decoder: `None` until there is one, and an empty piece at the end of the stream.
+/// The next chunk for the decoder: `None` until one arrives, and an empty chunk at the end of the stream.
 #[derive(Clone, Default)]
-struct PackedPiece(Arc<Mutex<Option<Bytes>>>);
+struct ChunkSlot(Arc<Mutex<Option<Bytes>>>);
 
-impl PackedPiece {
+impl ChunkSlot {
     fn lock(&self) -> MutexGuard<'_, Option<Bytes>> {
         self.0.lock()
     }
 
-    fn set(&self, piece: Option<Bytes>) {
-        // An empty piece within the stream is not its end, so it is dropped.
-        *self.lock() = match piece {
-            Some(piece) if piece.is_empty() => None,
-            piece => Some(piece.unwrap_or_default()),
+    fn set(&self, chunk: Option<Bytes>) {
+        // An empty chunk within the stream would signal its end, so it is dropped.
+        *self.lock() = match chunk {
+            Some(chunk) if chunk.is_empty() => None,
+            chunk => Some(chunk.unwrap_or_default()),
         };
     }
 }
 
-/// The decoder's input, which takes the pieces of a [`PackedPiece`].
-struct PackedInput {
-    next_piece: PackedPiece,
-    piece: Bytes,
+/// The decoder's input, which consumes the chunks of a [`ChunkSlot`].
+struct ChunkReader {
+    next_chunk: ChunkSlot,
+    chunk: Bytes,
 }
 
-impl BufRead for PackedInput {
+impl BufRead for ChunkReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.piece.is_empty() {
-            let mut next_piece = self.next_piece.lock();
-            match next_piece.take() {
-                Some(piece) if piece.is_empty() => *next_piece = Some(piece),
-                Some(piece) => self.piece = piece,
+        if self.chunk.is_empty() {
+            let mut next_chunk = self.next_chunk.lock();
+            match next_chunk.take() {
+                Some(chunk) if chunk.is_empty() => *next_chunk = Some(chunk),
+                Some(chunk) => self.chunk = chunk,
                 None => return Err(io::ErrorKind::WouldBlock.into()),
             }
         }
-        Ok(&self.piece)
+        Ok(&self.chunk)
     }
 
     fn consume(&mut self, nbytes: usize) {
-        self.piece.advance(nbytes.min(self.piece.len()));
+        self.chunk.advance(nbytes.min(self.chunk.len()));
     }
 }
 
-impl Read for PackedInput {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let nread = self.fill_buf()?.read(buffer)?;
         self.consume(nread);
@@ -258,21 +256,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_behind_members_of_gzip_are_passed_over_and_nothing_else_is() {
+    fn gzip_ignores_only_trailing_zeros() {
         let member = |text: &[u8]| {
             let mut packer = Compression::Gzip.pack().unwrap();
             packer.write_all(text).unwrap();
             packer.finish().unwrap()
         };
-        let unpack = |packed: &[u8]| {
+        let unpack = |compressed: &[u8]| {
             let mut text = Vec::new();
             // With one byte at a time each part of a member comes at the end of the buffer.
-            let input = io::BufReader::with_capacity(1, packed);
+            let input = io::BufReader::with_capacity(1, compressed);
             Compression::Gzip.unpack(input).unwrap().read_to_end(&mut text).map(|_| text)
         };
         let zeros = vec![0; 1000];
-        let packed = [member(b"one "), member(b""), zeros.clone(), member(b"two"), zeros].concat();
-        assert_eq!(unpack(&packed).unwrap(), b"one two");
+        let compressed = [member(b"one "), member(b""), zeros.clone(), member(b"two"), zeros].concat();
+        assert_eq!(unpack(&compressed).unwrap(), b"one two");
         assert_eq!(unpack(&member(b"")).unwrap(), b"");
         assert!(unpack(&[member(b"one"), b"other".to_vec()].concat()).is_err());
         assert!(unpack(b"").is_err());
@@ -287,16 +285,16 @@ mod tests {
 
     #[cfg(feature = "compression")]
     #[test]
-    fn windows_of_zstd_are_as_long_as_memory_allows() {
-        let unpack = |packed: &[u8], window_log_max| {
+    fn zstd_window_is_bounded_by_memory() {
+        let unpack = |compressed: &[u8], window_log_max| {
             let mut text = String::new();
-            LazyZstdDecoder::Waiting { input: Some(Box::new(packed)), window_log_max }
+            LazyZstdDecoder::Waiting { input: Some(Box::new(compressed)), window_log_max }
                 .read_to_string(&mut text)
                 .map(|_| text)
         };
-        let packed = [frame(28, b"one "), frame(12, b"two")].concat();
-        assert_eq!(unpack(&packed, 28).unwrap(), "one two");
-        let error = unpack(&packed, 27).unwrap_err().to_string();
+        let compressed = [frame(28, b"one "), frame(12, b"two")].concat();
+        assert_eq!(unpack(&compressed, 28).unwrap(), "one two");
+        let error = unpack(&compressed, 27).unwrap_err().to_string();
         assert!(error.contains("128 MiB") && error.contains("--long=27"), "{error}");
     }
 }
