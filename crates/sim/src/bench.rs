@@ -1,7 +1,7 @@
-//! Measures the scheduler machine alone, without a network or codec. The simulated workers finish at once.
+//! A microbenchmark of the scheduler state machine, without network or serialization. Simulated tasks take no time.
 //!
-//! Only `Scheduler::handle` is timed, over the whole life of a task: submission, assignment, completion, the answer to
-//! its client, release.
+//! Only `Scheduler::handle` is timed, over a task's lifecycle: submission, assignment, completion, client notification
+//! and release.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -19,8 +19,7 @@ const RELEASE_TASKS: usize = 2048;
 const KIND: KindId = KindId(7);
 const CLIENT: ClientId = ClientId(0);
 
-/// A merge graph and the workers that run it. The last task of the graph takes the outputs of all others, which have no
-/// inputs.
+/// A merge graph and the workers that run it: independent tasks, and one final task that depends on all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MergeBench {
     /// The number of tasks without inputs.
@@ -38,7 +37,7 @@ pub struct MergeBench {
 pub struct Cost {
     /// The scheduler's time for one task, from submission to release, in microseconds.
     pub us_per_task: f64,
-    /// The memory that the process gains for one task until all are known and none is released, in bytes.
+    /// The peak growth of resident memory per task, in bytes, before any task is released.
     pub bytes_per_task: f64,
 }
 
@@ -46,60 +45,60 @@ impl MergeBench {
     /// Runs the graph once.
     ///
     /// # Errors
-    /// If the scheduler loses a task, returns a wrong result or leaves an output.
+    /// If the scheduler loses a task, returns a wrong result or leaks an output.
     pub fn run(self) -> Result<Cost, String> {
         let MergeBench { tasks: n, workers, threads, is_recorded } = self;
-        let mut drive = Drive::new();
-        let job = drive.start(workers, threads)?;
+        let mut driver = BenchDriver::new();
+        let job = driver.start(workers, threads)?;
         if is_recorded {
-            drive.record();
+            driver.record();
         }
-        // Joining workers are not a cost of a task.
-        drive.spent = Duration::ZERO;
+        // Worker registration is not part of the per-task cost.
+        driver.spent = Duration::ZERO;
         let before = resident_bytes();
         let mut index = 0;
         while index < n {
             let end = (index + SUBMIT_TASKS).min(n);
-            drive.submit(job, (index..end).map(|index| spec(job, index, 0..0)).collect())?;
+            driver.submit(job, (index..end).map(|index| spec(job, index, 0..0)).collect())?;
             index = end;
         }
-        drive.submit(job, vec![spec(job, n, 0..n)])?;
+        driver.submit(job, vec![spec(job, n, 0..n)])?;
         let submitted = resident_bytes();
-        while drive.step() {}
+        while driver.step() {}
         let grown = submitted.max(resident_bytes()).saturating_sub(before);
-        if drive.finished != n + 1 {
-            return Err(format!("{} of {} tasks have finished", drive.finished, n + 1));
+        if driver.finished != n + 1 {
+            return Err(format!("{} of {} tasks have finished", driver.finished, n + 1));
         }
-        if drive.merged.as_deref() != Some(&n.to_le_bytes()[..]) {
+        if driver.merged.as_deref() != Some(&n.to_le_bytes()[..]) {
             return Err("the last task has a wrong result".to_owned());
         }
-        drive.release(job, n + 1);
-        if drive.freed != n + 1 {
-            return Err(format!("{} of {} outputs were freed", drive.freed, n + 1));
+        driver.release(job, n + 1);
+        if driver.freed != n + 1 {
+            return Err(format!("{} of {} outputs were freed", driver.freed, n + 1));
         }
         let count = f64::from(n + 1);
-        Ok(Cost { us_per_task: drive.spent.as_secs_f64() * 1e6 / count, bytes_per_task: grown as f64 / count })
+        Ok(Cost { us_per_task: driver.spent.as_secs_f64() * 1e6 / count, bytes_per_task: grown as f64 / count })
     }
 }
 
-/// The scheduler machine with simulated workers and a client.
-struct Drive {
+/// The scheduler state machine with simulated workers and a client.
+struct BenchDriver {
     machine: Scheduler,
     effects: Effects,
     /// The next messages of the workers.
     inbox: VecDeque<(WorkerId, FromWorker)>,
     now: u64,
     spent: Duration,
-    /// The number of wanted results that the client was told of.
+    /// The number of `Finished` notifications that the client has received.
     finished: u32,
     freed: u32,
     merged: Option<Bytes>,
 }
 
-impl Drive {
-    fn new() -> Drive {
+impl BenchDriver {
+    fn new() -> BenchDriver {
         let kind = KindInfo { kind: KIND, name: "bench::noop".into(), signature: "() -> u32".into() };
-        Drive {
+        BenchDriver {
             machine: Scheduler::new(Config { kinds: vec![kind], ..Config::default() }),
             effects: Effects::default(),
             inbox: VecDeque::new(),
@@ -229,7 +228,7 @@ fn spec(job: JobId, index: u32, inputs: std::ops::Range<u32>) -> TaskSpec {
     }
 }
 
-/// The resident memory of the process, in bytes; 0 where the system does not tell it.
+/// The resident memory of the process, in bytes; 0 if unavailable.
 fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()

@@ -1,5 +1,5 @@
-//! A simulated client: the tasks and requests that it sends, and its reactions to the scheduler's answers. The oracles
-//! of `crate::check` know which answers are right.
+//! A simulated client: generates a random workload and handles the scheduler's responses, which the oracles in
+//! `crate::check` validate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -31,13 +31,13 @@ pub enum ClientEffect {
 /// The dependencies between the tasks of a submission.
 #[derive(Clone, Copy, Debug)]
 enum SubmissionShape {
-    /// Each task takes some earlier outputs; with `is_wide` a few take very many.
+    /// Each task depends on a few earlier ones; with `is_wide`, some depend on very many.
     Random { is_wide: bool },
     /// `width` independent chains.
     Chains { width: u32 },
     /// A reduction of `leaves` tasks.
     Tree { leaves: u32 },
-    /// Every other task takes its part of the outputs of the first `producers`.
+    /// Each consumer reads its part of the outputs of the first `producers` tasks.
     Shuffle { producers: u32 },
 }
 
@@ -62,19 +62,19 @@ pub struct SimClient {
     next_index: u32,
     /// The submitted tasks by index.
     specs: BTreeMap<u32, TaskSpec>,
-    /// The tokens of resubmitted pieces of the job that have no answer yet.
+    /// The tokens of unacknowledged `Restore` batches.
     restoring: BTreeSet<u64>,
     pub(crate) oracle: OutcomeOracle,
     pub(crate) requests: Requests,
     workers: BTreeSet<WorkerId>,
     /// Every worker that the scheduler has ever named to this client.
     workers_seen: BTreeSet<WorkerId>,
-    /// The submissions without an answer, in order of their answers; true for those that the scheduler must refuse.
+    /// The unacknowledged submissions, in order; true for those that the scheduler must reject.
     unanswered: BTreeMap<u64, bool>,
     token: u64,
     /// The requests to keep results that the scheduler has not refused, by token.
     pub(crate) keep_requests: BTreeMap<u64, KeepRequest>,
-    /// The number of actions that the client still takes.
+    /// The number of remaining random actions.
     pub actions_left: u64,
 }
 
@@ -118,10 +118,10 @@ impl SimClient {
             0..=6 => vec![ClientEffect::Send(self.submit(job, rng))],
             7 | 8 => self.release_some(job, rng),
             9 => self.scatter(job, rng),
-            10 => vec![ClientEffect::Send(self.submit_badly(job, rng))],
+            10 => vec![ClientEffect::Send(self.submit_invalid(job, rng))],
             11 | 12 => vec![ClientEffect::Send(self.cancel_some(job, rng))],
-            13 => vec![ClientEffect::Send(self.look(job, rng))],
-            _ => vec![ClientEffect::Send(self.ask(job, rng))],
+            13 => vec![ClientEffect::Send(self.random_query(job, rng))],
+            _ => vec![ClientEffect::Send(self.random_admin_request(job, rng))],
         }
     }
 
@@ -234,7 +234,7 @@ impl SimClient {
     }
 
     /// Reconnects under a new id, to the same scheduler or the next one. Returns the messages that resume the job.
-    /// Messages that were under way are lost.
+    /// In-flight messages are lost.
     pub(crate) fn resume(&mut self, id: ClientId, rng: &mut Rng) -> Vec<FromClient> {
         self.id = id;
         self.workers.clear();
@@ -246,16 +246,16 @@ impl SimClient {
         let needed = self.oracle.resume(rng);
         let mut messages = vec![FromClient::Resume { token: self.next_token(), job, name: format!("job of {id:?}") }];
         messages.extend(self.weight_messages());
-        let piece_max = *rng.pick(&[1, 10, 1_000]).unwrap_or(&10);
+        let batch_max = *rng.pick(&[1, 10, 1_000]).unwrap_or(&10);
         let mut released = Vec::new();
-        let mut pieces = needed.chunks(piece_max).peekable();
-        // The last piece ends the job's restoration, so there is at least one, which may be empty.
+        let mut batches = needed.chunks(batch_max).peekable();
+        // The last batch completes the restore, so there is always at least one, possibly empty.
         loop {
-            let piece = pieces.next().unwrap_or_default();
+            let batch = batches.next().unwrap_or_default();
             let token = self.next_token();
             self.restoring.insert(token);
             let (mut tasks, mut values, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-            for index in piece {
+            for index in batch {
                 let is_held = self.oracle.is_held(*index);
                 failed.extend(self.oracle.failure(*index).map(|failure| (*index, failure)));
                 match self.specs.get(index) {
@@ -270,13 +270,13 @@ impl SimClient {
                     }
                 }
             }
-            let end = pieces.peek().is_none().then_some(self.next_index);
+            let end = batches.peek().is_none().then_some(self.next_index);
             messages.push(FromClient::Restore { job, token, tasks, values, failed, end });
             if end.is_some() {
                 break;
             }
         }
-        // The scheduler takes restored values for wanted.
+        // The scheduler treats restored values as wanted.
         messages.push(FromClient::Release { tasks: released });
         // Earlier cancellations may have been lost with the link.
         let cancelled = needed.iter().filter(|index| self.oracle.is_cancelled(**index));
@@ -296,7 +296,7 @@ impl SimClient {
         Some((index, FromClient::Submit { job, token, kinds: work::kinds(), tasks: vec![task] }))
     }
 
-    fn submit_badly(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
+    fn submit_invalid(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
         self.unanswered.insert(token, true);
         let next = self.next_index;
@@ -318,14 +318,14 @@ impl SimClient {
     }
 
     /// Random tasks of this client.
-    fn some(&self, job: JobId, percent: u64, rng: &mut Rng) -> Vec<TaskId> {
+    fn random_tasks(&self, job: JobId, percent: u64, rng: &mut Rng) -> Vec<TaskId> {
         let indices = self.oracle.indices().into_iter();
         indices.filter(|_| rng.chance(percent)).map(|index| TaskId::new(job, index)).collect()
     }
 
     fn release_some(&mut self, job: JobId, rng: &mut Rng) -> Vec<ClientEffect> {
         let percent = *rng.pick(&[5, 30, 100]).unwrap_or(&30);
-        let mut tasks = self.some(job, percent, rng);
+        let mut tasks = self.random_tasks(job, percent, rng);
         tasks.retain(|task| self.oracle.release(task.index));
         vec![ClientEffect::Send(FromClient::Release { tasks })]
     }
@@ -342,7 +342,7 @@ impl SimClient {
         vec![ClientEffect::Put(TaskId::new(job, index), value, holders), ClientEffect::Send(message)]
     }
 
-    /// Cancels a few tasks, or now and then all: every dependent task is cancelled with them.
+    /// Cancels a few tasks, or occasionally the entire job. Cancellation propagates to dependents.
     fn cancel_some(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         if rng.chance(10) {
             self.oracle.indices().into_iter().for_each(|index| self.oracle.cancel(index));
@@ -358,7 +358,7 @@ impl SimClient {
         FromClient::Cancel { tasks: tasks.iter().map(|index| TaskId::new(job, *index)).collect() }
     }
 
-    /// Cancels the tasks that no node may ever run and that block held results.
+    /// Cancels the unschedulable tasks that block held results.
     pub(crate) fn cancel_stuck(&mut self) -> Option<FromClient> {
         let job = self.job?;
         let stuck = self.oracle.stuck();
@@ -375,7 +375,7 @@ impl SimClient {
     fn weight_messages(&mut self) -> Vec<FromClient> {
         let (Some(job), Some(weight)) = (self.job, self.weight) else { return Vec::new() };
         let token = self.next_token();
-        self.requests.ask(token, ClientRequest::Shares(weight));
+        self.requests.insert(token, ClientRequest::Shares(weight));
         vec![FromClient::set_weight(job, weight), FromClient::Query { token, query: Query::SHARES }]
     }
 
@@ -391,7 +391,7 @@ impl SimClient {
     /// Asks to cancel the job of another client.
     pub(crate) fn cancel_other(&mut self, job: JobId) -> FromClient {
         let token = self.next_token();
-        self.requests.ask(token, ClientRequest::CancelOther);
+        self.requests.insert(token, ClientRequest::CancelOther);
         FromClient::cancel_any_job(token, job)
     }
 
@@ -400,38 +400,38 @@ impl SimClient {
         self.weight.is_some()
     }
 
-    /// Asks for information.
-    fn look(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
+    /// Sends a random read-only request: `WhoHas` or `Explain`.
+    fn random_query(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
         if rng.chance(30) {
-            self.requests.ask(token, ClientRequest::WhoHas);
-            return FromClient::WhoHas { token, tasks: self.some(job, 100, rng) };
+            self.requests.insert(token, ClientRequest::WhoHas);
+            return FromClient::WhoHas { token, tasks: self.random_tasks(job, 100, rng) };
         }
         let task = TaskId::new(job, rng.below(u64::from(self.next_index) + 3) as u32);
-        self.requests.ask(token, ClientRequest::Explain(task));
+        self.requests.insert(token, ClientRequest::Explain(task));
         FromClient::Explain { token, task }
     }
 
-    /// Asks for a change to data or workers.
-    fn ask(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
+    /// Sends a random administrative request: keep, replicate, rebalance or retire.
+    fn random_admin_request(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
         if rng.chance(self.plan.keeping_percent) {
             return self.keep(job, token, rng);
         }
         match rng.below(if self.plan.leaves > 0 { 3 } else { 2 }) {
             0 => {
-                self.requests.ask(token, ClientRequest::Replicate);
-                let tasks = self.some(job, *rng.pick(&[3, 30]).unwrap_or(&3), rng);
+                self.requests.insert(token, ClientRequest::Replicate);
+                let tasks = self.random_tasks(job, *rng.pick(&[3, 30]).unwrap_or(&3), rng);
                 FromClient::Replicate { token, tasks, copies: rng.between(1, 4) as u32 }
             }
             1 => {
-                self.requests.ask(token, ClientRequest::Rebalance);
+                self.requests.insert(token, ClientRequest::Rebalance);
                 FromClient::Rebalance { token }
             }
             _ => {
                 let seen: Vec<WorkerId> = self.workers_seen.iter().copied().collect();
                 let workers: Vec<WorkerId> = (0..rng.between(1, 2)).filter_map(|_| rng.pick(&seen).copied()).collect();
-                self.requests.ask(token, ClientRequest::Retire(workers.clone()));
+                self.requests.insert(token, ClientRequest::Retire(workers.clone()));
                 FromClient::Retire { token, workers }
             }
         }
@@ -445,15 +445,15 @@ impl SimClient {
         let wanted: BTreeSet<u32> = (0..rng.between(1, 4)).filter_map(|_| rng.pick(&held).copied()).collect();
         let wanted: Vec<u32> = wanted.into_iter().collect();
         let name = if rng.chance(50) { KeptName::Job(job) } else { KeptName::DataSet(format!("{}-{token}", job.0)) };
-        self.oracle.may_end_anew = true;
-        self.requests.ask(token, ClientRequest::Keep);
+        self.oracle.may_rerun_failed = true;
+        self.requests.insert(token, ClientRequest::Keep);
         self.keep_requests
             .insert(token, KeepRequest { name: name.clone(), wanted: wanted.clone(), is_promised: false });
         FromClient::Keep { token, name, job, wanted }
     }
 
     /// Handles the answer to a request.
-    fn done(&mut self, token: u64, problem: &str) -> Result<(), String> {
+    fn on_done(&mut self, token: u64, problem: &str) -> Result<(), String> {
         if let Some(keep) = self.keep_requests.get_mut(&token) {
             keep.is_promised = problem.is_empty();
             if !keep.is_promised {
@@ -481,7 +481,7 @@ impl SimClient {
         Some(FromClient::Release { tasks: tasks.into_iter().map(|index| TaskId::new(job, index)).collect() })
     }
 
-    /// Handles a message of the scheduler. An error names a broken promise.
+    /// Handles a message from the scheduler. An error describes the violated property.
     pub fn hear(&mut self, message: ToClient, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
         match message {
             ToClient::Worker { worker, .. } => {
@@ -493,11 +493,11 @@ impl SimClient {
             }
             ToClient::JobOpened { job, .. } => self.job = Some(job),
             ToClient::Accepted { token } if self.restoring.remove(&token) => {}
-            ToClient::Accepted { token } => match self.answered(token)? {
+            ToClient::Accepted { token } => match self.on_submission_response(token)? {
                 false => {}
                 true => return Err(format!("submission {token} was accepted instead of refused")),
             },
-            ToClient::Rejected { token, error } => match (self.answered(token)?, &error) {
+            ToClient::Rejected { token, error } => match (self.on_submission_response(token)?, &error) {
                 (true, SubmitError::UnknownKinds(_) | SubmitError::Graph(_) | SubmitError::BadOptions { .. }) => {}
                 (must_be, _) => {
                     return Err(format!("submission {token} was refused wrongly (it is invalid: {must_be}): {error}"));
@@ -512,7 +512,7 @@ impl SimClient {
             ToClient::Explained { token, explanation } => {
                 self.requests.answer(token, |request| *request == ClientRequest::Explain(explanation.task))?;
             }
-            ToClient::Done { token, problem, .. } => self.done(token, &problem)?,
+            ToClient::Done { token, problem, .. } => self.on_done(token, &problem)?,
             ToClient::Report { token, report } => self.check_shares(token, &report)?,
             ToClient::Jobs { .. } | ToClient::Kept { .. } | ToClient::TaskStream { .. } => {
                 return Err(format!("an answer without a request: {message:?}"));
@@ -530,7 +530,7 @@ impl SimClient {
     }
 
     /// Handles the answer to a submission. Returns true if the scheduler must refuse it.
-    fn answered(&mut self, token: u64) -> Result<bool, String> {
+    fn on_submission_response(&mut self, token: u64) -> Result<bool, String> {
         match self.unanswered.pop_first() {
             Some((first, must_be_refused)) if first == token => Ok(must_be_refused),
             first => Err(format!("submission {token} was answered before {first:?}")),
@@ -539,7 +539,7 @@ impl SimClient {
 
     /// Fetches a result from one of its holders, if the client still wants it.
     fn fetch_again(&self, task: TaskId, rng: &mut Rng) -> Option<ClientEffect> {
-        rng.pick(self.oracle.places(task.index)).map(|worker| ClientEffect::Fetch(task, *worker))
+        rng.pick(self.oracle.holders(task.index)).map(|worker| ClientEffect::Fetch(task, *worker))
     }
 
     /// Handles the end of a fetch.
@@ -558,7 +558,7 @@ impl SimClient {
         self.job.map_or_else(Vec::new, |job| self.oracle.unresolved(job))
     }
 
-    /// Fails if the scheduler owes the client an answer.
+    /// Fails if any request is still outstanding.
     pub fn check_answered(&self) -> Result<(), String> {
         if self.job.is_none() {
             return Err(format!("{:?} never got its job", self.id));

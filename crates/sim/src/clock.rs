@@ -1,5 +1,5 @@
-//! Clocks that jump. A machine's clock is ahead of the true time by the sum of its jumps, which are minutes long. Now
-//! and then a single reading is minutes too early.
+//! Clock faults. A clock runs ahead of true time by the sum of its forward jumps, which are minutes long. Occasionally
+//! a single reading is minutes behind.
 
 use starling_core::ids::Time;
 

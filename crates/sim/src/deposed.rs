@@ -1,6 +1,6 @@
-//! A scheduler that does not know yet that it is deposed. It still receives messages that were under way, notices
-//! losses, and answers over its old links. All of that comes too late and must change nothing: the links are closed,
-//! and the ledger refuses its entries.
+//! A stale leader: a scheduler that is unaware that it has been replaced. It still receives in-flight messages, detects
+//! failures, and replies over its old links. None of this may have any effect: the links are closed, and the ledger
+//! rejects its entries.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::cluster::{SimCluster, SimEvent, SimLink, decode, encode};
 
 /// The scheduler of an earlier term.
 #[derive(Debug)]
-pub(crate) struct Deposed {
+pub(crate) struct DeposedScheduler {
     pub(crate) scheduler: Scheduler,
     pub(crate) term: u32,
 }
@@ -21,10 +21,10 @@ impl SimCluster {
     /// Replaces the scheduler of this term. It continues to act for some time.
     pub(crate) fn depose(&mut self, scheduler: Scheduler) {
         let term = self.term;
-        self.deposed = Some(Deposed { scheduler, term });
+        self.deposed = Some(DeposedScheduler { scheduler, term });
         for _ in 0..self.rng.below(6) {
             let delay = self.rng.between(1, 30 * self.plan.delay_max_us);
-            self.at(delay, SimEvent::DeposedActs { term });
+            self.schedule(delay, SimEvent::DeposedActs { term });
         }
     }
 
@@ -38,26 +38,26 @@ impl SimCluster {
             2 => self.rng.pick(&clients).map(|client| Event::ClientLost { client: *client }),
             _ => Some(Event::Tick),
         };
-        event.map_or(Ok(()), |event| self.tell_deposed(event))
+        event.map_or(Ok(()), |event| self.step_deposed(event))
     }
 
-    pub(crate) fn deposed_hears_worker(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
+    pub(crate) fn deliver_stale_from_worker(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
         for message in decode::<FromWorker>(batch)? {
             if self.deposed.as_ref().is_some_and(|deposed| deposed.scheduler.worker(worker).is_some()) {
-                self.tell_deposed(Event::FromWorker { worker, message })?;
+                self.step_deposed(Event::FromWorker { worker, message })?;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn deposed_hears_client(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
+    pub(crate) fn deliver_stale_from_client(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
         for message in decode::<FromClient>(batch)? {
-            self.tell_deposed(Event::FromClient { client, message })?;
+            self.step_deposed(Event::FromClient { client, message })?;
         }
         Ok(())
     }
 
-    fn tell_deposed(&mut self, event: Event) -> Result<(), String> {
+    fn step_deposed(&mut self, event: Event) -> Result<(), String> {
         let now = self.scheduler_time();
         let Some(deposed) = &mut self.deposed else { return Ok(()) };
         self.report.count("deposed");
@@ -75,7 +75,7 @@ impl SimCluster {
             .for_each(|(worker, message)| to_workers.entry(worker).or_default().push(message));
         for (worker, batch) in to_workers {
             let batch = encode(&batch)?;
-            self.send(SimLink::ToWorker(worker), SimEvent::WorkerHears { worker, batch, term });
+            self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });
         }
         let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
         effects
@@ -84,7 +84,7 @@ impl SimCluster {
             .for_each(|(client, message)| to_clients.entry(client).or_default().push(message));
         for (client, batch) in to_clients {
             let batch = encode(&batch)?;
-            self.send(SimLink::ToClient(client), SimEvent::ClientHears { client, batch, term });
+            self.send(SimLink::ToClient(client), SimEvent::ToClient { client, batch, term });
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The real scheduler and autoscaler over minutes of bursty and steady load. Workers are models that take time to
-//! start, to run tasks and to copy outputs. There are no faults, so every loss is one of scaling.
+//! Autoscaling simulation: the real scheduler and autoscaler under minutes of bursty and steady load. Model workers
+//! take time to start, to run tasks and to copy outputs. There are no faults, so any loss is caused by scaling.
 //!
-//! A run checks that each task runs exactly once, that no worker leaves with a task or an output, that the maximum
-//! holds, that a steady load does not make the size swing, and that an idle cluster shrinks to its minimum.
+//! A run checks that each task runs exactly once, that no worker leaves with a task or an output, that the maximum size
+//! holds, that the size does not flap under steady load, and that an idle cluster shrinks to its minimum.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,11 +24,12 @@ const CLIENT: ClientId = ClientId(0);
 const KIND: KindId = KindId(1);
 /// The number of latest tasks whose results the client holds.
 const HELD_TASKS: u32 = 20;
-/// The largest number of groups that may be started in place of retired ones, in five minutes of steady load.
-/// Most seeds have none. Tasks come at random, so the load has gaps and rushes.
-const SWINGS_MAX: usize = 5;
+/// The maximum number of retired groups that may be replaced within five minutes of steady load. Most seeds have none,
+/// but random arrivals cause gaps and bursts.
+const FLAPS_MAX: usize = 5;
 
-/// Runs the cluster of a seed, and returns its number of swings under steady load. An error names the broken promise.
+/// Runs one seed, and returns the number of groups replaced under steady load. An error describes the violated
+/// property.
 pub fn run_seed(seed: u64) -> Result<usize, String> {
     let mut cluster = ElasticCluster::new(seed);
     for _ in 0..5 {
@@ -45,9 +46,9 @@ pub fn run_seed(seed: u64) -> Result<usize, String> {
     cluster.run(180, load)?;
     let (started, stopped) = (cluster.started, cluster.stopped);
     cluster.run(300, load)?;
-    let swings = (cluster.started - started).min(cluster.stopped - stopped);
-    if swings > SWINGS_MAX {
-        return Err(format!("a steady load has replaced {swings} groups"));
+    let flaps = (cluster.started - started).min(cluster.stopped - stopped);
+    if flaps > FLAPS_MAX {
+        return Err(format!("a steady load has replaced {flaps} groups"));
     }
     cluster.held_from = cluster.submitted;
     cluster.run(200, 0)?;
@@ -55,7 +56,7 @@ pub fn run_seed(seed: u64) -> Result<usize, String> {
     if unrun > 0 || size != cluster.autoscaler.policy.minimum {
         return Err(format!("at the end, {unrun} tasks have not run and {size} groups are left"));
     }
-    Ok(swings)
+    Ok(flaps)
 }
 
 #[derive(Default)]
@@ -135,7 +136,7 @@ impl ElasticCluster {
         self.held_from = self.held_from.max(self.submitted.saturating_sub(HELD_TASKS));
     }
 
-    /// Lets time pass. In each step, a task is submitted with a chance of `load_percent`.
+    /// Advances time. In each step, a task is submitted with a probability of `load_percent`.
     fn run(&mut self, seconds: u64, load_percent: u64) -> Result<(), String> {
         for _ in 0..seconds {
             let tasks = self.results.extract_if(.., |task| task.index < self.held_from).collect();
@@ -159,13 +160,13 @@ impl ElasticCluster {
         for event in self.take_joining().into_iter().chain(self.inbox.drain(..)) {
             self.scheduler.handle(Time(self.step * STEP_US), event, &mut effects);
         }
-        effects.to_workers.into_iter().try_for_each(|(worker, message)| self.tell_worker(worker, message))?;
+        effects.to_workers.into_iter().try_for_each(|(worker, message)| self.deliver_to_worker(worker, message))?;
         for (_, message) in effects.to_clients {
             match message {
                 ToClient::Finished { task, .. } => drop(self.results.insert(task)),
                 ToClient::Report { report, .. } if let Some(demand) = report.as_demand() => self.scale(&demand)?,
                 ToClient::Recomputing { .. } | ToClient::Failed { .. } | ToClient::Rejected { .. } => {
-                    return Err(format!("the client has heard {message:?}"));
+                    return Err(format!("the client has received {message:?}"));
                 }
                 _ => {}
             }
@@ -207,7 +208,7 @@ impl ElasticCluster {
         Ok(())
     }
 
-    fn tell_worker(&mut self, id: WorkerId, message: ToWorker) -> Result<(), String> {
+    fn deliver_to_worker(&mut self, id: WorkerId, message: ToWorker) -> Result<(), String> {
         let Some(worker) = self.workers.get_mut(&id) else { return Ok(()) };
         match message {
             ToWorker::Compute(assignment) => worker.queue.push_back(assignment),

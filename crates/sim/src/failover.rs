@@ -1,9 +1,8 @@
-//! A fail-over: the scheduler dies, and the next one, of the next term, rebuilds its state from the ledger, the nodes
-//! and the clients.
+//! Scheduler failover: the scheduler dies, and its successor rebuilds its state from the ledger, the nodes and the
+//! clients.
 //!
-//! Of the entries that are on their way into the ledger, the first few are taken and the rest is lost. All links break,
-//! with their messages. Nodes and clients return some time later. The new scheduler waits for them, but perhaps not
-//! long enough.
+//! A random prefix of the uncommitted ledger entries is committed and the rest is lost. All links break, dropping their
+//! messages. Nodes and clients reconnect after a delay, which may exceed the new scheduler's recovery period.
 
 use std::collections::VecDeque;
 
@@ -17,7 +16,7 @@ use crate::cluster::{SimCluster, SimEvent, SimLink, new_scheduler};
 #[derive(Debug)]
 pub(crate) struct SimQuorum {
     pub(crate) ledger: Ledger,
-    /// The entries on their way into the ledger.
+    /// The proposed entries that are not yet committed.
     proposed: VecDeque<Entry>,
 }
 
@@ -37,11 +36,11 @@ impl SimCluster {
         self.send(SimLink::Ledger, SimEvent::Logged { term });
     }
 
-    /// The quorum takes the next entry and tells the scheduler.
+    /// Commits the next entry and notifies the scheduler.
     pub(crate) fn logged(&mut self) -> Result<(), String> {
         let Some(entry) = self.quorum.proposed.pop_front() else { return Ok(()) };
         self.quorum.ledger.apply(entry.clone());
-        self.tell_scheduler(Event::Logged(entry))
+        self.step_scheduler(Event::Logged(entry))
     }
 
     /// A reading of a node's clock, which may be earlier than the one before.
@@ -94,17 +93,17 @@ impl SimCluster {
         self.acknowledged.lose_scheduler();
         self.attempts.begin_term();
         for result in kept_results {
-            self.tell_scheduler(Event::Restored(result))?;
+            self.step_scheduler(Event::Restored(result))?;
         }
         let recovery_max_us = *self.rng.pick(&[5, 30, 100]).unwrap_or(&30) * self.plan.delay_max_us;
         let (term, delay) = (self.term, self.rng.between(1, recovery_max_us));
-        self.at(delay, SimEvent::Recovered { term });
+        self.schedule(delay, SimEvent::Recovered { term });
         for node in 0..self.nodes.len() {
             let was_connected = self.lose_link_of(node).is_some();
-            self.after_node(node)?;
+            self.perform_node_effects(node)?;
             if was_connected {
                 let delay = self.rng.between(1, 5 * self.plan.delay_max_us);
-                self.at(delay, SimEvent::NodeRegisters { node });
+                self.schedule(delay, SimEvent::NodeRegisters { node });
             }
         }
         for client in self.clients.keys().copied().collect::<Vec<_>>() {
@@ -124,13 +123,13 @@ impl SimCluster {
         }
         self.clients.insert(id, client);
         self.change_client_of_parents(old, id);
-        self.terms.client_is_now(old, id);
+        self.terms.rename_client(old, id);
         let term = self.term;
         // The client's messages arrive only after a pause.
         let pause = self.rng.between(1, 10 * self.plan.delay_max_us);
         self.links.insert(SimLink::FromClient(id), self.now + pause);
         self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
-        self.client_says(id, messages);
+        self.send_from_client(id, messages);
     }
 
     /// Breaks the link of a client. It returns before or after the scheduler notices.
@@ -141,6 +140,6 @@ impl SimCluster {
         self.reconnect(old);
         let delay = self.rng.between(1, 60 * self.plan.delay_max_us);
         let term = self.term;
-        self.at(delay, SimEvent::OldClientIsDown { client: old, term });
+        self.schedule(delay, SimEvent::OldClientIsDown { client: old, term });
     }
 }

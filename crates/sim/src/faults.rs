@@ -1,4 +1,4 @@
-//! Faults, and two events that are none: memory that runs short, and nodes that leave.
+//! Fault injection, plus two benign disruptions: memory pressure and graceful node departure.
 
 use starling_core::failure::TaskFailure;
 use starling_core::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
@@ -9,27 +9,27 @@ use crate::plan::SimPlan;
 use crate::work;
 
 /// The latest start of a fault, in microseconds.
-const TROUBLES_US: u64 = 60_000;
+const FAULT_WINDOW_US: u64 = 60_000;
 
 impl SimCluster {
     /// Schedules the faults, pauses and departures of the plan.
-    pub(crate) fn plan_troubles(&mut self) {
+    pub(crate) fn schedule_faults(&mut self) {
         let SimPlan { crashes, link_losses, client_losses, client_link_losses, restarts, clock_jumps, lies, .. } =
             *self.plan;
         let SimPlan { pauses, leaves, .. } = *self.plan;
         for _ in 0..crashes + link_losses + client_losses + client_link_losses + restarts + clock_jumps + lies {
-            let at = self.rng.below(TROUBLES_US);
-            self.at(at, SimEvent::Fault);
+            let at = self.rng.below(FAULT_WINDOW_US);
+            self.schedule(at, SimEvent::Fault);
         }
         for _ in 0..pauses {
-            let (at, node) = (self.rng.below(TROUBLES_US), self.some_node());
-            self.at(at, SimEvent::NodePauses { node, is_paused: true });
-            let end = at + self.rng.between(1, TROUBLES_US);
-            self.at(end, SimEvent::NodePauses { node, is_paused: false });
+            let (at, node) = (self.rng.below(FAULT_WINDOW_US), self.some_node());
+            self.schedule(at, SimEvent::NodePauses { node, is_paused: true });
+            let end = at + self.rng.between(1, FAULT_WINDOW_US);
+            self.schedule(end, SimEvent::NodePauses { node, is_paused: false });
         }
         for _ in 0..leaves {
-            let (at, node) = (self.rng.below(TROUBLES_US), self.some_node());
-            self.at(at, SimEvent::NodeWantsToLeave { node });
+            let (at, node) = (self.rng.below(FAULT_WINDOW_US), self.some_node());
+            self.schedule(at, SimEvent::NodeRequestsLeave { node });
         }
     }
 
@@ -62,7 +62,7 @@ impl SimCluster {
             self.jump_clock(node);
             Ok(())
         } else {
-            self.lie(node)
+            self.inject_bogus_message(node)
         }
     }
 
@@ -74,7 +74,7 @@ impl SimCluster {
 
     fn lose_link(&mut self, node: usize) -> Result<(), String> {
         let registration = self.lose_link_of(node);
-        self.after_node(node)?;
+        self.perform_node_effects(node)?;
         self.after_loss(node, registration);
         Ok(())
     }
@@ -84,28 +84,28 @@ impl SimCluster {
         self.nodes[node].lose_link(now)
     }
 
-    /// Ends a node that the scheduler has let go. It may be started again.
+    /// Stops a node that the scheduler has allowed to leave. It may restart later.
     pub(crate) fn leave(&mut self, node: usize) {
         self.report.count("left");
         let registration = self.nodes[node].crash(&self.plan, &mut self.rng);
-        self.scheduler_will_hear(registration);
+        self.schedule_worker_down(registration);
         if self.is_healed || self.rng.chance(50) {
             let delay = self.rng.between(1, 20 * self.plan.delay_max_us);
-            self.at(delay, SimEvent::NodeRegisters { node });
+            self.schedule(delay, SimEvent::NodeRegisters { node });
         }
     }
 
     /// The scheduler notices the loss, and the node registers again. Either may come first.
     fn after_loss(&mut self, node: usize, registration: Option<WorkerId>) {
-        self.scheduler_will_hear(registration);
+        self.schedule_worker_down(registration);
         let delay = self.rng.between(1, 20 * self.plan.delay_max_us);
-        self.at(delay, SimEvent::NodeRegisters { node });
+        self.schedule(delay, SimEvent::NodeRegisters { node });
     }
 
-    fn scheduler_will_hear(&mut self, lost: Option<WorkerId>) {
+    fn schedule_worker_down(&mut self, lost: Option<WorkerId>) {
         if let Some(worker) = lost {
             let delay = self.rng.between(1, 5 * self.plan.delay_max_us);
-            self.at(delay, SimEvent::WorkerIsDown { worker });
+            self.schedule(delay, SimEvent::WorkerIsDown { worker });
         }
     }
 
@@ -114,13 +114,13 @@ impl SimCluster {
         if let Some(client) = self.rng.pick(&ids).copied() {
             self.departed_clients.extend(self.clients.remove(&client));
             let delay = self.rng.between(1, self.plan.delay_max_us);
-            self.at(delay, SimEvent::ClientIsDown { client });
+            self.schedule(delay, SimEvent::ClientIsDown { client });
             self.connect_client();
         }
     }
 
-    /// Has a faulty peer send an invented message.
-    fn lie(&mut self, node: usize) -> Result<(), String> {
+    /// Injects a bogus message from a faulty peer.
+    fn inject_bogus_message(&mut self, node: usize) -> Result<(), String> {
         let task = TaskId::new(JobId(self.rng.below(4) as u32), self.rng.below(300) as u32);
         let attempt = Attempt(1_000_000 + self.rng.below(9) as u32);
         if self.rng.chance(30) {
@@ -128,19 +128,19 @@ impl SimCluster {
             let Some(client) = self.rng.pick(&clients).copied() else { return Ok(()) };
             // The job belongs to no client.
             let job = JobId(1_000_000);
-            let lie = match self.rng.below(5) {
+            let message = match self.rng.below(5) {
                 0 => FromClient::Release { tasks: vec![TaskId::new(job, task.index)] },
                 1 => FromClient::Unreachable { task: TaskId::new(job, task.index), holders: vec![WorkerId(u32::MAX)] },
                 2 => FromClient::Cancel { tasks: vec![TaskId::new(job, task.index)] },
                 3 => FromClient::CancelJob { job },
                 _ => FromClient::Scattered { job, values: vec![(u32::MAX, u64::MAX, vec![WorkerId(0)])] },
             };
-            self.client_says(client, vec![lie]);
+            self.send_from_client(client, vec![message]);
             return Ok(());
         }
         let Some(worker) = self.nodes[node].registration else { return Ok(()) };
         let failure = TaskFailure { task, name: String::new(), node: None, cause: work::failure() };
-        let lie = match self.rng.below(10) {
+        let message = match self.rng.below(10) {
             0 => FromWorker::Replica { task, attempt, frees_heard: 0 },
             1 => FromWorker::Failed { task, attempt, failure },
             2 => FromWorker::InputsMissing { task, attempt, missing: vec![(task, [worker].into_iter().collect())] },
@@ -152,8 +152,8 @@ impl SimCluster {
             7 => FromWorker::Status(WorkerStatus { memory_bytes: u64::MAX, ..WorkerStatus::default() }),
             _ => FromWorker::Finished { task, attempt, nbytes: u64::MAX, run_us: u64::MAX, inline: None },
         };
-        let batch = encode(&vec![lie])?;
-        self.send(SimLink::FromWorker(worker), SimEvent::WorkerSays { worker, batch });
+        let batch = encode(&vec![message])?;
+        self.send(SimLink::FromWorker(worker), SimEvent::FromWorker { worker, batch });
         Ok(())
     }
 }

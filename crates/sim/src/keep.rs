@@ -1,5 +1,5 @@
-//! Checks results that clients have asked to keep: at the end of a run another client asks for them, sees how each task
-//! has ended, and has them forgotten.
+//! Checks kept results, which outlive their client. At the end of a run a new client looks them up, verifies each
+//! task's outcome, and deletes them.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,20 @@ use starling_core::ids::{ClientId, TaskId};
 use starling_core::scheduler;
 use starling_core::wire::{FromClient, ToClient};
 
-use crate::check::registry_converges;
+use crate::check::data_locations;
 use crate::client::{KeepRequest, SimClient};
 use crate::cluster::{SimCluster, SimEvent, SimLink};
 
 /// The client that checks kept results.
 #[derive(Debug)]
-pub(crate) struct Watcher {
+pub(crate) struct KeptResultsClient {
     pub(crate) id: ClientId,
-    /// The messages that it has received since it last looked at them.
-    pub(crate) heard: Vec<ToClient>,
+    /// The messages received since the last request.
+    pub(crate) received: Vec<ToClient>,
 }
 
 impl SimCluster {
-    /// Fails unless all results that the scheduler has promised to keep are there, with the right values. Afterwards it
-    /// has everything forgotten.
+    /// Checks that all results which the scheduler agreed to keep exist with the right values, then deletes them.
     pub(crate) fn check_kept(&mut self) -> Result<(), String> {
         let mut owners = std::mem::take(&mut self.departed_clients);
         owners.extend(std::mem::take(&mut self.clients).into_values());
@@ -35,12 +34,12 @@ impl SimCluster {
         }
         let id = ClientId(self.clients_next);
         self.clients_next += 1;
-        self.watcher = Some(Watcher { id, heard: Vec::new() });
+        self.watcher = Some(KeptResultsClient { id, received: Vec::new() });
         let term = self.term;
         self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
         let ask = |token: usize, keep: &KeepRequest| FromClient::Kept { token: token as u64, name: keep.name.clone() };
         let listed = self
-            .asked_by_watcher(keep_requests.iter().enumerate().map(|(token, (_, keep))| ask(token, keep)).collect())?;
+            .watcher_request(keep_requests.iter().enumerate().map(|(token, (_, keep))| ask(token, keep)).collect())?;
         let mut forgotten = Vec::new();
         for message in listed {
             let ToClient::Kept { token, tasks } = message else { continue };
@@ -49,7 +48,7 @@ impl SimCluster {
                 // A later request may have reused the name of an earlier one.
                 Some(tasks) if forgotten.iter().all(|(_, name)| *name != keep.name) => {
                     forgotten.push((token, keep.name.clone()));
-                    self.check_ends(&mut owners[*owner], keep, tasks)?;
+                    self.check_kept_outcomes(&mut owners[*owner], keep, tasks)?;
                 }
                 None if keep.is_promised => {
                     return Err(format!("the scheduler has promised to keep {}, and has not kept it", keep.name));
@@ -59,36 +58,41 @@ impl SimCluster {
         }
         let count = forgotten.len();
         let messages = forgotten.into_iter().map(|(token, name)| FromClient::Forget { token, name }).collect();
-        let answers = self.asked_by_watcher(messages)?;
+        let answers = self.watcher_request(messages)?;
         let is_done = |message: &&ToClient| matches!(message, ToClient::Done { problem, .. } if problem.is_empty());
         if answers.iter().filter(is_done).count() != count {
             return Err(format!("{count} kept jobs or data sets should be forgotten: {answers:?}"));
         }
-        self.tell_scheduler(scheduler::Event::ClientLost { client: id })?;
-        self.run_until_quiet()
+        self.step_scheduler(scheduler::Event::ClientLost { client: id })?;
+        self.run_until_idle()
     }
 
     /// Sends messages of the watcher and returns the answers.
-    fn asked_by_watcher(&mut self, messages: Vec<FromClient>) -> Result<Vec<ToClient>, String> {
+    fn watcher_request(&mut self, messages: Vec<FromClient>) -> Result<Vec<ToClient>, String> {
         let Some(id) = self.watcher.as_ref().map(|watcher| watcher.id) else { return Ok(Vec::new()) };
-        self.client_says(id, messages);
-        self.run_until_quiet()?;
-        Ok(self.watcher.as_mut().map(|watcher| std::mem::take(&mut watcher.heard)).unwrap_or_default())
+        self.send_from_client(id, messages);
+        self.run_until_idle()?;
+        Ok(self.watcher.as_mut().map(|watcher| std::mem::take(&mut watcher.received)).unwrap_or_default())
     }
 
-    /// Fails unless each kept task has ended as it may: with its value in some store, or with a possible failure.
-    fn check_ends(&mut self, owner: &mut SimClient, keep: &KeepRequest, tasks: Vec<TaskId>) -> Result<(), String> {
+    /// Checks that each kept task has a valid outcome: its value in some store, or a permitted failure.
+    fn check_kept_outcomes(
+        &mut self,
+        owner: &mut SimClient,
+        keep: &KeepRequest,
+        tasks: Vec<TaskId>,
+    ) -> Result<(), String> {
         let wanted: Vec<u32> = tasks.iter().map(|task| task.index).collect();
         if keep.is_promised && wanted != keep.wanted {
             return Err(format!("{} has the tasks {wanted:?} instead of {:?}", keep.name, keep.wanted));
         }
         let mut ends: BTreeMap<TaskId, ToClient> = BTreeMap::new();
-        for message in self.asked_by_watcher(vec![FromClient::Watch { tasks: tasks.clone() }])? {
+        for message in self.watcher_request(vec![FromClient::Watch { tasks: tasks.clone() }])? {
             if let ToClient::Finished { task, .. } | ToClient::Failed { task, .. } = &message {
                 ends.insert(*task, message);
             }
         }
-        self.spread_news();
+        self.gossip_until_converged();
         for (task, place) in tasks.into_iter().zip(0..) {
             owner.oracle.release(task.index);
             match ends.get(&task) {
@@ -103,9 +107,9 @@ impl SimCluster {
                     if value.is_none() || !holders.iter().filter_map(|holder| self.workers.get(holder)).any(has_it) {
                         return Err(format!("{task} is kept, but no worker of {holders:?} has it"));
                     }
-                    // The scheduler believes a node that lies until a fetch fails.
+                    // The scheduler trusts a bogus message until a fetch fails.
                     if self.plan.lies == 0 {
-                        registry_converges::check_placement(&self.nodes, &keep.name, place, task)?;
+                        data_locations::check_placement(&self.nodes, &keep.name, place, task)?;
                     }
                     self.report.count("kept-output");
                 }

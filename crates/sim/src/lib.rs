@@ -1,26 +1,26 @@
-//! The seeded cluster simulator. It runs the real scheduler and worker machines in one thread and injects faults around
-//! them. One seed always gives the same run.
+//! Deterministic simulation testing. Runs the real scheduler and worker state machines in one thread and injects faults
+//! around them. A seed always reproduces the same run.
 //!
 //! A run checks:
 //!
-//! - after every event, the invariants of every machine;
-//! - at all times, that no client receives a wrong value, an impossible outcome or a broken promise;
-//! - after healing, that every result that a client holds has an outcome and every request has an answer;
-//! - after everything is released, that nothing is left anywhere.
+//! - after every event, the invariants of every state machine;
+//! - safety: no client receives a wrong value or an impossible outcome, and no guarantee is violated;
+//! - liveness: after healing, every result that a client holds has an outcome and every request has a response;
+//! - leaks: after all results are released, no state remains.
 //!
 //! The modules:
 //!
-//! - [`plan`]: the parameters that follow from a seed; [`work`]: the values that tasks compute.
+//! - [`plan`]: the parameters derived from a seed; [`work`]: the values that tasks compute.
 //! - [`cluster`]: the simulated cluster with its messages, time, stores and threads. `faults` injects faults,
-//!   `failover` replaces the scheduler, `deposed` keeps the replaced one talking, `clock` makes time jump, `keep`
-//!   checks results that are kept without a client.
-//! - [`client`]: a client that submits and asks; `node`: a store and threads around the worker machine.
-//! - `check`: the promises that a run must keep, one file each; `report`: counts of the events of a run.
-//! - [`elastic`]: another simulation, in which the autoscaler follows bursty and steady loads.
-//! - [`mesh`]: another simulation, of the membership of up to thousands of nodes.
-//! - [`shares`]: another simulation, in which clients with weights compete for the threads.
-//! - `election`: another simulation, in which real quorums elect leaders under faults. It needs the feature of that name.
-//! - [`mod@bench`]: the time that the scheduler machine takes, for `sim bench` and the crate `bench`.
+//!   `failover` replaces the scheduler, `deposed` runs the stale leader, `clock` injects clock jumps, and `keep` checks
+//!   results that outlive their client.
+//! - [`client`]: the workload generator; `node`: a store and threads around the worker state machine.
+//! - `check`: the checked properties, one per module; `report`: coverage counters.
+//! - [`elastic`]: a separate simulation of autoscaling under bursty and steady load.
+//! - [`mesh`]: a separate simulation of membership with up to thousands of nodes.
+//! - [`shares`]: a separate simulation of weighted fair sharing between clients.
+//! - `election`: a separate simulation of leader election under faults. It needs the feature of that name.
+//! - [`mod@bench`]: a scheduler microbenchmark, for `sim bench` and the crate `bench`.
 
 pub mod bench;
 mod check;
@@ -31,9 +31,9 @@ mod deposed;
 pub mod elastic;
 #[cfg(feature = "election")]
 pub mod election;
-mod ending;
 mod failover;
 mod faults;
+mod final_phase;
 mod keep;
 pub mod mesh;
 mod node;
@@ -47,21 +47,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::cluster::{SimCluster, SimReport};
 
-/// Runs the cluster of a seed to its end. An error names the violated promise; the same seed shows it again.
+/// Runs one seed to completion. An error describes the violated property, and the same seed reproduces it.
 pub fn run_seed(seed: u64) -> Result<SimReport, String> {
     run(SimCluster::new(seed))
 }
 
-/// Runs the cluster of a seed to its end and passes a line about every event to `tell`.
-pub fn trace_seed(seed: u64, tell: fn(&str)) -> Result<SimReport, String> {
-    run(SimCluster::new(seed).traced(tell))
+/// As [`run_seed`], and passes one trace line per event to `trace`.
+pub fn trace_seed(seed: u64, trace: fn(&str)) -> Result<SimReport, String> {
+    run(SimCluster::new(seed).traced(trace))
 }
 
 fn run(cluster: SimCluster) -> Result<SimReport, String> {
-    // A violated invariant of a machine is a panic. It becomes an error, so that the caller can name the seed.
+    // A state machine panics on a violated invariant. Convert that to an error, so that the caller can report the seed.
     catch_unwind(AssertUnwindSafe(|| cluster.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(format!("panic: {}", text.unwrap_or("without a text")))
+        Err(format!("panic: {}", text.unwrap_or("without a message")))
     })
 }
 
@@ -70,7 +70,7 @@ mod tests {
     use super::{SimReport, run_seed};
 
     #[test]
-    fn every_promise_is_kept_under_crashes_losses_and_delays() {
+    fn all_properties_hold_under_crashes_losses_and_delays() {
         let mut sum = SimReport::default();
         for seed in 0..150 {
             match run_seed(seed) {
@@ -128,7 +128,7 @@ mod tests {
             "shares",
         ];
         for what in common {
-            assert!(met(what) > 10, "{what} was hardly met: {sum:?}");
+            assert!(met(what) > 10, "{what} was barely exercised: {sum:?}");
         }
         let rare = [
             "workers-lost",
@@ -142,7 +142,7 @@ mod tests {
             "cancel-other",
         ];
         for what in rare {
-            assert!(met(what) > 2, "{what} was hardly met: {sum:?}");
+            assert!(met(what) > 2, "{what} was barely exercised: {sum:?}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Runs the seeded cluster simulation and prints one JSON line for it.
+//! The `sim` command: runs a simulation over a range of seeds and prints a JSON summary.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use sim::bench::MergeBench;
 use sim::cluster::SimReport;
 
-/// Simulates whole clusters: the real machines in one thread, under faults, then healed.
+/// Simulates clusters deterministically: runs the real state machines in one thread, injects faults, then heals them.
 #[derive(Debug, Parser)]
 struct Args {
     /// The number of seeds to run [default: 100, or 1 with --seed].
@@ -68,7 +68,7 @@ enum SimCommand {
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// Measure the scheduler machine alone, without a network.
+    /// Benchmark the scheduler state machine, without a network.
     Bench {
         /// The numbers of tasks of the merge graphs.
         #[arg(long, value_delimiter = ',', default_value = "10000,100000,1000000")]
@@ -79,7 +79,7 @@ enum SimCommand {
         /// The number of runs of each case.
         #[arg(long, default_value_t = 5)]
         runs: usize,
-        /// Have a client record a task stream meanwhile.
+        /// Record a task stream during the run.
         #[arg(long)]
         recorded: bool,
     },
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     match args.command {
         None => simulate(args.seed, args.seeds, args.trace),
-        Some(SimCommand::Election { seeds, seed, trace }) => elect(seed, seeds, trace),
+        Some(SimCommand::Election { seeds, seed, trace }) => simulate_elections(seed, seeds, trace),
         Some(SimCommand::Mesh { nodes, seeds, seed }) if nodes.is_empty() => {
             SeedRuns::run(seed, seeds, "cargo run -p sim -- mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
         }
@@ -113,7 +113,7 @@ fn main() -> ExitCode {
 }
 
 #[allow(clippy::print_stdout, reason = "the line on standard output is what the program is for")]
-fn say(line: &serde_json::Value) {
+fn print_json(line: &serde_json::Value) {
     println!("{line}");
 }
 
@@ -132,7 +132,7 @@ fn measure(tasks: u32, workers: u32, runs: usize, is_recorded: bool) {
     // Only the first run shows the memory: later ones reuse it.
     let bytes = costs.first().map_or(0.0, |cost| cost.bytes_per_task);
     let recorded = if is_recorded { "-recorded" } else { "" };
-    say(&json!({
+    print_json(&json!({
         "bench": "tasks", "case": format!("core-{tasks}-on-{workers}{recorded}"), "system": "starling", "runs": runs, "unit": "us/task",
         "median": at(times.len() / 2), "min": at(0), "max": at(usize::MAX),
         "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": problem.is_empty(),
@@ -145,7 +145,7 @@ fn measure_meshes(seed: u64, mut sizes: Vec<u32>) -> ExitCode {
     sizes.sort_unstable();
     for nodes in sizes {
         match sim::mesh::measure(seed, nodes) {
-            Ok(figures) => say(&json!({
+            Ok(figures) => print_json(&json!({
                 "bench": "sim", "case": "mesh", "figures": figures, "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(),
             })),
             Err(error) => {
@@ -170,7 +170,7 @@ fn simulate(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode
 }
 
 #[cfg(feature = "election")]
-fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
+fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
     let mut sum = sim::election::ElectionReport::default();
     let one = |seed| {
         let report = sim::election::run_seed(seed, is_traced.then_some(|line: &str| eprintln!("{line}")))?;
@@ -184,7 +184,7 @@ fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
 
 /// Fails, and prints the command that runs the same elections.
 #[cfg(not(feature = "election"))]
-fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
+fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
     let seeds = count.map(|count| format!(" --seeds {count}")).unwrap_or_default();
     let seed = first.map(|first| format!(" --seed {first}")).unwrap_or_default();
     let trace = if is_traced { " --trace" } else { "" };
@@ -196,7 +196,7 @@ fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
 /// The results of several seeds.
 struct SeedRuns {
     count: u64,
-    /// One figure of each seed that succeeded, sorted.
+    /// One metric per successful seed, sorted.
     figures: Vec<u64>,
     failed: Vec<u64>,
 }
@@ -228,7 +228,7 @@ impl SeedRuns {
     fn report(self, case: &str, unit: &str, note: &str) -> ExitCode {
         let SeedRuns { count, figures, failed } = self;
         let at = |part: usize| figures.get(part.min(figures.len().saturating_sub(1))).copied().unwrap_or(0);
-        say(&json!({
+        print_json(&json!({
             "bench": "sim", "case": case, "system": "starling", "runs": count, "unit": unit,
             "median": at(figures.len() / 2), "min": at(0), "max": at(usize::MAX),
             "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": failed.is_empty(),
@@ -238,7 +238,7 @@ impl SeedRuns {
     }
 }
 
-/// The CPU time of this process so far, in seconds; 0 where the system does not tell it.
+/// The CPU time of this process so far, in seconds; 0 if unavailable.
 fn cpu_seconds() -> f64 {
     // User and system time are fields 14 and 15, in hundredths of a second. The second field may contain blanks.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -246,7 +246,7 @@ fn cpu_seconds() -> f64 {
     fields.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-/// The peak memory of this process, in MiB; 0 where the system does not tell it.
+/// The peak memory of this process, in MiB; 0 if unavailable.
 fn peak_rss_mb() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,4 +1,4 @@
-//! A simulated node: the real worker machine with a simulated store and threads.
+//! A simulated node: the real worker state machine with a simulated store and threads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use starling_core::wire::{FromWorker, ToWorker, WorkerInfo, WorkerStatus};
 use starling_core::worker::{Config, Effect, Event, Execution, Outcome, TICK_US, Worker};
 
 use crate::check::inventory::ExpectedInventory;
-use crate::check::one_attempt::ValueOrigin;
+use crate::check::read_consistency::ValueOrigin;
 use crate::check::resources;
 use crate::clock::Clock;
 use crate::cluster::node_id;
@@ -20,35 +20,35 @@ use crate::plan::{self, SimPlan};
 use crate::rng::Rng;
 use crate::work::{self, FAIL, FLAKY, HANG, HANG_TIMEOUT_MS, Payload};
 
-/// An action of a node, some time after its machine has asked for it.
+/// A delayed action of a node, caused by an effect of its worker state machine.
 #[derive(Debug)]
 pub(crate) enum NodeAction {
-    /// Its request for outputs arrives at a peer.
-    Ask { from: WorkerId, peer: NodeId, tasks: Vec<TaskId> },
-    /// The peer's answer arrives.
+    /// A fetch request arrives at a peer.
+    FetchRequest { from: WorkerId, peer: NodeId, tasks: Vec<TaskId> },
+    /// The peer's response arrives.
     Store { from: WorkerId, values: Vec<(TaskId, Option<(u64, ValueOrigin)>)> },
-    /// It searches for an output on the nodes that its registry names.
+    /// The node searches for an output on the peers that its registry lists.
     Seek { task: TaskId, attempt: Attempt, nodes: Vec<NodeId> },
     /// The search has ended.
     Found { task: TaskId, value: Option<(u64, ValueOrigin)> },
     /// A thread finishes its task, unless the task has been abandoned.
-    Compute { thread: Thread },
+    Compute { thread: ThreadId },
     /// A running task begins to wait, or continues.
-    Wait { thread: Thread, waits: bool },
-    /// A running task has its client submit a nested task and waits for it.
-    Nest { thread: Thread },
-    /// The machine receives these events.
+    Wait { thread: ThreadId, waits: bool },
+    /// A running task submits a nested task through its client and waits for it.
+    Nest { thread: ThreadId },
+    /// The worker receives these events.
     Report(Vec<Event>),
 }
 
 /// The number of one execution on a node. The same attempt may be executed twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Thread(u64);
+pub(crate) struct ThreadId(u64);
 
 /// A delay in microseconds, and the action that follows it.
 pub(crate) type ScheduledAction = (u64, NodeAction);
 
-/// An execution that the machine has handed out, with its limits and start time.
+/// An execution that the worker has dispatched, with its limits and start time.
 #[derive(Debug)]
 struct TimedExecution {
     execution: Execution,
@@ -60,17 +60,17 @@ struct TimedExecution {
 /// A task on a thread. It took its inputs out of the store when it began.
 #[derive(Debug)]
 struct RunningTask {
-    thread: Thread,
+    thread: ThreadId,
     timed: TimedExecution,
     /// The input values; `None` if one was missing.
     inputs: Option<Vec<u64>>,
     run_us: u64,
     is_suspended: bool,
-    /// True once the task has been told to stop.
+    /// True once the task has been cancelled.
     is_cancelled: bool,
 }
 
-/// The limits of an assignment, which the machine does not hand out with the execution.
+/// The limits of an assignment, which `Execution` does not carry.
 #[derive(Debug, Default)]
 struct AssignmentLimits {
     requirements: Option<Arc<Requirements>>,
@@ -93,7 +93,7 @@ pub(crate) struct SimNode {
     threads: Vec<RunningTask>,
     threads_next: u64,
     pub(crate) store: BTreeMap<TaskId, u64>,
-    /// The execution that made each output that is, or was, in the store.
+    /// The execution that produced each output that is, or was, in the store.
     origins: BTreeMap<TaskId, ValueOrigin>,
     /// The inputs of executions that have begun since the last call of `take_consumed`.
     consumed: Vec<(ValueOrigin, Vec<(TaskId, ValueOrigin)>)>,
@@ -103,12 +103,12 @@ pub(crate) struct SimNode {
     store_bytes_max: u64,
     pub(crate) is_paused: bool,
     pub(crate) clock: Clock,
-    /// True if the clock may slip back, so that the machine sees tasks begin too early.
+    /// True if the clock may slip back, so that the worker sees tasks begin too early.
     slips: bool,
     /// True once the scheduler has let the node leave.
     pub(crate) may_leave: bool,
     pub(crate) is_alive: bool,
-    /// The number of crashes so far. Actions of an earlier life are ignored.
+    /// The incarnation number, incremented at each crash. Actions of earlier incarnations are ignored.
     pub(crate) life: u32,
     /// The worker id of the current registration.
     pub(crate) registration: Option<WorkerId>,
@@ -167,7 +167,7 @@ impl SimNode {
     }
 
     /// True if ticks alone can change something here: a message waits for the next batch, or a task has a time limit.
-    pub(crate) fn waits_for_time(&self) -> bool {
+    pub(crate) fn needs_ticks(&self) -> bool {
         let has_deadlines = self.threads.iter().map(|it| &it.timed).chain(&self.queue).any(|it| it.timeout_us > 0);
         has_deadlines || !self.outbox.is_empty()
     }
@@ -194,13 +194,13 @@ impl SimNode {
         }
     }
 
-    pub(crate) fn hear(&mut self, now: Time, message: ToWorker) {
+    pub(crate) fn on_scheduler_message(&mut self, now: Time, message: ToWorker) {
         if let ToWorker::Compute(assignment) = &message {
             let timeout_us = u64::from(assignment.timeout_ms) * 1000;
             let limits = AssignmentLimits { requirements: assignment.requirements.clone(), timeout_us };
             self.assignment_limits.insert((assignment.task, assignment.attempt), limits);
         }
-        self.expected_inventory.hear(&message);
+        self.expected_inventory.on_scheduler_message(&message);
         self.handle(now, Event::FromScheduler(message));
     }
 
@@ -226,7 +226,7 @@ impl SimNode {
         }
     }
 
-    /// Tells the machine that memory is short, or is no longer.
+    /// Notifies the worker that memory pressure has started or ended.
     pub(crate) fn set_paused(&mut self, now: Time, is_paused: bool) {
         self.is_paused = is_paused;
         let status = WorkerStatus { paused: is_paused, memory_bytes: self.stored_bytes(), ..WorkerStatus::default() };
@@ -237,7 +237,7 @@ impl SimNode {
         self.store.values().map(|value| work::nbytes(*value)).sum()
     }
 
-    /// Stores a value unless the store would exceed `bytes_max`. Returns false if there was no room.
+    /// Stores a value. Returns false if the store would exceed `bytes_max`.
     fn store_value(&mut self, task: TaskId, value: u64, origin: ValueOrigin, bytes_max: u64) -> bool {
         if self.store_bytes_max > 0 && !self.store.contains_key(&task) {
             let bytes = self.stored_bytes().saturating_add(work::nbytes(value));
@@ -258,7 +258,7 @@ impl SimNode {
         }
     }
 
-    /// Performs the machine's effects. Returns the messages for the scheduler and the scheduled actions.
+    /// Performs the worker's effects. Returns the messages for the scheduler and the scheduled actions.
     pub(crate) fn take_effects(
         &mut self,
         now: Time,
@@ -266,23 +266,23 @@ impl SimNode {
         rng: &mut Rng,
     ) -> Result<(Vec<FromWorker>, Vec<ScheduledAction>), String> {
         let mut actions = Vec::new();
-        // The answers of the threads have effects themselves.
+        // Handling an effect may produce more effects.
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
                 match effect {
                     Effect::ToScheduler(message) => {
-                        self.say(message)?;
+                        self.send_to_scheduler(message)?;
                         self.is_due = true;
                     }
-                    Effect::ToSchedulerSoon(message) => self.say(message)?,
+                    Effect::ToSchedulerSoon(message) => self.send_to_scheduler(message)?,
                     Effect::Fetch { .. } if self.is_paused => {
                         return Err(format!("node {} fetches while it is paused", self.number));
                     }
                     Effect::Fetch { from, node, tasks } => {
                         let delay = rng.between(1, plan.delay_max_us) * self.slowness(plan);
-                        actions.push((delay, NodeAction::Ask { from, peer: node, tasks }));
+                        actions.push((delay, NodeAction::FetchRequest { from, peer: node, tasks }));
                     }
-                    Effect::Execute(execution) => self.hand_out(now, execution)?,
+                    Effect::Execute(execution) => self.dispatch(now, execution)?,
                     Effect::TakeBack { task, attempt } => {
                         let execution = self.take_from_queue(task, attempt);
                         self.handle(now, Event::TakenBack { task, attempt, execution });
@@ -290,7 +290,7 @@ impl SimNode {
                     Effect::Cancel { task, attempt } => {
                         let execution = self.take_from_queue(task, attempt);
                         // Most tasks stop soon; some never check whether they are cancelled.
-                        if let Some(thread) = self.tell_to_stop(task, attempt).filter(|_| rng.chance(70)) {
+                        if let Some(thread) = self.cancel_running(task, attempt).filter(|_| rng.chance(70)) {
                             actions.push((rng.between(0, plan.run_max_us), NodeAction::Compute { thread }));
                         }
                         self.handle(now, Event::TakenBack { task, attempt, execution });
@@ -321,7 +321,7 @@ impl SimNode {
         }
         self.list_some(rng);
         actions.extend(self.begin(plan, rng)?);
-        // Messages that may wait leave with an urgent one, with a tick, or at random.
+        // Batched messages are flushed by an urgent one, by a tick, or at random.
         let is_due = std::mem::take(&mut self.is_due) || rng.chance(30);
         let messages = if is_due { std::mem::take(&mut self.outbox) } else { Vec::new() };
         Ok((messages, actions))
@@ -341,11 +341,13 @@ impl SimNode {
         }
     }
 
-    fn say(&mut self, message: FromWorker) -> Result<(), String> {
+    fn send_to_scheduler(&mut self, message: FromWorker) -> Result<(), String> {
         if self.registration.is_none() {
             return Err(format!("node {} has no scheduler, but sends {message:?}", self.number));
         }
-        self.expected_inventory.say(&message, &self.store).map_err(|error| format!("node {}: {error}", self.number))?;
+        self.expected_inventory
+            .on_worker_message(&message, &self.store)
+            .map_err(|error| format!("node {}: {error}", self.number))?;
         self.outbox.push(message);
         Ok(())
     }
@@ -354,11 +356,11 @@ impl SimNode {
         plan.slowness[usize::from(self.number)]
     }
 
-    fn hand_out(&mut self, now: Time, execution: Execution) -> Result<(), String> {
+    fn dispatch(&mut self, now: Time, execution: Execution) -> Result<(), String> {
         if self.is_paused {
             return Err(format!("node {} begins {} while it is paused", self.number, execution.task));
         }
-        self.expected_inventory.hand_out(execution.task, execution.attempt);
+        self.expected_inventory.dispatch(execution.task, execution.attempt);
         let limits = self.assignment_limits.remove(&(execution.task, execution.attempt)).unwrap_or_default();
         let AssignmentLimits { requirements, timeout_us } = limits;
         self.queue.push_back(TimedExecution { execution, requirements, timeout_us, since: now.0 });
@@ -368,33 +370,32 @@ impl SimNode {
     fn take_from_queue(&mut self, task: TaskId, attempt: Attempt) -> Option<Execution> {
         let at = self.queue.iter().position(|it| it.execution.task == task && it.execution.attempt == attempt)?;
         let TimedExecution { execution, requirements, timeout_us, .. } = self.queue.remove(at)?;
-        // The machine may hand the task out again.
+        // The worker may hand the task out again.
         self.assignment_limits.insert((task, attempt), AssignmentLimits { requirements, timeout_us });
         Some(execution)
     }
 
-    /// Tells a running task to stop. Returns its thread.
-    fn tell_to_stop(&mut self, task: TaskId, attempt: Attempt) -> Option<Thread> {
-        let is_it = |it: &&mut RunningTask| it.timed.execution.task == task && it.timed.execution.attempt == attempt;
-        let running = self.threads.iter_mut().find(is_it)?;
+    /// Marks a running task as cancelled. Returns its thread.
+    fn cancel_running(&mut self, task: TaskId, attempt: Attempt) -> Option<ThreadId> {
+        let is_match = |it: &&mut RunningTask| it.timed.execution.task == task && it.timed.execution.attempt == attempt;
+        let running = self.threads.iter_mut().find(is_match)?;
         running.is_cancelled = true;
         Some(running.thread)
     }
 
-    /// Takes the thread from a task that exceeds its time. If the task has ended already, the machine is about to learn
-    /// of it.
+    /// Abandons the thread of a task that has timed out. If the task has already finished, its report is in flight.
     fn abandon(&mut self, now: Time, task: TaskId, attempt: Attempt) -> Result<(), String> {
         self.expected_inventory.abandon(task);
-        let is_it = |it: &TimedExecution| it.execution.task == task && it.execution.attempt == attempt;
-        let queued = self.queue.iter().position(is_it).and_then(|at| self.queue.remove(at));
-        let running = || self.threads.iter().position(|it| is_it(&it.timed));
+        let is_match = |it: &TimedExecution| it.execution.task == task && it.execution.attempt == attempt;
+        let queued = self.queue.iter().position(is_match).and_then(|at| self.queue.remove(at));
+        let running = || self.threads.iter().position(|it| is_match(&it.timed));
         let abandoned = match queued {
             Some(timed) => Some((timed, false)),
             None => running().map(|at| self.threads.remove(at)).map(|it| (it.timed, it.is_cancelled)),
         };
         if let Some((TimedExecution { timeout_us, since, .. }, is_cancelled)) = abandoned {
             if is_cancelled {
-                // It was told to stop and did not stop in time, or it is wanted again.
+                // The task was cancelled and did not stop in time, or it is wanted again.
             } else if timeout_us == 0 || now.0 < since + timeout_us && !self.slips {
                 return Err(format!("node {}: {task} was abandoned before its time limit", self.number));
             }
@@ -405,13 +406,13 @@ impl SimNode {
     }
 
     /// The task on a thread; `None` once it is abandoned.
-    pub(crate) fn runs(&self, thread: Thread) -> Option<TaskId> {
+    pub(crate) fn runs(&self, thread: ThreadId) -> Option<TaskId> {
         let running = self.threads.iter().find(|it| it.thread == thread)?;
         Some(running.timed.execution.task)
     }
 
     /// The attempt on a thread; `None` once it is abandoned.
-    pub(crate) fn attempt(&self, thread: Thread) -> Option<Attempt> {
+    pub(crate) fn attempt(&self, thread: ThreadId) -> Option<Attempt> {
         let running = self.threads.iter().find(|it| it.thread == thread)?;
         Some(running.timed.execution.attempt)
     }
@@ -422,7 +423,7 @@ impl SimNode {
         while self.threads.iter().filter(|it| !it.is_suspended).count() < self.config.nthreads as usize {
             let Some(timed) = self.queue.pop_front() else { break };
             let execution = &timed.execution;
-            let thread = Thread(self.threads_next);
+            let thread = ThreadId(self.threads_next);
             self.threads_next += 1;
             let payload = Payload::decode(&execution.payload).ok_or("a payload was changed on its way")?;
             let inputs = self.inputs_of(thread, execution, payload)?;
@@ -455,7 +456,7 @@ impl SimNode {
     /// The input values, or parts of them, that a task takes; `None` if one is missing.
     fn inputs_of(
         &mut self,
-        thread: Thread,
+        thread: ThreadId,
         execution: &Execution,
         payload: Payload,
     ) -> Result<Option<Vec<u64>>, String> {
@@ -486,7 +487,7 @@ impl SimNode {
         if self.machine.holds_try(task, attempt) { self.serve(task) } else { None }
     }
 
-    /// The execution that made an output in the store.
+    /// The execution that produced an output in the store.
     pub(crate) fn origin(&self, task: TaskId) -> ValueOrigin {
         self.origins.get(&task).copied().unwrap_or_default()
     }
@@ -497,13 +498,13 @@ impl SimNode {
     }
 
     /// The unique origin of the output of a thread.
-    fn origin_of(&self, thread: Thread) -> ValueOrigin {
+    fn origin_of(&self, thread: ThreadId) -> ValueOrigin {
         ValueOrigin::of(self.number, self.life, thread.0)
     }
 
-    /// A running task begins to wait, or continues. Returns the report for the machine; `None` if the task is abandoned
+    /// A running task begins to wait, or continues. Returns the report for the worker; `None` if the task is abandoned
     /// or its state does not change.
-    pub(crate) fn wait(&mut self, thread: Thread, waits: bool) -> Option<NodeAction> {
+    pub(crate) fn wait(&mut self, thread: ThreadId, waits: bool) -> Option<NodeAction> {
         let running = self.threads.iter_mut().find(|it| it.thread == thread)?;
         let (task, attempt) = (running.timed.execution.task, running.timed.execution.attempt);
         if std::mem::replace(&mut running.is_suspended, waits) == waits {
@@ -513,11 +514,11 @@ impl SimNode {
         Some(NodeAction::Report(vec![event]))
     }
 
-    /// Finishes the task of a thread: stores the result and returns the report for the machine; `None` if the task is
+    /// Finishes the task of a thread: stores the result and returns the report for the worker; `None` if the task is
     /// abandoned. `runs` counts the executions of each task on all nodes, for tasks that fail at first.
     pub(crate) fn compute(
         &mut self,
-        thread: Thread,
+        thread: ThreadId,
         runs: &mut BTreeMap<TaskId, u8>,
     ) -> Result<Option<NodeAction>, String> {
         let Some(at) = self.threads.iter().position(|it| it.thread == thread) else { return Ok(None) };

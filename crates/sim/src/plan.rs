@@ -1,4 +1,4 @@
-//! The parameters that follow from a seed: the size of the cluster, the speed of its links and nodes, and the faults.
+//! The parameters derived from a seed: cluster size, link and node speeds, and faults.
 
 use starling_core::spec::{Amount, Requirements, Resources};
 
@@ -41,15 +41,15 @@ pub struct SimPlan {
     pub doubled_percent: u64,
     /// The longest execution of a task, in microseconds.
     pub run_max_us: u64,
-    /// The share of executions that take fifty times as long.
+    /// The share of executions that are stragglers, which take fifty times as long.
     pub long_percent: u64,
     /// The share of tasks with a time limit of some milliseconds, which may or may not suffice.
     pub timed_percent: u64,
-    /// The work that a worker hands out before a thread is free, in microseconds for each thread.
+    /// The work that a worker queues per thread before one is free, in microseconds.
     pub run_ahead_us: u64,
-    /// The share of tasks that take their inputs in part.
+    /// The share of tasks that read only one part of each input.
     pub parts_percent: u64,
-    /// The share of executions that wait for a while and give up their slot meanwhile.
+    /// The share of executions that suspend for a while and release their slot.
     pub waiting_percent: u64,
     /// The share of tasks that submit a nested task and wait for it.
     pub nesting_percent: u64,
@@ -67,7 +67,7 @@ pub struct SimPlan {
     pub fetch_failures_percent: u64,
     /// The share of tasks that always fail.
     pub failing_percent: u64,
-    /// The number of times that the memory of a node is short for a while.
+    /// The number of episodes of memory pressure.
     pub pauses: u64,
     /// The number of times that a node asks to leave.
     pub leaves: u64,
@@ -87,12 +87,12 @@ pub struct SimPlan {
     pub clock_jumps: u64,
     /// The share of clock readings that are minutes too early.
     pub clock_slips_percent: u64,
-    /// The number of messages that a faulty peer invents.
+    /// The number of bogus messages from faulty peers.
     pub lies: u64,
 }
 
 impl SimPlan {
-    /// The plan of a seed. In a third of the seeds nothing fails, which shows errors that need no fault.
+    /// Derives a plan from a seed. A third of the seeds have no faults, to expose bugs that need none.
     pub fn new(rng: &mut Rng) -> SimPlan {
         let is_calm = rng.chance(33);
         let faults = |rng: &mut Rng, most: u64| if is_calm { 0 } else { rng.below(most + 1) };

@@ -1,4 +1,4 @@
-//! Counts of what happens in a run. They show that the seeds cover the rare cases.
+//! Coverage counters, which show that the seeds exercise the rare cases.
 
 use std::collections::BTreeMap;
 

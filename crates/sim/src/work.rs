@@ -1,5 +1,4 @@
-//! The kinds of the simulated tasks. A task computes a number from its payload and inputs, which the oracle can
-//! predict.
+//! The simulated task kinds. A task hashes its payload and inputs into a number that the oracle can predict.
 
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
@@ -15,13 +14,13 @@ pub const FAIL: KindId = KindId(2);
 pub const FLAKY: KindId = KindId(3);
 /// Never ends, or ends long after its time limit of [`HANG_TIMEOUT_MS`].
 pub const HANG: KindId = KindId(4);
-/// A kind that no node holds.
+/// A kind that no node has registered.
 pub const UNKNOWN: KindId = KindId(99);
 
 /// The time limit of tasks of the kind [`HANG`], in milliseconds.
 pub const HANG_TIMEOUT_MS: u32 = 3;
 
-/// The kinds that every node holds.
+/// The kinds that every node has registered.
 pub fn kinds() -> Vec<KindInfo> {
     [(MIX, "mix"), (FAIL, "fail"), (FLAKY, "flaky"), (HANG, "hang")]
         .map(|(kind, name)| KindInfo { kind, name: name.to_owned(), signature: "fn(..) -> u64".to_owned() })
@@ -102,7 +101,7 @@ pub fn failure() -> FailureCause {
     FailureCause::Error { message: "the task was made to fail".to_owned(), sources: vec!["by the plan".to_owned()] }
 }
 
-/// The error of a store without room.
+/// The error message of a full store.
 pub fn no_room() -> String {
     "the store is full".to_owned()
 }

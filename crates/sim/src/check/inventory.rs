@@ -1,4 +1,4 @@
-//! The inventory that a worker sends when it registers agrees with its node.
+//! Checks that the inventory which a worker sends at registration matches its node's actual state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,9 @@ use starling_core::wire::{FromWorker, Inventory, ToWorker};
 
 use crate::work;
 
-/// The fate of an execution, as far as the node can see it.
+/// The cancellation state of an execution, as seen by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ExecutionFate {
+enum ExecutionState {
     Wanted,
     /// The scheduler has cancelled the task, perhaps meaning an earlier attempt. A new assignment of the task does not
     /// revive a cancelled execution.
@@ -20,20 +20,20 @@ enum ExecutionFate {
 /// The inventory that a node must send, derived from its messages and actions.
 #[derive(Debug, Default)]
 pub(crate) struct ExpectedInventory {
-    /// The outputs on this node that a scheduler was told of and has not freed.
+    /// The outputs on this node that were reported to a scheduler and not yet freed.
     reported: BTreeSet<TaskId>,
     /// The executions on threads, or just ended, with their first attempt.
-    running: BTreeMap<TaskId, (Attempt, ExecutionFate)>,
-    /// The pieces of an inventory that the node has sent so far.
-    pieces: Inventory,
+    running: BTreeMap<TaskId, (Attempt, ExecutionState)>,
+    /// The inventory chunks that the node has sent so far.
+    received: Inventory,
 }
 
 impl ExpectedInventory {
-    /// Notes a message of the scheduler before the machine handles it.
-    pub(crate) fn hear(&mut self, message: &ToWorker) {
+    /// Records a scheduler message before the worker handles it.
+    pub(crate) fn on_scheduler_message(&mut self, message: &ToWorker) {
         match message {
             ToWorker::Free { task } => drop(self.reported.remove(task)),
-            ToWorker::Cancel { task, .. } => self.set_fate(*task, ExecutionFate::MaybeCancelled),
+            ToWorker::Cancel { task, .. } => self.set_state(*task, ExecutionState::MaybeCancelled),
             _ => {}
         }
     }
@@ -43,34 +43,38 @@ impl ExpectedInventory {
         self.reported.insert(task);
     }
 
-    pub(crate) fn hand_out(&mut self, task: TaskId, attempt: Attempt) {
-        self.running.insert(task, (attempt, ExecutionFate::Wanted));
+    pub(crate) fn dispatch(&mut self, task: TaskId, attempt: Attempt) {
+        self.running.insert(task, (attempt, ExecutionState::Wanted));
     }
 
     pub(crate) fn abandon(&mut self, task: TaskId) {
-        self.set_fate(task, ExecutionFate::Abandoned);
+        self.set_state(task, ExecutionState::Abandoned);
     }
 
-    /// Notes that the machine knows of the end of an execution.
+    /// Records that the worker has been notified of an execution's completion.
     pub(crate) fn end(&mut self, task: TaskId) {
         self.running.remove(&task);
     }
 
-    fn set_fate(&mut self, task: TaskId, fate: ExecutionFate) {
-        if let Some((_, current)) = self.running.get_mut(&task).filter(|it| it.1 != ExecutionFate::Abandoned) {
-            *current = fate;
+    fn set_state(&mut self, task: TaskId, state: ExecutionState) {
+        if let Some((_, current)) = self.running.get_mut(&task).filter(|it| it.1 != ExecutionState::Abandoned) {
+            *current = state;
         }
     }
 
-    /// Notes a message of the machine to the scheduler. Fails if it completes a wrong inventory.
-    pub(crate) fn say(&mut self, message: &FromWorker, store: &BTreeMap<TaskId, u64>) -> Result<(), String> {
+    /// Records a message to the scheduler. Fails if it completes an incorrect inventory.
+    pub(crate) fn on_worker_message(
+        &mut self,
+        message: &FromWorker,
+        store: &BTreeMap<TaskId, u64>,
+    ) -> Result<(), String> {
         match message {
             FromWorker::Finished { task, .. } | FromWorker::Replica { task, .. } => drop(self.reported.insert(*task)),
-            FromWorker::Inventory(piece) => {
-                self.pieces.outputs.extend(&piece.outputs);
-                self.pieces.running.extend(&piece.running);
-                if piece.is_last {
-                    let inventory = std::mem::take(&mut self.pieces);
+            FromWorker::Inventory(chunk) => {
+                self.received.outputs.extend(&chunk.outputs);
+                self.received.running.extend(&chunk.running);
+                if chunk.is_last {
+                    let inventory = std::mem::take(&mut self.received);
                     self.check(&inventory, store)?;
                     self.reported = inventory.outputs.iter().map(|output| output.0).collect();
                 }
@@ -90,8 +94,9 @@ impl ExpectedInventory {
             }
         }
         for running in &inventory.running {
-            let is_so = |it: &&(Attempt, ExecutionFate)| it.0 <= running.attempt && it.1 != ExecutionFate::Abandoned;
-            if self.running.get(&running.task).filter(is_so).is_none() {
+            let is_consistent =
+                |it: &&(Attempt, ExecutionState)| it.0 <= running.attempt && it.1 != ExecutionState::Abandoned;
+            if self.running.get(&running.task).filter(is_consistent).is_none() {
                 return Err(format!("the inventory lists {running:?}, which does not run"));
             }
         }
@@ -103,7 +108,7 @@ impl ExpectedInventory {
         if let Some(task) = self.reported.iter().find(|task| !outputs.contains(*task) && !running.contains(*task)) {
             return Err(format!("the inventory lacks the output {task}"));
         }
-        let mut wanted = self.running.iter().filter(|it| it.1.1 == ExecutionFate::Wanted);
+        let mut wanted = self.running.iter().filter(|it| it.1.1 == ExecutionState::Wanted);
         match wanted.find(|it| !running.contains(it.0)) {
             Some((task, _)) => Err(format!("the inventory lacks the running task {task}")),
             None => Ok(()),

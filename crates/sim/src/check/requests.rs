@@ -1,5 +1,5 @@
-//! Every request has one answer of the right kind, an explanation agrees with the scheduler's state, and cancelled
-//! tasks do not run.
+//! Request checks: every request gets exactly one response of the right kind, explanations match the scheduler's state,
+//! and cancelled tasks do not run.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use starling_core::scheduler::{Scheduler, TaskState};
 use starling_core::share::Weight;
 use starling_core::wire::FromClient;
 
-/// A request of a client that has no answer yet.
+/// An outstanding client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClientRequest {
     WhoHas,
@@ -23,14 +23,14 @@ pub(crate) enum ClientRequest {
     Shares(Weight),
 }
 
-/// The open requests of a client, by token.
+/// A client's outstanding requests, by token.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     open: BTreeMap<u64, ClientRequest>,
 }
 
 impl Requests {
-    pub(crate) fn ask(&mut self, token: u64, request: ClientRequest) {
+    pub(crate) fn insert(&mut self, token: u64, request: ClientRequest) {
         self.open.insert(token, request);
     }
 
@@ -38,7 +38,7 @@ impl Requests {
         self.open.get(&token)
     }
 
-    /// Takes an answer. Fails if no request matches it, for example because it was answered before.
+    /// Records a response. Fails if no outstanding request matches, for example because it is a duplicate.
     pub(crate) fn answer(&mut self, token: u64, fits: impl Fn(&ClientRequest) -> bool) -> Result<(), String> {
         match self.open.remove(&token) {
             Some(request) if fits(&request) => Ok(()),
@@ -61,10 +61,12 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
         Why::Forgotten | Why::Kept { .. } => state == TaskState::Forgotten,
         Why::Released => state == TaskState::Released,
         Why::Waiting { inputs, .. } => {
-            let is_so = |input: TaskId, reported: TaskState| {
+            let is_consistent = |input: TaskId, reported: TaskState| {
                 scheduler.state(input) == reported && reported != TaskState::Memory
             };
-            state == TaskState::Waiting && !inputs.is_empty() && inputs.iter().all(|it| is_so(it.task, it.state))
+            state == TaskState::Waiting
+                && !inputs.is_empty()
+                && inputs.iter().all(|it| is_consistent(it.task, it.state))
         }
         Why::Queued { queue_len, next, obstacles, .. } => {
             let is_full = obstacles.iter().all(|obstacle| obstacle.what != ObstacleKind::Free);
@@ -107,7 +109,7 @@ pub(crate) fn check_cancelled(scheduler: &Scheduler, message: &FromClient) -> Re
     }
 }
 
-/// Returns true if a task of this job has not ended.
+/// Returns true if the job has an unfinished task.
 pub(crate) fn pending_in(scheduler: &Scheduler, job: JobId) -> bool {
     let pending = [TaskState::Waiting, TaskState::Queued, TaskState::NoWorker, TaskState::Processing];
     let jobs = scheduler.jobs();

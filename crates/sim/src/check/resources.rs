@@ -1,5 +1,5 @@
-//! No node exceeds its resources, cancelled tasks that still run included, and a restricted task runs only on the
-//! workers that it allows.
+//! Resource and placement checks: no node exceeds its resources, counting cancelled tasks that still run, and a
+//! restricted task runs only on allowed workers.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ pub(crate) fn check_threads<'a>(
     Ok(())
 }
 
-/// Fails if a worker may not run a task that the scheduler has assigned to it. A task that `has_failed` before
-/// leaves the workers that it only prefers.
+/// Fails if the assignment violates the task's requirements. A task that `has_failed` before may ignore its loose
+/// worker restrictions.
 pub(crate) fn check_assignment(
     scheduler: &Scheduler,
     worker: WorkerId,
@@ -56,6 +56,6 @@ pub(crate) fn check_assignment(
 
 fn is_named(info: &WorkerInfo, requirements: &Requirements) -> bool {
     let id = info.node.hex();
-    let is_it = |name: &String| *name == info.name || *name == info.host || id.starts_with(name.as_str());
-    requirements.workers.iter().any(is_it)
+    let is_match = |name: &String| *name == info.name || *name == info.host || id.starts_with(name.as_str());
+    requirements.workers.iter().any(is_match)
 }

@@ -1,4 +1,4 @@
-//! The oracle of outcomes. It knows the right value of every task of a client and the failures that the task may have.
+//! The outcome oracle: knows the expected value and the permitted failures of each of a client's tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::work::{self, FAIL, FLAKY, HANG, Payload};
 /// A task of the client, with its right value and the client's view of its result.
 #[derive(Clone, Debug)]
 pub(crate) struct ExpectedTask {
-    /// The right value; `None` if the task or one of its inputs always fails.
+    /// The expected value; `None` if the task or one of its inputs always fails.
     value: Option<u64>,
     /// The kind; `None` for a scattered value.
     kind: Option<KindId>,
@@ -27,10 +27,10 @@ pub(crate) struct ExpectedTask {
     /// True while the client holds the result and may pass it to other tasks.
     is_held: bool,
     state: ResultState,
-    /// The attempt that made the output, as the scheduler last announced it.
+    /// The attempt that produced the output, as the scheduler last announced it.
     attempt: Attempt,
-    /// The number of complaints about an unreachable result. The scheduler may announce the result again once for each.
-    complaints: u32,
+    /// The number of `Unreachable` reports. The scheduler may announce the result again once for each.
+    unreachable_reports: u32,
     /// The failure that the scheduler has announced.
     failure: Option<TaskFailure>,
 }
@@ -40,7 +40,7 @@ pub(crate) enum ResultState {
     Pending,
     /// These workers have the result.
     Stored(Vec<WorkerId>),
-    /// A fetch has failed, and the scheduler was told.
+    /// A fetch has failed and was reported to the scheduler.
     Unreachable,
     Received,
     Failed,
@@ -66,12 +66,12 @@ pub(crate) struct OutcomeOracle {
     has_full_stores: bool,
     /// True once the client has asked to keep results. A failed task may then run again for another client and have
     /// another outcome.
-    pub(crate) may_end_anew: bool,
+    pub(crate) may_rerun_failed: bool,
 }
 
 impl OutcomeOracle {
     pub(crate) fn new(allowed_failures: u32, has_full_stores: bool) -> OutcomeOracle {
-        OutcomeOracle { tasks: BTreeMap::new(), allowed_failures, has_full_stores, may_end_anew: false }
+        OutcomeOracle { tasks: BTreeMap::new(), allowed_failures, has_full_stores, may_rerun_failed: false }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -108,7 +108,7 @@ impl OutcomeOracle {
             is_held: task.is_held,
             state: ResultState::Pending,
             attempt: Attempt(0),
-            complaints: 0,
+            unreachable_reports: 0,
             failure: None,
         };
         self.tasks.insert(index, expected);
@@ -127,7 +127,7 @@ impl OutcomeOracle {
             is_held: true,
             state: ResultState::Stored(holders),
             attempt: Attempt(0),
-            complaints: 0,
+            unreachable_reports: 0,
             failure: None,
         };
         self.tasks.insert(index, expected);
@@ -162,15 +162,15 @@ impl OutcomeOracle {
     ) -> Result<(), String> {
         let expected = self.tasks.get_mut(&task.index).ok_or("an unknown task has finished")?;
         let Some(value) = expected.value else { return Err(format!("{task} has finished instead of failed")) };
-        let ends_anew = self.may_end_anew && expected.state == ResultState::Failed;
+        let is_rerun = self.may_rerun_failed && expected.state == ResultState::Failed;
         if expected.is_held
-            && !ends_anew
+            && !is_rerun
             && matches!(expected.state, ResultState::Stored(_) | ResultState::Received | ResultState::Failed)
         {
-            if expected.complaints == 0 {
+            if expected.unreachable_reports == 0 {
                 return Err(format!("{task} has finished twice: {:?}", expected.state));
             }
-            expected.complaints -= 1;
+            expected.unreachable_reports -= 1;
         }
         if nbytes != work::nbytes(value) {
             return Err(format!("{task} has {nbytes} bytes instead of {}", work::nbytes(value)));
@@ -218,7 +218,7 @@ impl OutcomeOracle {
             return Err(format!("{task} cannot fail for this cause: {failure}"));
         }
         let is_had = match expected.state {
-            ResultState::Failed => !self.may_end_anew,
+            ResultState::Failed => !self.may_rerun_failed,
             // A scattered value may fail after it was there.
             ResultState::Received | ResultState::Stored(_) => expected.kind.is_some(),
             ResultState::Pending | ResultState::Unreachable => false,
@@ -233,9 +233,8 @@ impl OutcomeOracle {
         Ok(())
     }
 
-    /// The client resumes its job over another link, and the scheduler announces all its results again, except for
-    /// failures. Returns the tasks to submit again: the held ones and those needed to compute them. Failed tasks may do
-    /// without their inputs.
+    /// Resets the state for a reconnect, after which the scheduler announces all results again, except failures.
+    /// Returns the tasks to resubmit: the held ones and their dependencies. The inputs of failed tasks may be omitted.
     pub(crate) fn resume(&mut self, rng: &mut Rng) -> Vec<u32> {
         let mut needed = BTreeSet::new();
         for (index, expected) in self.tasks.iter_mut().rev() {
@@ -245,7 +244,7 @@ impl OutcomeOracle {
                     needed.extend(expected.inputs.iter().copied());
                 }
             }
-            expected.complaints = 0;
+            expected.unreachable_reports = 0;
             if expected.state != ResultState::Failed {
                 expected.state = ResultState::Pending;
             }
@@ -257,7 +256,7 @@ impl OutcomeOracle {
         self.tasks.get(&index).is_some_and(|expected| expected.is_held)
     }
 
-    /// The right value of a task; `None` if it always fails.
+    /// The expected value of a task; `None` if it always fails.
     pub(crate) fn value(&self, index: u32) -> Option<u64> {
         self.tasks.get(&index).and_then(|expected| expected.value)
     }
@@ -292,8 +291,8 @@ impl OutcomeOracle {
     /// Checks the announcement that a result is lost and computed again.
     pub(crate) fn recomputing(&mut self, task: TaskId) -> Result<(), String> {
         let expected = self.tasks.get_mut(&task.index).ok_or("an unknown task is computed again")?;
-        let ends_anew = self.may_end_anew && expected.state == ResultState::Failed;
-        if expected.is_held && !ends_anew && matches!(expected.state, ResultState::Pending | ResultState::Failed) {
+        let is_rerun = self.may_rerun_failed && expected.state == ResultState::Failed;
+        if expected.is_held && !is_rerun && matches!(expected.state, ResultState::Pending | ResultState::Failed) {
             return Err(format!("{task} is computed again although it was {:?}", expected.state));
         }
         expected.state = ResultState::Pending;
@@ -301,7 +300,7 @@ impl OutcomeOracle {
     }
 
     /// The workers that have a held result which the client has not fetched.
-    pub(crate) fn places(&self, index: u32) -> &[WorkerId] {
+    pub(crate) fn holders(&self, index: u32) -> &[WorkerId] {
         match self.tasks.get(&index).filter(|expected| expected.is_held).map(|expected| &expected.state) {
             Some(ResultState::Stored(workers)) => workers,
             _ => &[],
@@ -331,16 +330,16 @@ impl OutcomeOracle {
             Some(value) => Err(format!("{task} has the value {value} instead of {:?}", expected.value)),
             None => {
                 expected.state = ResultState::Unreachable;
-                expected.complaints += 1;
+                expected.unreachable_reports += 1;
                 Ok(true)
             }
         }
     }
 
-    /// The client's report of an unreachable result is repeated.
-    pub(crate) fn complain_again(&mut self, index: u32) {
+    /// Records a duplicate `Unreachable` report.
+    pub(crate) fn record_duplicate_unreachable(&mut self, index: u32) {
         if let Some(expected) = self.tasks.get_mut(&index) {
-            expected.complaints += 1;
+            expected.unreachable_reports += 1;
         }
     }
 
@@ -363,10 +362,10 @@ impl OutcomeOracle {
     /// The held results without an outcome, each with a worker that has it if the scheduler has named one.
     pub(crate) fn unresolved(&self, job: JobId) -> Vec<(TaskId, Option<WorkerId>)> {
         let open = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index));
-        open.map(|index| (TaskId::new(job, index), self.places(index).first().copied())).collect()
+        open.map(|index| (TaskId::new(job, index), self.holders(index).first().copied())).collect()
     }
 
-    /// The tasks that no node may ever run and that block held results.
+    /// The unschedulable tasks that block held results.
     pub(crate) fn stuck(&self) -> Vec<u32> {
         let open: Vec<u32> = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index)).collect();
         let stuck =
@@ -374,7 +373,7 @@ impl OutcomeOracle {
         stuck.filter(|stuck| open.iter().any(|index| self.needs(*index, *stuck))).collect()
     }
 
-    /// Returns true if no node may ever run the task or one of its inputs.
+    /// Returns true if the task or one of its dependencies is unschedulable.
     pub(crate) fn is_blocked(&self, index: u32) -> bool {
         self.tasks.iter().any(|(stuck, expected)| expected.is_stuck && self.needs(index, *stuck))
     }

@@ -4,7 +4,7 @@ use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
 use starling_core::wire::{FromClient, ToClient};
 
 use super::{SimCluster, SimEvent, SimLink, decode, encode};
-use crate::check::one_attempt::ValueOrigin;
+use crate::check::read_consistency::ValueOrigin;
 use crate::client::{ClientEffect, SimClient};
 
 impl SimCluster {
@@ -16,19 +16,19 @@ impl SimCluster {
         self.clients.insert(id, client);
         let term = self.term;
         self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
-        self.client_says(id, vec![hello]);
+        self.send_from_client(id, vec![hello]);
     }
 
-    pub(crate) fn client_says(&mut self, client: ClientId, messages: Vec<FromClient>) {
+    pub(crate) fn send_from_client(&mut self, client: ClientId, messages: Vec<FromClient>) {
         if let Ok(batch) = encode(&messages) {
             let term = self.term;
-            self.send(SimLink::FromClient(client), SimEvent::ClientSays { client, batch, term });
+            self.send(SimLink::FromClient(client), SimEvent::FromClient { client, batch, term });
         }
     }
 
-    pub(super) fn client_hears(&mut self, client: ClientId, batch: &[u8], term: u32) -> Result<(), String> {
+    pub(super) fn deliver_to_client(&mut self, client: ClientId, batch: &[u8], term: u32) -> Result<(), String> {
         if let Some(watcher) = self.watcher.as_mut().filter(|watcher| watcher.id == client) {
-            watcher.heard.extend(decode::<ToClient>(batch)?);
+            watcher.received.extend(decode::<ToClient>(batch)?);
             return Ok(());
         }
         for message in decode::<ToClient>(batch)? {
@@ -38,12 +38,12 @@ impl SimCluster {
                 }
                 break;
             };
-            self.terms.client_takes(client, term)?;
+            self.terms.client_accepts(client, term)?;
             let opens = matches!(message, ToClient::JobOpened { .. });
             let effect = client_state.hear(message, &mut self.rng)?;
             self.perform_client_effect(client, effect)?;
             if opens {
-                self.at(1, SimEvent::ClientActs { client });
+                self.schedule(1, SimEvent::ClientActs { client });
             }
         }
         Ok(())
@@ -53,13 +53,13 @@ impl SimCluster {
         if self.clients.get(&id).is_none_or(|client| client.actions_left == 0) {
             return Ok(());
         }
-        self.client_shares(id);
+        self.run_sharing_actions(id);
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         for effect in client.act(&mut self.rng) {
             self.perform_client_effect(id, Some(effect))?;
         }
         let pause = self.rng.between(1, 5 * self.plan.delay_max_us);
-        self.at(pause, SimEvent::ClientActs { client: id });
+        self.schedule(pause, SimEvent::ClientActs { client: id });
         self.wake_parents();
         Ok(())
     }
@@ -71,10 +71,10 @@ impl SimCluster {
     ) -> Result<(), String> {
         match effect {
             None => {}
-            Some(ClientEffect::Send(message)) => self.client_says(client, vec![message]),
+            Some(ClientEffect::Send(message)) => self.send_from_client(client, vec![message]),
             Some(ClientEffect::Fetch(task, from)) => {
                 let delay = self.rng.between(1, self.plan.delay_max_us);
-                self.at(delay, SimEvent::ClientFetches { client, task, from });
+                self.schedule(delay, SimEvent::ClientFetches { client, task, from });
             }
             Some(ClientEffect::Put(task, value, workers)) => {
                 for worker in workers {
@@ -83,7 +83,7 @@ impl SimCluster {
                         self.orphans.insert(task);
                         let now = self.node_time(node);
                         self.nodes[node].put(now, task, value);
-                        self.after_node(node)?;
+                        self.perform_node_effects(node)?;
                     }
                 }
             }
@@ -100,18 +100,18 @@ impl SimCluster {
         let mut found = value.zip(origin);
         let attempt = self.clients.get(&client).and_then(|client_state| client_state.oracle.attempt(task.index));
         if let Some(attempt) = attempt.filter(|_| found.is_none()) {
-            found = self.client_seeks(task, attempt);
+            found = self.find_replica(task, attempt);
         }
         let Some(client_state) = self.clients.get_mut(&client) else { return Ok(()) };
         if let Some((_, origin)) = found.filter(|_| client_state.oracle.is_held(task.index)) {
-            self.attempts.see(task, origin)?;
+            self.attempts.observe(task, origin)?;
         }
         let effect = client_state.fetched(task, from, found.map(|found| found.0))?;
         self.perform_client_effect(client, effect)
     }
 
-    /// A client asks a random node for other copies of an output.
-    fn client_seeks(&mut self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
+    /// Looks up other replicas of an output in a random node's registry, as a client does after a failed fetch.
+    fn find_replica(&mut self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
         let asked_node = self.rng.below(self.nodes.len() as u64) as usize;
         let named = self.nodes.get(asked_node).filter(|node| node.is_alive)?.registry.who_has_try(task, attempt);
         let found = named.into_iter().find_map(|peer| self.serve_search(peer, task, attempt));

@@ -1,4 +1,4 @@
-//! The events of the simulated world.
+//! The events of the discrete-event simulation.
 
 use starling_core::ids::{ClientId, TaskId, WorkerId};
 use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
@@ -6,24 +6,24 @@ use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
 use super::decode;
 use crate::node::NodeAction;
 
-/// An event of the simulated world.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
-    WorkerSays {
+    FromWorker {
         worker: WorkerId,
         batch: Vec<u8>,
     },
-    WorkerHears {
+    ToWorker {
         worker: WorkerId,
         batch: Vec<u8>,
         term: u32,
     },
-    ClientSays {
+    FromClient {
         client: ClientId,
         batch: Vec<u8>,
         term: u32,
     },
-    ClientHears {
+    ToClient {
         client: ClientId,
         batch: Vec<u8>,
         term: u32,
@@ -47,7 +47,7 @@ pub(crate) enum SimEvent {
         client: ClientId,
         term: u32,
     },
-    /// The quorum has taken the next entry into the ledger.
+    /// The quorum has committed the next ledger entry.
     Logged {
         term: u32,
     },
@@ -67,7 +67,7 @@ pub(crate) enum SimEvent {
         node: usize,
         is_paused: bool,
     },
-    NodeWantsToLeave {
+    NodeRequestsLeave {
         node: usize,
     },
     ClientActs {
@@ -80,7 +80,7 @@ pub(crate) enum SimEvent {
     },
     Fault,
     SchedulerTick,
-    /// A deposed scheduler, which does not know yet that it is deposed, receives an event.
+    /// A stale scheduler, unaware that it has been replaced, receives an event.
     DeposedActs {
         term: u32,
     },
@@ -97,10 +97,10 @@ impl SimEvent {
     /// A readable description, with the decoded messages.
     pub(super) fn describe(&self) -> String {
         match self {
-            SimEvent::WorkerSays { worker, batch } => format!("{worker:?} says {:?}", decode::<FromWorker>(batch)),
-            SimEvent::WorkerHears { worker, batch, .. } => format!("{worker:?} hears {:?}", decode::<ToWorker>(batch)),
-            SimEvent::ClientSays { client, batch, .. } => format!("{client:?} says {:?}", decode::<FromClient>(batch)),
-            SimEvent::ClientHears { client, batch, .. } => format!("{client:?} hears {:?}", decode::<ToClient>(batch)),
+            SimEvent::FromWorker { worker, batch } => format!("{worker:?} sends {:?}", decode::<FromWorker>(batch)),
+            SimEvent::ToWorker { worker, batch, .. } => format!("{worker:?} receives {:?}", decode::<ToWorker>(batch)),
+            SimEvent::FromClient { client, batch, .. } => format!("{client:?} sends {:?}", decode::<FromClient>(batch)),
+            SimEvent::ToClient { client, batch, .. } => format!("{client:?} receives {:?}", decode::<ToClient>(batch)),
             other => format!("{other:?}"),
         }
     }

@@ -1,28 +1,28 @@
-//! Takes the events in the order of their times, and passes each to the part of the cluster that it is for.
+//! The event loop: pops events in time order and dispatches them.
 //!
-//! The machines receive ticks while anything is under way. Faults come at random until the cluster is healed;
-//! afterwards every promise must come true. Clients then cancel the tasks that no node may ever run.
+//! The state machines receive ticks while any work is pending. Faults are injected at random until the cluster is
+//! healed; then all liveness properties must hold, and clients cancel their unschedulable tasks.
 
 use starling_core::{scheduler, worker};
 
 use super::{SimCluster, SimEvent, WaitingParent};
 use crate::node::SimNode;
 
-/// A run with more events than this is taken for an endless loop.
+/// A run with more events than this counts as a livelock.
 const EVENTS_MAX: u64 = 3_000_000;
 
 impl SimCluster {
-    pub(crate) fn at(&mut self, delay: u64, event: SimEvent) {
+    pub(crate) fn schedule(&mut self, delay: u64, event: SimEvent) {
         self.sequence += 1;
-        self.open += u64::from(!event.is_tick());
-        self.agenda.insert((self.now + delay, self.sequence), event);
+        self.pending_events += u64::from(!event.is_tick());
+        self.event_queue.insert((self.now + delay, self.sequence), event);
     }
 
-    pub(crate) fn run_until_quiet(&mut self) -> Result<(), String> {
+    pub(crate) fn run_until_idle(&mut self) -> Result<(), String> {
         self.start_ticking();
         while let Some(((time, _), event)) = self.next_event() {
             self.now = time;
-            self.open -= u64::from(!event.is_tick());
+            self.pending_events -= u64::from(!event.is_tick());
             self.report.events += 1;
             if self.report.events > EVENTS_MAX {
                 return Err(format!("the run does not end after {EVENTS_MAX} events: {event:?}"));
@@ -36,17 +36,17 @@ impl SimCluster {
     }
 
     fn start_ticking(&mut self) {
-        self.at(scheduler::TICK_US, SimEvent::SchedulerTick);
+        self.schedule(scheduler::TICK_US, SimEvent::SchedulerTick);
         for node in 0..self.nodes.len() {
             let delay = self.rng.below(worker::TICK_US);
-            self.at(delay, SimEvent::NodeTick { node });
+            self.schedule(delay, SimEvent::NodeTick { node });
         }
     }
 
-    /// Takes the next event. If there is none, tasks that the scheduler has given up stop waiting for their nested
+    /// Pops the next event. If there is none, parents that the scheduler no longer runs stop waiting for their nested
     /// tasks.
     fn next_event(&mut self) -> Option<((u64, u64), SimEvent)> {
-        if self.agenda.is_empty() {
+        if self.event_queue.is_empty() {
             let nodes = &self.nodes;
             let scheduler = &self.scheduler;
             let is_wanted = |it: &WaitingParent| {
@@ -65,22 +65,24 @@ impl SimCluster {
                 self.resume_parent(node, life, thread);
             }
         }
-        self.agenda.pop_first()
+        self.event_queue.pop_first()
     }
 
     /// True while an event other than a tick is due, or a node waits for ticks.
     fn is_busy(&self) -> bool {
-        self.open > 0 || self.nodes.iter().any(SimNode::waits_for_time)
+        self.pending_events > 0 || self.nodes.iter().any(SimNode::needs_ticks)
     }
 
     fn handle_event(&mut self, event: SimEvent) -> Result<(), String> {
         match event {
-            SimEvent::WorkerSays { worker, batch } => self.worker_says(worker, &batch)?,
-            SimEvent::WorkerHears { worker, batch, term } => self.worker_hears(worker, &batch, term)?,
-            SimEvent::ClientSays { client, batch, term } if term == self.term => self.client_said(client, &batch)?,
-            SimEvent::ClientSays { client, batch, .. } => self.deposed_hears_client(client, &batch)?,
-            SimEvent::ClientHears { client, batch, term } => {
-                self.client_hears(client, &batch, term)?;
+            SimEvent::FromWorker { worker, batch } => self.deliver_from_worker(worker, &batch)?,
+            SimEvent::ToWorker { worker, batch, term } => self.deliver_to_worker(worker, &batch, term)?,
+            SimEvent::FromClient { client, batch, term } if term == self.term => {
+                self.deliver_from_client(client, &batch)?
+            }
+            SimEvent::FromClient { client, batch, .. } => self.deliver_stale_from_client(client, &batch)?,
+            SimEvent::ToClient { client, batch, term } => {
+                self.deliver_to_client(client, &batch, term)?;
                 self.wake_parents();
             }
             SimEvent::WorkerIsUp { worker, term } => self.worker_is_up(worker, term)?,
@@ -91,13 +93,13 @@ impl SimCluster {
                 }
                 self.leaving.check_lost(&self.scheduler, worker, self.report.faults)?;
                 self.acknowledged.lose_worker(worker);
-                self.attempts.drop_at(worker, None);
+                self.attempts.forget_outputs(worker, None);
                 self.scheduler_loses_worker(worker)?;
             }
             SimEvent::ClientIsUp { client, term } => {
                 let is_watcher = self.watcher.as_ref().is_some_and(|watcher| watcher.id == client);
                 if term == self.term && (is_watcher || self.clients.contains_key(&client)) {
-                    self.tell_scheduler(scheduler::Event::ClientJoined { client })?;
+                    self.step_scheduler(scheduler::Event::ClientJoined { client })?;
                 }
             }
             SimEvent::ClientIsDown { client } => {
@@ -113,17 +115,17 @@ impl SimCluster {
             SimEvent::Recovered { term } if term == self.term => self.recovered()?,
             SimEvent::Logged { .. } | SimEvent::Recovered { .. } => {}
             SimEvent::NodeRegisters { node } => self.register(node)?,
-            SimEvent::NodeActs { node, life, action } => self.node_does(node, life, action)?,
+            SimEvent::NodeActs { node, life, action } => self.run_node_action(node, life, action)?,
             SimEvent::NodePauses { node, is_paused } => {
                 let now = self.node_time(node);
                 self.nodes[node].set_paused(now, is_paused);
-                self.after_node(node)?;
+                self.perform_node_effects(node)?;
             }
-            SimEvent::NodeWantsToLeave { node } => {
+            SimEvent::NodeRequestsLeave { node } => {
                 if self.nodes[node].is_alive {
                     let now = self.node_time(node);
                     self.nodes[node].handle(now, worker::Event::LeaveWanted);
-                    self.after_node(node)?;
+                    self.perform_node_effects(node)?;
                 }
             }
             SimEvent::ClientActs { client } => self.client_acts(client)?,
@@ -134,19 +136,19 @@ impl SimCluster {
             SimEvent::Fault => self.fault()?,
             SimEvent::DeposedActs { term } => self.deposed_acts(term)?,
             SimEvent::SchedulerTick => {
-                self.tell_scheduler(scheduler::Event::Tick)?;
+                self.step_scheduler(scheduler::Event::Tick)?;
                 if self.is_busy() {
-                    self.at(scheduler::TICK_US, SimEvent::SchedulerTick);
+                    self.schedule(scheduler::TICK_US, SimEvent::SchedulerTick);
                 }
             }
             SimEvent::NodeTick { node } => {
                 let now = self.nodes[node].clock.time(self.now);
                 self.nodes[node].tick(now)?;
-                self.after_node(node)?;
+                self.perform_node_effects(node)?;
                 let other = self.rng.below(self.nodes.len() as u64) as usize;
                 self.gossip(node, other);
                 if self.is_busy() {
-                    self.at(worker::TICK_US, SimEvent::NodeTick { node });
+                    self.schedule(worker::TICK_US, SimEvent::NodeTick { node });
                 }
             }
         }

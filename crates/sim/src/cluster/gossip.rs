@@ -1,4 +1,4 @@
-//! Spreads data locations and membership among the registries of the nodes.
+//! Simulated gossip of data locations and membership between the nodes' registries.
 
 use starling_core::ids::NodeId;
 
@@ -6,7 +6,7 @@ use super::SimCluster;
 use crate::node::SimNode;
 
 impl SimCluster {
-    /// Copies news about data locations from one node to another. Returns true if there was any.
+    /// Sends registry deltas from one node to another. Returns true if anything changed.
     pub(crate) fn gossip(&mut self, to: usize, from: usize) -> bool {
         const CHANGES_MAX: usize = 20;
         if to == from || !self.nodes[to].is_alive || !self.nodes[from].is_alive {
@@ -17,7 +17,7 @@ impl SimCluster {
         deltas.iter().filter(|delta| registry.merge(delta)).count() > 0
     }
 
-    /// Tells all other nodes that a node is up or down, as the mesh does.
+    /// Notifies all other nodes that a node is up or down, as the mesh does.
     pub(super) fn announce_node(&mut self, node: usize) {
         let (id, is_alive) = (self.nodes[node].id(), self.nodes[node].is_alive);
         let alive: Vec<NodeId> = self.nodes.iter().filter(|node| node.is_alive).map(SimNode::id).collect();

@@ -1,15 +1,14 @@
-//! The links between the machines: their order, delays, encoding and repeated messages.
+//! The network model: message ordering, delay, serialization and duplication.
 //!
-//! **Messages.** A link is a stream: it keeps the order of its messages, and a late message delays those behind it.
-//! Messages of different links overtake each other. All are encoded on the way. After a link is lost, its last messages
-//! still arrive under the old id until the scheduler notices the loss, which may be after the same node has registered
-//! again.
+//! **Ordering.** A link is a FIFO stream with head-of-line blocking. Messages on different links may be reordered. All
+//! messages are serialized. After a link breaks, its last messages still arrive under the old id until the scheduler
+//! detects the loss, which may be after the same node has registered again.
 //!
-//! **Repeated messages.** No stream repeats a message, but a faulty peer may, and the machines must bear it. The
-//! simulation repeats messages that name an attempt, in both directions, and a client's `Release`, `Cancel` and
-//! `Unreachable`, at once or much later. It does not repeat submissions and requests, which a token or an index
-//! protects, nor `Free`, `Acquire` and `Replica`: these name an output without an attempt, so a late repetition would
-//! mean another copy of it.
+//! **Duplication.** A stream never duplicates a message, but a faulty peer may, and the state machines must tolerate
+//! it. The simulation duplicates messages that carry an attempt, in both directions, and a client's `Release`, `Cancel`
+//! and `Unreachable`, immediately or much later. It does not duplicate submissions and requests, which a token or an
+//! index protects, nor `Free`, `Acquire` and `Replica`: these identify an output without an attempt, so a late
+//! duplicate would refer to another copy.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,15 +24,15 @@ pub(crate) enum SimLink {
     FromClient(ClientId),
     ToClient(ClientId),
     Ledger,
-    /// From the threads and fetches of a node to its machine.
-    Within(usize),
+    /// From a node's threads and fetches to its worker state machine.
+    NodeLocal(usize),
 }
 
 impl SimCluster {
     /// Sends a message along a link. It arrives after all earlier ones of that link.
     pub(crate) fn send(&mut self, link: SimLink, event: SimEvent) {
         let mut delay = self.rng.between(1, self.plan.delay_max_us);
-        if matches!(link, SimLink::Within(_)) {
+        if matches!(link, SimLink::NodeLocal(_)) {
             delay /= 10;
         }
         if self.rng.below(1_000) < self.plan.stalls_permille {
@@ -43,17 +42,17 @@ impl SimCluster {
         let last = self.links.entry(link).or_default();
         *last = due.max(*last);
         let delay = *last - self.now;
-        self.at(delay, event);
+        self.schedule(delay, event);
     }
 
-    /// The number of times that a message is handled now: 2 if it is repeated at once. For a later repetition, `again`
-    /// sends it once more.
-    pub(super) fn times_taken(
+    /// The number of times to deliver a message now: 2 for an immediate duplicate. For a delayed duplicate, calls
+    /// `again` to resend it.
+    pub(super) fn delivery_count(
         &mut self,
-        may_be_doubled: bool,
+        may_duplicate: bool,
         again: impl FnOnce(&mut SimCluster) -> Result<(), String>,
     ) -> Result<u32, String> {
-        if !may_be_doubled || self.is_healed || !self.rng.chance(self.plan.doubled_percent) {
+        if !may_duplicate || self.is_healed || !self.rng.chance(self.plan.doubled_percent) {
             return Ok(1);
         }
         self.report.count("doubled");
@@ -64,9 +63,9 @@ impl SimCluster {
         Ok(1)
     }
 
-    pub(super) fn later(&mut self, event: SimEvent) {
+    pub(super) fn schedule_delayed(&mut self, event: SimEvent) {
         let delay = self.rng.between(1, 20 * self.plan.delay_max_us);
-        self.at(delay, event);
+        self.schedule(delay, event);
     }
 }
 

@@ -1,9 +1,9 @@
-//! A whole cluster in one thread: the real machines and a simulated world around them, all from one seed.
+//! A deterministic single-threaded cluster: the real state machines in a simulated environment, driven by one seed.
 //!
-//! This file has the state and the phases of a run. The others add methods to [`SimCluster`]:
+//! This file holds the state and the phases of a run. The submodules add methods to [`SimCluster`]:
 //!
-//! - `event`: what can happen; `event_loop`: time, ticks and the dispatch of events.
-//! - `links`: the order, delay and repetition of messages.
+//! - `event`: the event types; `event_loop`: time, ticks and dispatch.
+//! - `links`: message ordering, delay and duplication.
 //! - `scheduler_input`, `scheduler_output`: the messages to and from the scheduler.
 //! - `nodes`: stores and threads; `nested`: tasks that wait for nested tasks; `gossip`: the nodes' registries.
 //! - `clients`: the clients' messages and fetches; `sharing`: their weights, and cancellations of others' jobs.
@@ -30,24 +30,24 @@ pub(crate) use self::event::SimEvent;
 pub(crate) use self::links::{SimLink, decode, encode};
 use self::nested::WaitingParent;
 use self::sharing::CancelRequests;
-use crate::check::acknowledged_is_kept::Acknowledged;
-use crate::check::emptiness;
-use crate::check::leaving::LeavingWorkers;
-use crate::check::one_attempt::OneAttempt;
-use crate::check::terms_grow::Terms;
+use crate::check::durability::DurabilityCheck;
+use crate::check::leaks;
+use crate::check::read_consistency::ReadConsistencyCheck;
+use crate::check::retirement::RetirementCheck;
+use crate::check::term_fencing::TermFencingCheck;
 use crate::client::SimClient;
 use crate::clock::Clock;
-use crate::deposed::Deposed;
+use crate::deposed::DeposedScheduler;
 use crate::failover::SimQuorum;
-use crate::keep::Watcher;
+use crate::keep::KeptResultsClient;
 use crate::node::SimNode;
 use crate::plan::SimPlan;
 pub use crate::report::SimReport;
 use crate::rng::Rng;
 use crate::work;
 
-/// The simulated time after which the machines have given up every wait, in microseconds.
-pub(crate) const LONG_US: u64 = 60_000_000;
+/// A simulated duration, in microseconds, that exceeds every timeout of the state machines.
+pub(crate) const ALL_TIMEOUTS_US: u64 = 60_000_000;
 
 /// The simulated cluster.
 #[derive(Debug)]
@@ -57,17 +57,17 @@ pub struct SimCluster {
     pub(crate) now: u64,
     sequence: u64,
     /// The future events, by time and sequence number.
-    agenda: BTreeMap<(u64, u64), SimEvent>,
+    event_queue: BTreeMap<(u64, u64), SimEvent>,
     /// The number of future events that are not ticks.
-    open: u64,
+    pending_events: u64,
     /// The arrival time of the last message of each link.
     pub(crate) links: BTreeMap<SimLink, u64>,
     pub(crate) scheduler: Scheduler,
     pub(crate) quorum: SimQuorum,
     /// The clock of the scheduler.
     pub(crate) clock: Clock,
-    /// The scheduler of the previous term, which still acts until it notices that it is deposed.
-    pub(crate) deposed: Option<Deposed>,
+    /// The scheduler of the previous term, which keeps running as a stale leader.
+    pub(crate) deposed: Option<DeposedScheduler>,
     /// The term of the current scheduler; 0 is the first.
     pub(crate) term: u32,
     /// True from a fail-over until the new scheduler stops waiting for nodes and clients.
@@ -82,18 +82,18 @@ pub struct SimCluster {
     /// Clients that have left, with the results that they asked to keep.
     pub(crate) departed_clients: Vec<SimClient>,
     /// The client that checks kept results at the end of a run.
-    pub(crate) watcher: Option<Watcher>,
+    pub(crate) watcher: Option<KeptResultsClient>,
     /// The number of executions of each task.
     pub(crate) runs: BTreeMap<TaskId, u8>,
-    /// Values that a client has put into stores without telling the scheduler yet.
+    /// Scattered values that are in stores but not yet reported to the scheduler.
     pub(crate) orphans: BTreeSet<TaskId>,
     cancel_requests: CancelRequests,
     /// The tasks of which a worker has reported a failure.
     failed: BTreeSet<TaskId>,
-    pub(crate) leaving: LeavingWorkers,
-    pub(crate) acknowledged: Acknowledged,
-    pub(crate) attempts: OneAttempt,
-    pub(crate) terms: Terms,
+    pub(crate) leaving: RetirementCheck,
+    pub(crate) acknowledged: DurabilityCheck,
+    pub(crate) attempts: ReadConsistencyCheck,
+    pub(crate) terms: TermFencingCheck,
     pub(crate) is_healed: bool,
     pub(crate) report: SimReport,
     /// Receives a line about every event.
@@ -114,8 +114,8 @@ impl SimCluster {
             rng,
             now: 0,
             sequence: 0,
-            agenda: BTreeMap::new(),
-            open: 0,
+            event_queue: BTreeMap::new(),
+            pending_events: 0,
             links: BTreeMap::new(),
             deposed: None,
             term: 0,
@@ -132,10 +132,10 @@ impl SimCluster {
             orphans: BTreeSet::new(),
             cancel_requests: CancelRequests::new(),
             failed: BTreeSet::new(),
-            leaving: LeavingWorkers::default(),
-            acknowledged: Acknowledged::default(),
-            attempts: OneAttempt::default(),
-            terms: Terms::default(),
+            leaving: RetirementCheck::default(),
+            acknowledged: DurabilityCheck::default(),
+            attempts: ReadConsistencyCheck::default(),
+            terms: TermFencingCheck::default(),
             is_healed: false,
             report: SimReport::default(),
             tracer: None,
@@ -144,36 +144,36 @@ impl SimCluster {
         cluster
     }
 
-    /// This cluster, which passes a line about every event to `tell`.
-    pub fn traced(self, tell: fn(&str)) -> SimCluster {
-        SimCluster { tracer: Some(tell), ..self }
+    /// Enables tracing: `trace` receives one line per event.
+    pub fn traced(self, trace: fn(&str)) -> SimCluster {
+        SimCluster { tracer: Some(trace), ..self }
     }
 
     fn prepare(&mut self) {
         for node in 0..self.nodes.len() {
             let at = if self.rng.chance(70) { self.rng.below(100) } else { self.rng.below(50_000) };
-            self.at(at, SimEvent::NodeRegisters { node });
+            self.schedule(at, SimEvent::NodeRegisters { node });
         }
         for _ in 0..self.plan.clients {
             self.connect_client();
         }
-        self.plan_troubles();
-        self.at(0, SimEvent::Recovered { term: 0 });
+        self.schedule_faults();
+        self.schedule(0, SimEvent::Recovered { term: 0 });
     }
 
-    /// Runs the cluster to its end. An error names the broken promise.
+    /// Runs the simulation to completion. An error describes the violated property.
     pub fn run(mut self) -> Result<SimReport, String> {
-        self.run_until_quiet()?;
+        self.run_until_idle()?;
         self.heal()?;
-        self.give_up_the_impossible()?;
-        self.check_promises()?;
-        self.check_where_things_are()?;
+        self.cancel_unschedulable()?;
+        self.check_liveness()?;
+        self.check_data_locations()?;
         self.release_all()?;
         self.check_kept()?;
-        // Afterwards no machine waits for an input that nobody has requested again.
-        self.now += LONG_US;
-        self.run_until_quiet()?;
-        emptiness::check(&self.scheduler, &self.nodes, |task| self.orphans.contains(&task))?;
+        // Expire the waits for inputs that no task has requested again.
+        self.now += ALL_TIMEOUTS_US;
+        self.run_until_idle()?;
+        leaks::check(&self.scheduler, &self.nodes, |task| self.orphans.contains(&task))?;
         Ok(self.report)
     }
 }

@@ -1,14 +1,14 @@
 //! Delivers messages to the nodes, and performs their effects: fetches, searches and executions.
 //!
-//! A fetch and an execution write to the store some time before the machine receives their event, as in a real node. A
-//! task that exceeds its time loses its thread, and its later result is dropped.
+//! As in a real node, a fetch or an execution writes to the store some time before the worker state machine receives
+//! its event. A task that times out loses its thread, and its late result is dropped.
 
 use starling_core::ids::{Attempt, NodeId, TaskId, WorkerId};
 use starling_core::wire::ToWorker;
 use starling_core::worker;
 
 use super::{SimCluster, SimEvent, SimLink, decode, encode};
-use crate::check::one_attempt::ValueOrigin;
+use crate::check::read_consistency::ValueOrigin;
 use crate::node::{NodeAction, ScheduledAction};
 
 impl SimCluster {
@@ -24,10 +24,10 @@ impl SimCluster {
         let now = self.node_time(node);
         self.nodes[node].register(now, worker);
         self.announce_node(node);
-        self.after_node(node)
+        self.perform_node_effects(node)
     }
 
-    pub(super) fn worker_hears(&mut self, worker: WorkerId, batch: &[u8], term: u32) -> Result<(), String> {
+    pub(super) fn deliver_to_worker(&mut self, worker: WorkerId, batch: &[u8], term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied() else { return Ok(()) };
         for message in decode::<ToWorker>(batch)? {
             if self.nodes[node].registration != Some(worker) {
@@ -36,30 +36,30 @@ impl SimCluster {
                 }
                 break;
             }
-            self.terms.node_takes(node, term)?;
+            self.terms.node_accepts(node, term)?;
             let names_attempt =
                 matches!(message, ToWorker::Compute(_) | ToWorker::Cancel { .. } | ToWorker::Steal { .. });
-            let times = self.times_taken(names_attempt, |cluster| {
+            let times = self.delivery_count(names_attempt, |cluster| {
                 let batch = encode(&vec![&message])?;
-                cluster.later(SimEvent::WorkerHears { worker, batch, term });
+                cluster.schedule_delayed(SimEvent::ToWorker { worker, batch, term });
                 Ok(())
             })?;
             for _ in 0..times {
                 let now = self.node_time(node);
-                self.nodes[node].hear(now, message.clone());
-                self.after_node(node)?;
+                self.nodes[node].on_scheduler_message(now, message.clone());
+                self.perform_node_effects(node)?;
             }
         }
         Ok(())
     }
 
-    /// Performs the effects of a node's machine.
-    pub(crate) fn after_node(&mut self, node: usize) -> Result<(), String> {
+    /// Performs the effects of a node's worker state machine.
+    pub(crate) fn perform_node_effects(&mut self, node: usize) -> Result<(), String> {
         let now = self.nodes[node].clock.time(self.now);
         let (messages, actions) = self.nodes[node].take_effects(now, &self.plan, &mut self.rng)?;
         if let Some(worker) = self.nodes[node].registration.filter(|_| !messages.is_empty()) {
             let batch = encode(&messages)?;
-            self.send(SimLink::FromWorker(worker), SimEvent::WorkerSays { worker, batch });
+            self.send(SimLink::FromWorker(worker), SimEvent::FromWorker { worker, batch });
         }
         self.schedule_actions(node, actions)?;
         if self.nodes[node].may_leave {
@@ -71,10 +71,10 @@ impl SimCluster {
     fn schedule_actions(&mut self, node: usize, actions: Vec<ScheduledAction>) -> Result<(), String> {
         let life = self.nodes[node].life;
         for (delay, action) in actions {
-            self.at(delay, SimEvent::NodeActs { node, life, action });
+            self.schedule(delay, SimEvent::NodeActs { node, life, action });
         }
         for (execution, inputs) in self.nodes[node].take_consumed() {
-            self.attempts.take(execution, inputs);
+            self.attempts.record_inputs(execution, inputs);
         }
         Ok(())
     }
@@ -85,13 +85,13 @@ impl SimCluster {
         self.schedule_actions(node, actions)
     }
 
-    pub(super) fn node_does(&mut self, node: usize, life: u32, action: NodeAction) -> Result<(), String> {
+    pub(super) fn run_node_action(&mut self, node: usize, life: u32, action: NodeAction) -> Result<(), String> {
         if self.nodes[node].life != life {
             return Ok(());
         }
         let delay = self.rng.between(1, self.plan.delay_max_us);
         let next = match action {
-            NodeAction::Ask { from, peer, tasks } => {
+            NodeAction::FetchRequest { from, peer, tasks } => {
                 let fails = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
                 let peer =
                     self.nodes.iter().position(|node| node.id() == peer).filter(|peer| self.nodes[*peer].is_alive);
@@ -139,17 +139,17 @@ impl SimCluster {
                     }
                     let now = self.node_time(node);
                     self.nodes[node].handle(now, event);
-                    self.after_node(node)?;
+                    self.perform_node_effects(node)?;
                 }
                 None
             }
         };
         if let Some(action) = next {
-            // The machine learns of changes in its store a little later.
+            // The worker learns of changes in its store a little later.
             match action {
                 // Reports keep their order, like messages in a mailbox.
-                NodeAction::Report(_) => self.send(SimLink::Within(node), SimEvent::NodeActs { node, life, action }),
-                _ => self.at(delay, SimEvent::NodeActs { node, life, action }),
+                NodeAction::Report(_) => self.send(SimLink::NodeLocal(node), SimEvent::NodeActs { node, life, action }),
+                _ => self.schedule(delay, SimEvent::NodeActs { node, life, action }),
             }
         }
         Ok(())

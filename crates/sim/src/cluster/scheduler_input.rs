@@ -1,4 +1,4 @@
-//! Delivers the messages of workers and clients to the scheduler, and shows them to the checks.
+//! Delivers worker and client messages to the scheduler, and feeds them to the property checks.
 
 use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
@@ -14,9 +14,9 @@ use crate::report::name_from_worker;
 const WITHOUT_BLAME_PERCENT: u64 = 25;
 
 impl SimCluster {
-    pub(super) fn worker_says(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
+    pub(super) fn deliver_from_worker(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
         if self.scheduler.worker(worker).is_none() {
-            return self.deposed_hears_worker(worker, batch);
+            return self.deliver_stale_from_worker(worker, batch);
         }
         for message in decode::<FromWorker>(batch)? {
             let names_attempt = matches!(
@@ -28,29 +28,29 @@ impl SimCluster {
                     | FromWorker::Suspended { .. }
                     | FromWorker::Resumed { .. }
             );
-            let times = self.times_taken(names_attempt, |cluster| {
+            let times = self.delivery_count(names_attempt, |cluster| {
                 let batch = encode(&vec![&message])?;
-                cluster.later(SimEvent::WorkerSays { worker, batch });
+                cluster.schedule_delayed(SimEvent::FromWorker { worker, batch });
                 Ok(())
             })?;
             if message == FromWorker::Leaving {
-                self.leaving.ask(worker);
+                self.leaving.request(worker);
             }
             for _ in 0..times {
                 self.report.count(name_from_worker(&message));
-                self.scheduler_hears_worker(worker, message.clone())?;
+                self.handle_worker_message(worker, message.clone())?;
             }
         }
         Ok(())
     }
 
-    fn scheduler_hears_worker(&mut self, worker: WorkerId, message: FromWorker) -> Result<(), String> {
+    fn handle_worker_message(&mut self, worker: WorkerId, message: FromWorker) -> Result<(), String> {
         let node = self.workers.get(&worker).map(|node| &self.nodes[*node]);
         // A worker that is gone had the output when it sent the message.
-        let is_there =
+        let is_present =
             |task| node.is_none_or(|node| node.registration != Some(worker) || node.store.contains_key(&task));
-        self.acknowledged.hear_worker(worker, &message, is_there);
-        self.attempts.hear(worker, &message);
+        self.acknowledged.on_worker_message(worker, &message, is_present);
+        self.attempts.on_worker_message(worker, &message);
         if let FromWorker::Failed { task, .. } = &message {
             self.failed.insert(*task);
         }
@@ -59,43 +59,43 @@ impl SimCluster {
             FromWorker::Finished { task, attempt, inline, .. } => {
                 let (task, is_inline) = (*task, inline.is_some());
                 let is_taken = self.scheduler.processing_on(task) == Some((worker, *attempt));
-                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
-                if is_taken { self.task_has_ended(worker, task, is_inline) } else { Ok(()) }
+                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                if is_taken { self.on_task_finished(worker, task, is_inline) } else { Ok(()) }
             }
             FromWorker::Inventory(inventory) => {
                 let tasks = inventory.outputs.iter().map(|output| output.0);
                 let lacking: Vec<TaskId> = tasks.filter(|task| self.scheduler.who_has(*task).is_empty()).collect();
-                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
                 for task in lacking {
                     if is_there_for_scheduler(self, task) {
-                        self.attempts.take_in(task);
+                        self.attempts.adopt_output(task);
                     }
                 }
                 Ok(())
             }
             FromWorker::Replica { task, .. } => {
                 let task = *task;
-                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
                 if !is_there_for_scheduler(self, task) {
                     self.acknowledged.drop_holder(task, worker);
                 }
                 Ok(())
             }
-            _ => self.tell_scheduler(scheduler::Event::FromWorker { worker, message }),
+            _ => self.step_scheduler(scheduler::Event::FromWorker { worker, message }),
         }
     }
 
     /// The scheduler has accepted the completion of a task.
-    fn task_has_ended(&mut self, worker: WorkerId, task: TaskId, is_inline: bool) -> Result<(), String> {
+    fn on_task_finished(&mut self, worker: WorkerId, task: TaskId, is_inline: bool) -> Result<(), String> {
         self.attempts.finish(task);
         let node = self.workers.get(&worker).map(|node| &self.nodes[*node]);
         let Some(node) = node.filter(|node| node.registration == Some(worker) && node.store.contains_key(&task)) else {
             return Ok(());
         };
-        let (consumed, own) = self.attempts.count(node.origin(task))?;
+        let (consumed, own) = self.attempts.check_inputs(node.origin(task))?;
         self.report.count_many("consumed", consumed);
         self.report.count_many("consumed-own", own);
-        if is_inline { self.attempts.see(task, node.origin(task)) } else { Ok(()) }
+        if is_inline { self.attempts.observe(task, node.origin(task)) } else { Ok(()) }
     }
 
     /// The scheduler notices the loss of a worker. Its node may find that the worker's tasks are not to blame, as when
@@ -104,10 +104,10 @@ impl SimCluster {
         if self.scheduler.worker(worker).is_some() && self.rng.chance(WITHOUT_BLAME_PERCENT) {
             self.lose_without_blame(worker)?;
         }
-        self.tell_scheduler(scheduler::Event::WorkerLost { worker })
+        self.step_scheduler(scheduler::Event::WorkerLost { worker })
     }
 
-    /// Fails if the scheduler keeps the worker, or gives up one of its tasks for this loss.
+    /// Fails if the scheduler retains the worker, or fails one of its tasks because of this loss.
     fn lose_without_blame(&mut self, worker: WorkerId) -> Result<(), String> {
         let mut tasks = Vec::new();
         for client in self.clients.values().chain(&self.departed_clients) {
@@ -117,7 +117,7 @@ impl SimCluster {
         tasks.retain(|task| self.scheduler.processing_on(*task).is_some_and(|(on, _)| on == worker));
         self.report.count("lost-without-blame");
         self.report.count_many("task-without-blame", tasks.len() as u64);
-        self.tell_scheduler(scheduler::Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME })?;
+        self.step_scheduler(scheduler::Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME })?;
         if self.scheduler.worker(worker).is_some() {
             return Err(format!("{worker:?} is lost without blame, and the scheduler still has it"));
         }
@@ -130,15 +130,14 @@ impl SimCluster {
         Ok(())
     }
 
-    /// The scheduler notices the loss of a client. The client's jobs end, and with them the promises about their
-    /// results.
+    /// Reports a lost client to the scheduler. Its jobs end, and their results are no longer checked.
     pub(super) fn scheduler_loses_client(&mut self, client: ClientId) -> Result<(), String> {
         let jobs = self.scheduler.jobs();
         jobs.iter().filter(|job| job.client == client).for_each(|job| self.acknowledged.leave(job.job));
-        self.tell_scheduler(scheduler::Event::ClientLost { client })
+        self.step_scheduler(scheduler::Event::ClientLost { client })
     }
 
-    pub(super) fn client_said(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
+    pub(super) fn deliver_from_client(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
         for message in decode::<FromClient>(batch)? {
             // The scheduler ignores messages of a client whose loss it has noticed.
             let is_known = self.clients.contains_key(&client);
@@ -150,51 +149,51 @@ impl SimCluster {
                 FromClient::Scattered { job, values } if is_known => values.iter().for_each(|value| {
                     self.orphans.remove(&TaskId::new(*job, value.0));
                 }),
-                FromClient::Retire { workers, .. } => workers.iter().for_each(|worker| self.leaving.ask(*worker)),
+                FromClient::Retire { workers, .. } => workers.iter().for_each(|worker| self.leaving.request(*worker)),
                 _ => {}
             }
             // A weight travels as `Unreachable`. A late repetition would replace a newer weight.
-            let may_be_doubled = message.as_set_weight().is_none()
+            let may_duplicate = message.as_set_weight().is_none()
                 && matches!(
                     message,
                     FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
                 );
-            let times = self.times_taken(may_be_doubled, |cluster| {
+            let times = self.delivery_count(may_duplicate, |cluster| {
                 if let FromClient::Unreachable { task, .. } = &message {
-                    // A late repetition may accuse holders that are good by then.
+                    // A late duplicate may blame holders that are healthy by then.
                     cluster.report.faults += 1;
                     if let Some(client_state) = cluster.clients.get_mut(&client) {
-                        client_state.oracle.complain_again(task.index);
+                        client_state.oracle.record_duplicate_unreachable(task.index);
                     }
                 }
                 let (batch, term) = (encode(&vec![&message])?, cluster.term);
-                cluster.later(SimEvent::ClientSays { client, batch, term });
+                cluster.schedule_delayed(SimEvent::FromClient { client, batch, term });
                 Ok(())
             })?;
             if times > 1
                 && let FromClient::Unreachable { task, .. } = &message
                 && let Some(client_state) = self.clients.get_mut(&client)
             {
-                client_state.oracle.complain_again(task.index);
+                client_state.oracle.record_duplicate_unreachable(task.index);
             }
             for _ in 0..times {
-                self.scheduler_hears_client(client, message.clone())?;
+                self.handle_client_message(client, message.clone())?;
             }
         }
         Ok(())
     }
 
-    fn scheduler_hears_client(&mut self, client: ClientId, message: FromClient) -> Result<(), String> {
+    fn handle_client_message(&mut self, client: ClientId, message: FromClient) -> Result<(), String> {
         if let FromClient::Explain { task, .. } = message {
             requests::check_explanation(&self.scheduler, &self.scheduler.explain(task))?;
         }
         let nodes = (&self.workers, &self.nodes);
-        let is_there = |worker: WorkerId, task: TaskId| {
+        let is_present = |worker: WorkerId, task: TaskId| {
             let node = nodes.0.get(&worker).map(|node| &nodes.1[*node]);
             let stays = !self.leaving.is_granted(worker);
             stays && node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
         };
-        self.acknowledged.hear_client(&message, is_there);
+        self.acknowledged.on_client_message(&message, is_present);
         let claimed = match &message {
             FromClient::Restore { tasks, .. } => self.claimed(tasks.iter().map(|spec| spec.task)),
             _ => Vec::new(),
@@ -211,18 +210,18 @@ impl SimCluster {
         if let Some((token, job)) = cancels_other {
             self.note_cancel_request(client, token, job);
         }
-        self.tell_scheduler(scheduler::Event::FromClient { client, message })?;
+        self.step_scheduler(scheduler::Event::FromClient { client, message })?;
         if let Some((token, _)) = cancels_other {
             self.check_cancel_request(client, token)?;
         }
         let taken = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
-        taken.for_each(|task| self.acknowledged.take_value(task));
+        taken.for_each(|task| self.acknowledged.on_scattered(task));
         self.check_claimed(claimed)?;
         cancelled.map_or(Ok(()), |message| requests::check_cancelled(&self.scheduler, &message))
     }
 
-    /// The tasks among these that the scheduler does not know and whose outputs workers have reported, each with the
-    /// last attempt and the number of attempts.
+    /// Selects the tasks that the scheduler does not know but whose outputs workers have reported, each with its latest
+    /// attempt and the number of attempts.
     fn claimed(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<(TaskId, Attempt, usize)> {
         let unknown = tasks.filter(|task| self.scheduler.state(*task) == TaskState::Forgotten);
         unknown
@@ -234,7 +233,7 @@ impl SimCluster {
     pub(super) fn recovered(&mut self) -> Result<(), String> {
         let claimed = self.claimed(self.attempts.reported().into_iter());
         self.is_recovering = false;
-        self.tell_scheduler(scheduler::Event::Recovered)?;
+        self.step_scheduler(scheduler::Event::Recovered)?;
         self.check_claimed(claimed)
     }
 
@@ -252,6 +251,6 @@ impl SimCluster {
     pub(super) fn worker_is_up(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied().filter(|_| term == self.term) else { return Ok(()) };
         let info = self.nodes[node].info();
-        self.tell_scheduler(scheduler::Event::WorkerJoined { worker, info })
+        self.step_scheduler(scheduler::Event::WorkerJoined { worker, info })
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the scheduler's machine, checks its effects and sends them.
+//! Steps the scheduler state machine, checks its effects and sends its messages.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::report::{name_to_client, name_to_worker};
 
 impl SimCluster {
     /// Passes an event to the scheduler and sends the messages that follow.
-    pub(crate) fn tell_scheduler(&mut self, event: scheduler::Event) -> Result<(), String> {
+    pub(crate) fn step_scheduler(&mut self, event: scheduler::Event) -> Result<(), String> {
         let mut effects = scheduler::Effects::default();
         let now = self.scheduler_time();
         self.scheduler.handle(now, event, &mut effects);
@@ -52,7 +52,7 @@ impl SimCluster {
                     if self.acknowledged.free(*task, worker, is_held) {
                         self.report.count("acknowledged-given-up-early");
                     }
-                    self.attempts.drop_at(worker, Some(*task));
+                    self.attempts.forget_outputs(worker, Some(*task));
                 }
                 ToWorker::Leave => {
                     self.leaving.grant(&self.scheduler, worker, self.report.faults, self.term > 0)?;
@@ -64,14 +64,14 @@ impl SimCluster {
         for (worker, batch) in to_workers {
             let batch = encode(&batch)?;
             let term = self.term;
-            self.send(SimLink::ToWorker(worker), SimEvent::WorkerHears { worker, batch, term });
+            self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });
         }
         let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
         for (client, message) in effects.to_clients {
             self.report.count(name_to_client(&message));
             self.check_message(client, &message)?;
             self.note_cancel_answer(client, &message);
-            if let Some(name) = self.acknowledged.tell_client(&message) {
+            if let Some(name) = self.acknowledged.on_message_to_client(&message) {
                 self.report.count(name);
             }
             to_clients.entry(client).or_default().push(message);
@@ -79,19 +79,19 @@ impl SimCluster {
         for (client, batch) in to_clients {
             let batch = encode(&batch)?;
             let term = self.term;
-            self.send(SimLink::ToClient(client), SimEvent::ClientHears { client, batch, term });
+            self.send(SimLink::ToClient(client), SimEvent::ToClient { client, batch, term });
         }
         Ok(())
     }
 
-    /// Fails if the scheduler tells a client something untrue.
+    /// Fails if a message to a client contradicts the actual state.
     fn check_message(&self, client: ClientId, message: &ToClient) -> Result<(), String> {
         match message {
             ToClient::Done { token, problem, .. } if problem.is_empty() => {
                 let request = self.clients.get(&client).and_then(|client_state| client_state.requests.get(*token));
                 let Some(ClientRequest::Retire(workers)) = request else { return Ok(()) };
-                let is_there = |worker: &&WorkerId| self.scheduler.worker(**worker).is_some();
-                match workers.iter().filter(is_there).find(|worker| !self.leaving.is_granted(**worker)) {
+                let is_present = |worker: &&WorkerId| self.scheduler.worker(**worker).is_some();
+                match workers.iter().filter(is_present).find(|worker| !self.leaving.is_granted(**worker)) {
                     Some(worker) => {
                         Err(format!("the scheduler reports that {worker:?} may leave, and has not let it go"))
                     }

@@ -1,4 +1,4 @@
-//! What clients do because they share the cluster: they set their weights, and cancel the jobs of others.
+//! Multi-tenant client actions: setting fair-share weights, and cancelling other clients' jobs.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub(super) struct CancelRequest {
 }
 
 impl SimCluster {
-    /// Now and then has a client set its weight, or cancel the job of another client.
-    pub(super) fn client_shares(&mut self, id: ClientId) {
+    /// With some probability, makes a client set its weight or cancel another client's job.
+    pub(super) fn run_sharing_actions(&mut self, id: ClientId) {
         let others: Vec<JobId> =
             self.clients.values().filter(|client| client.id != id).filter_map(SimClient::job).collect();
         let Some(client) = self.clients.get_mut(&id) else { return };
@@ -39,7 +39,7 @@ impl SimCluster {
             messages.extend(self.rng.pick(&others).map(|job| client.cancel_other(*job)));
         }
         if !messages.is_empty() {
-            self.client_says(id, messages);
+            self.send_from_client(id, messages);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A disk that keeps completed writes after a crash, and perhaps a part of the last one.
+//! A simulated disk with torn writes: completed writes survive a crash, and the last one may survive in part.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) struct SimDisk {
 
 #[derive(Debug, Default)]
 struct SimDiskState {
-    /// The number of the node's start that may write.
+    /// The incarnation of the node that may write.
     start: u64,
     /// The number of writes before the one in which the node dies.
     writes_left: Option<u64>,
@@ -24,14 +24,14 @@ struct SimDiskState {
     has_died: bool,
 }
 
-/// A disk as it is open for one start of a node.
+/// A disk as mounted by one incarnation of a node.
 pub(crate) struct MountedDisk {
     disk: SimDisk,
     start: u64,
 }
 
 impl SimDisk {
-    /// Opens the disk for a node that starts. An earlier start can no longer write.
+    /// Mounts the disk for a starting node. Earlier incarnations can no longer write.
     pub(crate) fn mount(&self) -> MountedDisk {
         let mut state = self.state();
         *state = SimDiskState { start: state.start + 1, ..SimDiskState::default() };
@@ -43,13 +43,13 @@ impl SimDisk {
         drop(self.mount());
     }
 
-    /// Lets the node die in a write, after `after` complete ones. Of the last write `written_percent` is completed.
+    /// Schedules a crash after `after` complete writes, when `written_percent` of the next one is on disk.
     pub(crate) fn die_in_write(&self, after: u64, written_percent: u64) {
         let mut state = self.state();
         (state.writes_left, state.written_percent) = (Some(after), written_percent);
     }
 
-    /// Returns true if the node is to die in a write.
+    /// Returns true if a crash is scheduled.
     pub(crate) fn is_armed(&self) -> bool {
         self.state().writes_left.is_some()
     }

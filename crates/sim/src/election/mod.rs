@@ -1,18 +1,18 @@
-//! The seeded simulation of elections. Real [`Quorum`](starling_quorum::Quorum)s run on tokio's paused clock in one
+//! Seeded simulation of leader election. Real [`Quorum`](starling_quorum::Quorum)s run on tokio's paused clock in one
 //! thread, with a network and disks that fail and then heal.
 //!
 //! A seed determines every fault, delay and proposal. It does not determine the random choices inside tokio and
 //! openraft, such as the order in which ready branches are polled, so a replay may differ a little.
 //!
-//! - `plan`: the parameters that follow from a seed; `world`: the nodes; `net`: the network; `disk`: the disks; `run`:
-//!   faults and checks.
-//! - The promises that a run must keep: `one_leader_a_term`, `committed_is_kept`, `converges`.
+//! - `plan`: the parameters derived from a seed; `world`: the nodes; `net`: the network; `disk`: the disks; `run`:
+//!   fault injection and checks.
+//! - The checked properties: `election_safety`, `leader_completeness`, `convergence`.
 
-mod committed_is_kept;
-mod converges;
+mod convergence;
 mod disk;
+mod election_safety;
+mod leader_completeness;
 mod net;
-mod one_leader_a_term;
 mod plan;
 mod run;
 mod world;
@@ -49,7 +49,7 @@ impl ElectionReport {
     }
 }
 
-/// Runs the elections of a seed to their end. An error names the violated promise.
+/// Runs one seed to completion. An error describes the violated property.
 pub fn run_seed(seed: u64, trace: Option<fn(&str)>) -> Result<ElectionReport, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -58,7 +58,7 @@ pub fn run_seed(seed: u64, trace: Option<fn(&str)>) -> Result<ElectionReport, St
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(format!("panic: {}", text.unwrap_or("without a text")))
+        Err(format!("panic: {}", text.unwrap_or("without a message")))
     })
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::{ElectionReport, run_seed};
 
     #[test]
-    fn there_is_one_leader_a_term_and_what_is_committed_is_kept() {
+    fn elections_are_safe_and_committed_entries_survive() {
         let mut sum = ElectionReport::default();
         for seed in 0..25 {
             match run_seed(seed, None) {
@@ -80,7 +80,7 @@ mod tests {
         assert!(sum.terms > 50 && sum.committed > 200, "the seeds do too little to mean anything: {sum:?}");
         for fault in ["crash", "torn-write", "restart", "partition", "one-way", "heal", "lost", "doubled", "wrong-hint"]
         {
-            assert!(sum.faults.get(fault).is_some_and(|count| *count > 3), "{fault} was hardly met: {sum:?}");
+            assert!(sum.faults.get(fault).is_some_and(|count| *count > 3), "{fault} was barely exercised: {sum:?}");
         }
     }
 }

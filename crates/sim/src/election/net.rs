@@ -1,4 +1,4 @@
-//! The simulated network. It delays, loses, repeats and reorders requests, and can cut a link in one direction.
+//! The simulated network. It delays, drops, duplicates and reorders requests, and supports asymmetric partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct SimNetwork(Arc<Mutex<NetworkState>>);
 
 struct NetworkState {
     rng: Rng,
-    hosts: BTreeMap<NodeId, Host>,
+    hosts: BTreeMap<NodeId, AttachedNode>,
     /// The cut links, each from its first node to its second.
     cuts: BTreeSet<(NodeId, NodeId)>,
     delay_ms: u64,
@@ -32,14 +32,14 @@ struct NetworkState {
     report: ElectionReport,
 }
 
-/// A running node with the answers that it prepares.
-struct Host {
+/// A running node with its in-flight request handlers.
+struct AttachedNode {
     start: u64,
     quorum: Quorum,
-    answers: JoinSet<()>,
+    handlers: JoinSet<()>,
 }
 
-/// The access of one start of a node to the network.
+/// The network endpoint of one incarnation of a node.
 pub(crate) struct NetworkPort {
     pub(crate) net: SimNetwork,
     pub(crate) node: NodeId,
@@ -60,12 +60,12 @@ impl SimNetwork {
         })))
     }
 
-    pub(crate) fn plug_in(&self, node: NodeId, start: u64, quorum: Quorum) {
-        self.state().hosts.insert(node, Host { start, quorum, answers: JoinSet::new() });
+    pub(crate) fn attach(&self, node: NodeId, start: u64, quorum: Quorum) {
+        self.state().hosts.insert(node, AttachedNode { start, quorum, handlers: JoinSet::new() });
     }
 
-    /// Removes a node, with the answers that it prepares.
-    pub(crate) fn unplug(&self, node: NodeId) {
+    /// Removes a node and aborts its request handlers.
+    pub(crate) fn detach(&self, node: NodeId) {
         let host = self.state().hosts.remove(&node);
         drop(host);
     }
@@ -82,7 +82,7 @@ impl SimNetwork {
         self.state().cuts.clear();
     }
 
-    /// Ends losses and repetitions and makes all delays short.
+    /// Stops dropping and duplicating messages, and shortens all delays.
     pub(crate) fn calm(&self) {
         let mut state = self.state();
         (state.lost_permille, state.doubled_permille, state.delay_ms) = (0, 0, 10);
@@ -98,7 +98,7 @@ impl SimNetwork {
     }
 
     /// Waits for the travel time of a message; forever if it is lost.
-    async fn pass(&self, from: NodeId, to: NodeId) {
+    async fn transit(&self, from: NodeId, to: NodeId) {
         let (delay, is_lost) = {
             let mut state = self.state();
             let spike = if state.rng.chance(1) { 10 } else { 1 };
@@ -110,20 +110,20 @@ impl SimNetwork {
             (state.rng.between(1, delay_ms.max(1)), is_lost)
         };
         sleep(Duration::from_millis(delay)).await;
-        // A cut also loses the messages that are under way.
+        // A partition also drops in-flight messages.
         if is_lost || self.is_cut(from, to) {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Has a node answer a request, in a task that ends with the node. `None` if the node is down.
+    /// Handles a request on node `to`, in a task that is aborted if the node crashes. `None` if the node is down.
     fn answer(&self, from: NodeId, to: NodeId, request: Bytes) -> Option<oneshot::Receiver<Bytes>> {
         let (answered, answer) = oneshot::channel();
         let mut state = self.state();
         let host = state.hosts.get_mut(&to)?;
-        while host.answers.try_join_next().is_some() {}
+        while host.handlers.try_join_next().is_some() {}
         let quorum = host.quorum.clone();
-        host.answers.spawn(async move {
+        host.handlers.spawn(async move {
             // The asking node may be gone.
             let _ = answered.send(quorum.answer(from, request).await);
         });
@@ -147,15 +147,15 @@ impl Transport for NetworkPort {
                 net.state().report.fault("doubled");
                 let (net, request) = (net.clone(), request.clone());
                 tokio::spawn(async move {
-                    net.pass(from, to).await;
+                    net.transit(from, to).await;
                     drop(net.answer(from, to, request));
                 });
             }
-            net.pass(from, to).await;
+            net.transit(from, to).await;
             let answer = net.answer(from, to, request);
             let answer = answer.ok_or_else(|| TransportError("nobody is there".to_owned()))?;
             let Ok(answer) = answer.await else { return std::future::pending().await };
-            net.pass(to, from).await;
+            net.transit(to, from).await;
             Ok(answer)
         }
         .boxed()

@@ -1,4 +1,4 @@
-//! The parameters that follow from a seed: the number of nodes, and the frequency of faults.
+//! The parameters derived from a seed: the number of nodes and the fault rates.
 
 use starling_quorum::{Rank, Reach};
 

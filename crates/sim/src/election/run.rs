@@ -1,4 +1,4 @@
-//! One run: a period with faults and proposals, then one without faults, with constant checks.
+//! One election run: a fault phase with proposals, then a recovery phase, with continuous checks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,24 +7,24 @@ use starling_core::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::ElectionReport;
-use super::committed_is_kept::LedgerOracle;
-use super::converges;
+use super::convergence;
+use super::election_safety::ElectionSafetyCheck;
+use super::leader_completeness::LedgerOracle;
 use super::net::SimNetwork;
-use super::one_leader_a_term::OneLeaderATerm;
 use super::plan::ElectionPlan;
-use super::world::World;
+use super::world::ElectionCluster;
 use crate::rng::Rng;
 
-/// The longest time that the cluster may need to settle without faults, in simulated time. It includes the patience
-/// with lost nodes and one handover.
-const PEACE: Duration = Duration::from_secs(90);
+/// The simulated time within which the cluster must converge without faults. It covers the grace period for lost nodes
+/// and one leadership transfer.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The state of one run.
 pub(crate) struct ElectionRun {
     rng: Rng,
-    world: World,
+    world: ElectionCluster,
     oracle: LedgerOracle,
-    leaders: OneLeaderATerm,
+    leaders: ElectionSafetyCheck,
     report: ElectionReport,
     began: Instant,
     trace: Option<fn(&str)>,
@@ -37,15 +37,15 @@ pub(crate) async fn run(seed: u64, trace: Option<fn(&str)>) -> Result<ElectionRe
     let net = SimNetwork::new(Rng::new(rng.bits()), plan.delay_ms, plan.lost_permille, plan.doubled_permille);
     let mut run = ElectionRun {
         rng,
-        world: World::new(plan, net),
+        world: ElectionCluster::new(plan, net),
         oracle: LedgerOracle::default(),
-        leaders: OneLeaderATerm::default(),
+        leaders: ElectionSafetyCheck::default(),
         report: ElectionReport::default(),
         began: Instant::now(),
         trace,
     };
-    run.tell(|run| format!("{:?}", run.world.plan));
-    let ended = run.all().await;
+    run.trace_with(|run| format!("{:?}", run.world.plan));
+    let ended = run.run_phases().await;
     for number in run.world.numbers(true) {
         run.world.crash(number).await;
     }
@@ -57,14 +57,14 @@ pub(crate) async fn run(seed: u64, trace: Option<fn(&str)>) -> Result<ElectionRe
 }
 
 impl ElectionRun {
-    async fn all(&mut self) -> Result<(), String> {
-        self.begin().await?;
-        self.faults().await?;
-        self.peace().await
+    async fn run_phases(&mut self) -> Result<(), String> {
+        self.bootstrap().await?;
+        self.fault_phase().await?;
+        self.recovery_phase().await
     }
 
-    /// Node 0 founds the cluster, and the others join.
-    async fn begin(&mut self) -> Result<(), String> {
+    /// Node 0 bootstraps the cluster, and the others join.
+    async fn bootstrap(&mut self) -> Result<(), String> {
         self.world.start(0).await?;
         let founder = self.world.nodes[0].quorum.clone().ok_or("the founder is gone")?;
         founder.found().await.map_err(|error| format!("founding: {error}"))?;
@@ -72,15 +72,15 @@ impl ElectionRun {
         for number in 1..self.world.nodes.len() {
             self.world.start(number).await?;
         }
-        self.world.tell_all();
-        self.live(Duration::from_secs(5)).await
+        self.world.notify_membership();
+        self.advance(Duration::from_secs(5)).await
     }
 
-    async fn faults(&mut self) -> Result<(), String> {
+    async fn fault_phase(&mut self) -> Result<(), String> {
         let end = Instant::now() + Duration::from_millis(self.world.plan.faults_ms);
         while Instant::now() < end {
             let pause = self.rng.between(50, self.world.plan.pause_ms);
-            self.live(Duration::from_millis(pause)).await?;
+            self.advance(Duration::from_millis(pause)).await?;
             self.fault().await?;
         }
         Ok(())
@@ -100,30 +100,30 @@ impl ElectionRun {
                 }
             }
             60..70 => {
-                self.fault_is("partition");
+                self.record_fault("partition");
                 let side: BTreeSet<usize> = (0..self.world.nodes.len()).filter(|_| self.rng.chance(40)).collect();
                 self.cut_between(&side, true);
             }
             70..78 => {
-                self.fault_is("one-way");
+                self.record_fault("one-way");
                 self.cut_between(&BTreeSet::from([any]), false);
             }
             78..92 => {
-                self.fault_is("heal");
+                self.record_fault("heal");
                 self.world.net.heal();
-                self.world.tell_all();
+                self.world.notify_membership();
             }
             _ => {
-                self.fault_is("wrong-hint");
-                let heard: BTreeSet<NodeId> =
+                self.record_fault("wrong-hint");
+                let hinted: BTreeSet<NodeId> =
                     self.world.nodes.iter().map(|node| node.id).filter(|_| self.rng.chance(50)).collect();
-                let live = self.world.ranked(&heard);
+                let live = self.world.ranked(&hinted);
                 self.world.running().for_each(|(_, quorum)| quorum.candidates(live.clone()));
             }
         }
         // The mesh may notice the change at once or only after the next one.
         if self.rng.chance(60) {
-            self.world.tell_all();
+            self.world.notify_membership();
         }
         Ok(())
     }
@@ -143,24 +143,24 @@ impl ElectionRun {
 
     async fn crash(&mut self, number: usize) {
         if self.world.nodes[number].quorum.is_some() {
-            self.fault_is("crash");
-            self.tell(|run| format!("node {} crashes", run.world.nodes[number].id));
+            self.record_fault("crash");
+            self.trace_with(|run| format!("node {} crashes", run.world.nodes[number].id));
             self.world.crash(number).await;
         }
     }
 
     async fn restart(&mut self, number: usize) -> Result<(), String> {
-        self.fault_is("restart");
-        self.tell(|run| format!("node {} starts", run.world.nodes[number].id));
+        self.record_fault("restart");
+        self.trace_with(|run| format!("node {} starts", run.world.nodes[number].id));
         self.world.start(number).await
     }
 
-    async fn peace(&mut self) -> Result<(), String> {
-        self.tell(|_| "peace".to_owned());
+    async fn recovery_phase(&mut self) -> Result<(), String> {
+        self.trace_with(|_| "recovery".to_owned());
         self.world.net.heal();
         self.world.net.calm();
         for number in self.world.numbers(true) {
-            // A node that is to die in its next write dies here.
+            // Trigger any crash that is scheduled for the node's next write.
             if self.world.nodes[number].disk.is_armed() {
                 self.crash(number).await;
             }
@@ -168,13 +168,13 @@ impl ElectionRun {
         for number in self.world.numbers(false) {
             self.restart(number).await?;
         }
-        self.world.tell_all();
+        self.world.notify_membership();
         self.converge().await?;
         // A handover to a better leader may refuse one proposal.
         let before = self.oracle.acknowledged();
         for _ in 0..8 {
             self.propose_at_the_leader();
-            self.live(Duration::from_secs(1)).await?;
+            self.advance(Duration::from_secs(1)).await?;
         }
         if self.oracle.acknowledged() == before {
             return Err("the quorum agrees on no entry although nothing fails".to_owned());
@@ -183,18 +183,18 @@ impl ElectionRun {
     }
 
     async fn converge(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + PEACE;
-        while let Some(missing) = converges::what_is_missing(&self.world, &self.oracle) {
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        while let Some(missing) = convergence::find_divergence(&self.world, &self.oracle) {
             if Instant::now() > deadline {
-                return Err(format!("after {} s without faults: {missing}", PEACE.as_secs()));
+                return Err(format!("after {} s without faults: {missing}", CONVERGENCE_TIMEOUT.as_secs()));
             }
-            self.live(Duration::from_millis(250)).await?;
+            self.advance(Duration::from_millis(250)).await?;
         }
         Ok(())
     }
 
-    /// Lets time pass and checks the cluster every few milliseconds.
-    async fn live(&mut self, time: Duration) -> Result<(), String> {
+    /// Advances time, checking the cluster every few milliseconds.
+    async fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = Instant::now() + time;
         while Instant::now() < end {
             sleep(Duration::from_millis(self.rng.between(1, 30))).await;
@@ -203,7 +203,7 @@ impl ElectionRun {
             self.oracle.check(&self.world)?;
             for number in self.world.numbers(true) {
                 if self.world.nodes[number].disk.has_died() {
-                    self.fault_is("torn-write");
+                    self.record_fault("torn-write");
                     self.crash(number).await;
                 }
             }
@@ -248,12 +248,12 @@ impl ElectionRun {
         });
     }
 
-    fn fault_is(&mut self, name: &'static str) {
-        self.tell(|_| name.to_owned());
+    fn record_fault(&mut self, name: &'static str) {
+        self.trace_with(|_| name.to_owned());
         self.report.fault(name);
     }
 
-    fn tell(&self, what: impl FnOnce(&ElectionRun) -> String) {
+    fn trace_with(&self, what: impl FnOnce(&ElectionRun) -> String) {
         if let Some(tell) = self.trace {
             let millis = self.began.elapsed().as_millis();
             tell(&format!("{millis:>7} ms  {}", what(self)));

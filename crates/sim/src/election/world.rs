@@ -1,4 +1,4 @@
-//! The simulated nodes, their crashes, and the mesh's news about other nodes.
+//! The simulated nodes: starts, crashes and membership notifications.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::plan::ElectionPlan;
 pub(crate) struct ElectionNode {
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
-    /// The number of its starts.
+    /// The incarnation number, incremented at each start.
     pub(crate) start: u64,
     pub(crate) quorum: Option<Quorum>,
     /// The proposals without an answer.
@@ -25,19 +25,19 @@ pub(crate) struct ElectionNode {
 }
 
 /// All nodes with their network.
-pub(crate) struct World {
+pub(crate) struct ElectionCluster {
     pub(crate) plan: ElectionPlan,
     pub(crate) net: SimNetwork,
     pub(crate) nodes: Vec<ElectionNode>,
 }
 
-/// The default pace with less patience for lost nodes, which would take half a minute.
+/// The default timing, with a shorter grace period for lost nodes than the usual half minute.
 pub(crate) fn pace() -> Pace {
     Pace { patience: Duration::from_secs(10), handover: Duration::from_secs(3), ..Pace::default() }
 }
 
-impl World {
-    pub(crate) fn new(plan: ElectionPlan, net: SimNetwork) -> World {
+impl ElectionCluster {
+    pub(crate) fn new(plan: ElectionPlan, net: SimNetwork) -> ElectionCluster {
         let id = |number: usize| NodeId([number as u8 + 1; 32]);
         let node = |number| ElectionNode {
             id: id(number),
@@ -47,7 +47,7 @@ impl World {
             proposals: JoinSet::new(),
         };
         let nodes = (0..plan.ranks.len()).map(node).collect();
-        World { plan, net, nodes }
+        ElectionCluster { plan, net, nodes }
     }
 
     /// Starts a node on its disk.
@@ -64,7 +64,7 @@ impl World {
         let port = NetworkPort { net: self.net.clone(), node: node.id, start: node.start };
         let started = Quorum::start_on(config, Arc::new(port), Box::new(node.disk.mount())).await;
         let quorum = started.map_err(|error| format!("node {} does not start: {error}", node.id))?;
-        self.net.plug_in(node.id, node.start, quorum.clone());
+        self.net.attach(node.id, node.start, quorum.clone());
         node.quorum = Some(quorum);
         Ok(())
     }
@@ -73,7 +73,7 @@ impl World {
     pub(crate) async fn crash(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         node.disk.unmount();
-        self.net.unplug(node.id);
+        self.net.detach(node.id);
         node.quorum = None;
         node.proposals = JoinSet::new();
         // Tokio drops aborted tasks only when it next polls them.
@@ -85,13 +85,13 @@ impl World {
         self.nodes.iter().filter_map(|node| Some((node, node.quorum.as_ref()?)))
     }
 
-    /// The numbers of the nodes that run, or with `run` false of those that are down.
+    /// The indices of the running nodes, or of the stopped ones if `run` is false.
     pub(crate) fn numbers(&self, run: bool) -> Vec<usize> {
         (0..self.nodes.len()).filter(|number| self.nodes[*number].quorum.is_some() == run).collect()
     }
 
-    /// Tells each running node which others run and can be reached, as the mesh does.
-    pub(crate) fn tell_all(&self) {
+    /// Notifies each running node of the reachable live nodes, as the mesh does.
+    pub(crate) fn notify_membership(&self) {
         for (node, quorum) in self.running() {
             let heard = |other: NodeId| !self.net.is_cut(other, node.id) && !self.net.is_cut(node.id, other);
             let live: BTreeSet<NodeId> =

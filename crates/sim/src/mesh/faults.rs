@@ -1,4 +1,4 @@
-//! A random mesh under random faults. After healing, all views must become right and stay so.
+//! Fault injection for membership. After healing, all views must converge and stay stable.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::network::SimMesh;
 
 const FAULTS: usize = 12;
 
-/// Runs the mesh of a seed. Returns the milliseconds from the healing until all views were right.
+/// Runs one seed. Returns the milliseconds from healing to convergence.
 pub fn run_seed(seed: u64) -> Result<u64, String> {
     let mut mesh = SimMesh::new(seed);
     mesh.start(MemberKind::Candidate, true);
@@ -46,7 +46,7 @@ fn start_any(mesh: &mut SimMesh) {
 }
 
 fn inject_fault(mesh: &mut SimMesh) {
-    // The first node never ends, since the others join there.
+    // The first node never stops, since it is the others' seed node.
     let node = mesh.rng.between(1, mesh.nodes.len() as u64 - 1) as usize;
     let earlier = mesh.rng.below(node as u64) as usize;
     match mesh.rng.below(8) {

@@ -1,12 +1,12 @@
-//! Simulates the membership of a mesh: the real machines on a model of the connections (`network`).
+//! Membership simulation: the real state machines on a model of their connections (`network`).
 //!
-//! [`measure`] gives the figures of a mesh of some size, and [`run_seed`] checks a random one under faults.
+//! [`measure`] reports metrics for a mesh of a given size, and [`run_seed`] checks a random mesh under faults.
 
 mod faults;
-mod figures;
+mod metrics;
 mod network;
 #[cfg(test)]
 mod tests;
 
 pub use faults::run_seed;
-pub use figures::{MeshFigures, measure};
+pub use metrics::{MeshFigures, measure};

@@ -1,5 +1,5 @@
-//! Membership machines, and a model of what the driver and TCP do for them: dials, ordered delivery, retransmission,
-//! and the release of connections that neither side wants. CPU time and bandwidth cost nothing here.
+//! The network model for membership: dials, ordered delivery, TCP retransmission, and the release of unneeded
+//! connections. CPU time and bandwidth are free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,9 +16,9 @@ const LATENCY: Duration = Duration::from_millis(1);
 const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 /// The time between two rounds of a node's dials and releases.
 const DIAL_INTERVAL: Duration = Duration::from_millis(500);
-/// The time after which a connection is closed that is cut, or that nobody wants.
+/// The time after which a partitioned or unneeded connection is closed.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
-/// The time that a member that is down has to come back on its connection.
+/// How long the connection to a member that is down stays open for its return.
 const RETURN_LINGER: Duration = Duration::from_secs(1);
 /// The bytes that the link, yamux and Noise add to a message.
 const FRAMING_BYTES: usize = 5 + 12 + 18;
@@ -50,7 +50,7 @@ pub(super) struct MeshNode {
     pub(super) is_running: bool,
     /// The node handles nothing before this time.
     pub(super) stalled_until: Duration,
-    /// Only nodes of the same side reach each other.
+    /// The node's side of a network partition. Only nodes on the same side reach each other.
     pub(super) side: u8,
     pub(super) conns: BTreeMap<usize, ConnEnd>,
     pub(super) sent_bytes: u64,
@@ -84,7 +84,7 @@ pub(super) struct SimMesh {
     /// Pairs of nodes that do not reach each other, the lower number first.
     pub(super) cut_pairs: BTreeSet<(usize, usize)>,
     pub(super) suspicions: u64,
-    /// Who has taken whom for down.
+    /// The down verdicts, as (observer, member, reason).
     pub(super) verdicts: Vec<(usize, usize, Departure)>,
     events: BTreeMap<(Duration, u64), (usize, NetEvent)>,
     event_count: u64,
@@ -138,7 +138,7 @@ impl SimMesh {
         number
     }
 
-    /// Ends a node in this way.
+    /// Stops a node, with the given kind of departure.
     pub(super) fn end(&mut self, node: usize, departure: Departure) {
         let peers: Vec<_> = self.nodes[node].conns.keys().copied().collect();
         if departure == Departure::Left {

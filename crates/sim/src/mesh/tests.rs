@@ -1,3 +1,5 @@
+//! Tests membership at scale and under partitions and stalls.
+
 use std::time::Duration;
 
 use starling_membership::{Departure, MemberKind};
@@ -25,7 +27,7 @@ fn an_idle_worker_costs_the_same_in_a_mesh_of_ten_times_the_size() {
 }
 
 #[test]
-fn every_node_learns_how_a_member_has_gone_also_without_the_hub() {
+fn departure_reason_spreads_without_the_hub() {
     for departure in [Departure::Left, Departure::Ended, Departure::Silent] {
         for gone in [0, 5] {
             let mut mesh = settled(30);
@@ -39,7 +41,7 @@ fn every_node_learns_how_a_member_has_gone_also_without_the_hub() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_brings_down_nobody_when_it_returns() {
+fn rejoining_partitioned_node_evicts_no_member() {
     let mut mesh = settled(30);
     mesh.nodes[7].side = 1;
     mesh.run(seconds(90));
@@ -52,7 +54,7 @@ fn a_node_that_was_cut_off_brings_down_nobody_when_it_returns() {
 }
 
 #[test]
-fn two_sides_find_each_other_without_the_node_at_which_they_joined() {
+fn partition_heals_without_the_seed_node() {
     let mut mesh = settled(30);
     mesh.end(0, Departure::Left);
     mesh.nodes[20..].iter_mut().for_each(|node| node.side = 1);
@@ -65,7 +67,7 @@ fn two_sides_find_each_other_without_the_node_at_which_they_joined() {
 }
 
 #[test]
-fn one_cut_connection_makes_nobody_a_suspect() {
+fn single_broken_link_raises_no_suspicion() {
     let mut mesh = settled(30);
     mesh.cut_pairs.insert((0, 9));
     mesh.run(seconds(60));
@@ -73,7 +75,7 @@ fn one_cut_connection_makes_nobody_a_suspect() {
 }
 
 #[test]
-fn a_node_that_has_been_slow_gets_more_time_than_one_that_stops_suddenly() {
+fn failure_timeout_adapts_to_a_slow_node() {
     for (stalls, is_down) in [(&[12][..], true), (&[1, 1, 2, 2, 12], false)] {
         let mut mesh = settled(20);
         for stall in stalls {
@@ -86,7 +88,7 @@ fn a_node_that_has_been_slow_gets_more_time_than_one_that_stops_suddenly() {
 }
 
 #[test]
-fn a_hub_that_gets_a_hundredth_of_the_time_stays_a_member_also_for_newcomers() {
+fn cpu_starved_hub_stays_a_member_for_new_nodes_too() {
     let mut mesh = settled(30);
     for _ in 0..40 {
         mesh.nodes[0].stalled_until = mesh.now + seconds(2);

@@ -1,4 +1,4 @@
-//! The machines, with clients that submit a task for each one that finishes.
+//! The cluster for the fair-share simulation, with closed-loop clients that submit a task for each one that finishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ pub(super) const DELAY_US: u64 = 100;
 const NBYTES: u64 = 2 << 20;
 const CLIENTS_MAX: u64 = 4;
 
-/// The work of a client.
+/// A client's workload.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(super) struct Workload {
     pub(super) weight: u32,
     /// The mean run time of a task.
     pub(super) run_us: u64,
-    pub(super) shape: Shape,
+    pub(super) shape: GraphShape,
 }
 
-impl Load {
+impl Workload {
     pub(super) fn run_us_max(&self) -> u64 {
         self.run_us * 3 / 2
     }
@@ -35,7 +35,7 @@ impl Load {
 
 /// The shape of a graph, which decides the queue in which its tasks wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum GraphShape {
     /// One task.
     Single,
     /// Tasks without inputs.
@@ -48,9 +48,9 @@ pub(super) enum Shape {
     Resource,
 }
 
-/// A client. Its job and its function have its number.
+/// A client. Its index is also its job id and its task kind.
 struct LoadClient {
-    load: Load,
+    load: Workload,
     submitted: u32,
     /// The chain of each unfinished task, and the last task of each chain.
     chain_of: BTreeMap<u32, u64>,
@@ -69,8 +69,8 @@ pub(super) struct SharedCluster {
     rng: Rng,
     now: u64,
     /// The events to come, by time and number.
-    agenda: BTreeMap<(u64, u64), Delivery>,
-    planned: u64,
+    event_queue: BTreeMap<(u64, u64), Delivery>,
+    sequence: u64,
     scheduler: Scheduler,
     workers: Vec<Worker>,
     clients: Vec<LoadClient>,
@@ -88,8 +88,8 @@ impl SharedCluster {
             threads: u64::from(workers * nthreads),
             rng,
             now: 0,
-            agenda: BTreeMap::new(),
-            planned: 0,
+            event_queue: BTreeMap::new(),
+            sequence: 0,
             scheduler: Scheduler::new(scheduler::Config { kinds, ..scheduler::Config::default() }),
             workers: Vec::new(),
             clients: Vec::new(),
@@ -99,21 +99,21 @@ impl SharedCluster {
             let info = WorkerInfo { node, nthreads, resources: resources.clone(), ..WorkerInfo::default() };
             let config = worker::Config { node, nthreads, fetches_max: 4, fetch_bytes_max: u64::MAX, resources };
             cluster.workers.push(Worker::new(config));
-            cluster.plan(0, Delivery::Worker(worker, worker::Event::Registered));
-            cluster.tell_scheduler(scheduler::Event::WorkerJoined { worker, info });
+            cluster.schedule(0, Delivery::Worker(worker, worker::Event::Registered));
+            cluster.send_to_scheduler(scheduler::Event::WorkerJoined { worker, info });
         }
         cluster
     }
 
-    pub(super) fn add_client(&mut self, load: Load) {
+    pub(super) fn add_client(&mut self, load: Workload) {
         let job = JobId(self.clients.len() as u32);
         let (chain_of, last_of) = Default::default();
         self.clients.push(LoadClient { load, submitted: 0, chain_of, last_of, running: 0, used_us: 0 });
-        self.tell_scheduler(scheduler::Event::ClientJoined { client: ClientId(job.0) });
+        self.send_to_scheduler(scheduler::Event::ClientJoined { client: ClientId(job.0) });
         self.send(job, FromClient::OpenJob { name: String::new(), token: 0 });
         self.send(job, FromClient::set_weight(job, load.weight.try_into().unwrap_or_default()));
         let chains = 4 * self.threads;
-        let tasks = if load.shape == Shape::Single { 1 } else { 3 * chains };
+        let tasks = if load.shape == GraphShape::Single { 1 } else { 3 * chains };
         (0..tasks).for_each(|number| self.submit(job, number % chains));
     }
 
@@ -124,7 +124,7 @@ impl SharedCluster {
 
     pub(super) fn run_for(&mut self, span_us: u64) {
         let end = self.now + span_us;
-        while let Some(next) = self.agenda.first_entry().filter(|next| next.key().0 <= end) {
+        while let Some(next) = self.event_queue.first_entry().filter(|next| next.key().0 <= end) {
             let ((at, _), delivery) = next.remove_entry();
             self.advance_to(at);
             match delivery {
@@ -140,17 +140,17 @@ impl SharedCluster {
         self.now = at;
     }
 
-    fn plan(&mut self, after_us: u64, delivery: Delivery) {
-        self.planned += 1;
-        self.agenda.insert((self.now + after_us, self.planned), delivery);
+    fn schedule(&mut self, after_us: u64, delivery: Delivery) {
+        self.sequence += 1;
+        self.event_queue.insert((self.now + after_us, self.sequence), delivery);
     }
 
-    fn tell_scheduler(&mut self, event: scheduler::Event) {
-        self.plan(DELAY_US, Delivery::Scheduler(event));
+    fn send_to_scheduler(&mut self, event: scheduler::Event) {
+        self.schedule(DELAY_US, Delivery::Scheduler(event));
     }
 
     fn send(&mut self, job: JobId, message: FromClient) {
-        self.tell_scheduler(scheduler::Event::FromClient { client: ClientId(job.0), message });
+        self.send_to_scheduler(scheduler::Event::FromClient { client: ClientId(job.0), message });
     }
 
     fn submit(&mut self, job: JobId, chain: u64) {
@@ -159,8 +159,8 @@ impl SharedCluster {
         client.submitted += 1;
         client.chain_of.insert(index, chain);
         let input = match shape {
-            Shape::Chains => client.last_of.insert(chain, index),
-            Shape::OneInput if index > 0 => Some(0),
+            GraphShape::Chains => client.last_of.insert(chain, index),
+            GraphShape::OneInput if index > 0 => Some(0),
             _ => None,
         };
         let needs = || Arc::new(Requirements { resources: licences(1), ..Requirements::default() });
@@ -169,7 +169,10 @@ impl SharedCluster {
             kind: KindId(job.0.into()),
             payload: Bytes::new(),
             inputs: input.into_iter().collect(),
-            options: TaskOptions { requirements: (shape == Shape::Resource).then(needs), ..TaskOptions::default() },
+            options: TaskOptions {
+                requirements: (shape == GraphShape::Resource).then(needs),
+                ..TaskOptions::default()
+            },
         };
         self.send(job, FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks: vec![spec] });
     }
@@ -178,12 +181,12 @@ impl SharedCluster {
         let mut effects = Effects::default();
         self.scheduler.handle(Time(self.now), event, &mut effects);
         for (worker, message) in effects.to_workers {
-            self.plan(DELAY_US, Delivery::Worker(worker, worker::Event::FromScheduler(message)));
+            self.schedule(DELAY_US, Delivery::Worker(worker, worker::Event::FromScheduler(message)));
         }
         for (_, message) in effects.to_clients {
             if let ToClient::Finished { task, .. } = message
                 && let Some(chain) = self.clients[task.job.0 as usize].chain_of.remove(&task.index)
-                && self.clients[task.job.0 as usize].load.shape != Shape::Single
+                && self.clients[task.job.0 as usize].load.shape != GraphShape::Single
             {
                 self.submit(task.job, chain);
                 if task.index > 0 {
@@ -202,18 +205,18 @@ impl SharedCluster {
         for effect in effects {
             match effect {
                 Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => {
-                    self.tell_scheduler(scheduler::Event::FromWorker { worker, message });
+                    self.send_to_scheduler(scheduler::Event::FromWorker { worker, message });
                 }
                 Effect::Fetch { from, tasks, .. } => {
                     let outcome = tasks.into_iter().map(|task| (task, Some(NBYTES))).collect();
-                    self.plan(DELAY_US, Delivery::Worker(worker, worker::Event::Fetched { from, outcome }));
+                    self.schedule(DELAY_US, Delivery::Worker(worker, worker::Event::Fetched { from, outcome }));
                 }
                 Effect::Execute(Execution { task, attempt, .. }) => {
                     let client = &mut self.clients[task.job.0 as usize];
                     client.running += 1;
                     let run_us = self.rng.between(client.load.run_us / 2, client.load.run_us_max());
                     let outcome = Outcome::Stored { nbytes: NBYTES, inline: None };
-                    self.plan(
+                    self.schedule(
                         run_us,
                         Delivery::Worker(worker, worker::Event::Executed { task, attempt, run_us, outcome }),
                     );

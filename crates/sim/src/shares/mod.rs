@@ -1,34 +1,34 @@
-//! Clients that compete for the real scheduler and workers, without faults. They differ in weight, in the length of
-//! their tasks and in the shape of their graphs, and each has more work than the cluster can do.
+//! Fair-share simulation: clients compete for the real scheduler and workers, without faults. They differ in weight,
+//! task duration and graph shape, and each saturates the cluster.
 //!
-//! A run checks that each client gets its share of the threads' time, that no thread idles, and that the task of a
-//! further client begins within the time of the longest task.
+//! A run checks that each client gets its share of thread time, that no thread idles, and that a new client's task
+//! starts within the duration of the longest task.
 
 mod cluster;
 
-use self::cluster::{DELAY_US, Load, Shape, SharedCluster};
+use self::cluster::{DELAY_US, GraphShape, SharedCluster, Workload};
 use crate::rng::Rng;
 
 const SECOND_US: u64 = 1_000_000;
 
 /// Runs the cluster of a seed. Returns the largest difference between a client's share and its use, in percent of the
-/// cluster. An error names the broken promise.
+/// cluster. An error describes the violated property.
 pub fn run_seed(seed: u64) -> Result<u64, String> {
     let mut rng = Rng::new(seed);
     let (workers, nthreads) = (rng.between(1, 6) as u32, 1 << rng.below(3));
     let shortest_us = 5_000 << rng.below(11);
-    let load = |rng: &mut Rng| Load {
+    let load = |rng: &mut Rng| Workload {
         weight: rng.between(1, 4) as u32,
         run_us: shortest_us << rng.below(7),
-        shape: [Shape::Map, Shape::Chains, Shape::OneInput, Shape::Resource][rng.below(4) as usize],
+        shape: [GraphShape::Map, GraphShape::Chains, GraphShape::OneInput, GraphShape::Resource][rng.below(4) as usize],
     };
-    let loads: Vec<Load> = (0..rng.between(2, 3)).map(|_| load(&mut rng)).collect();
+    let loads: Vec<Workload> = (0..rng.between(2, 3)).map(|_| load(&mut rng)).collect();
     let cluster = SharedCluster::new(rng, workers, nthreads);
     check(cluster, &loads).map_err(|problem| format!("{problem}: {workers} workers of {nthreads} threads, {loads:?}"))
 }
 
-fn check(mut cluster: SharedCluster, loads: &[Load]) -> Result<u64, String> {
-    let longest_us = loads.iter().map(Load::run_us_max).max().unwrap_or(0);
+fn check(mut cluster: SharedCluster, loads: &[Workload]) -> Result<u64, String> {
+    let longest_us = loads.iter().map(Workload::run_us_max).max().unwrap_or(0);
     for load in loads {
         cluster.add_client(*load);
         cluster.run_for(3 * longest_us.max(SECOND_US));
@@ -46,7 +46,7 @@ fn check(mut cluster: SharedCluster, loads: &[Load]) -> Result<u64, String> {
     if error > error_max || used.iter().sum::<u64>() < 95 {
         return Err(format!("the clients use {used:?} percent, and their shares are {shares:?}"));
     }
-    cluster.add_client(Load { weight: 1, run_us: 1_000, shape: Shape::Single });
+    cluster.add_client(Workload { weight: 1, run_us: 1_000, shape: GraphShape::Single });
     cluster.run_for(longest_us + 4 * DELAY_US);
     if cluster.used_us().last() == Some(&0) {
         return Err(format!("the task of a new client has not begun after {longest_us} us"));

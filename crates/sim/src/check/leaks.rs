@@ -1,12 +1,12 @@
-//! After everything is released, nothing is left anywhere.
+//! Leak check: once all results are released, no task or output remains on the scheduler or any node.
 
 use starling_core::ids::TaskId;
 use starling_core::scheduler::Scheduler;
 
 use crate::node::SimNode;
 
-/// Fails if the scheduler or a node still has a task or an output. Scattered values that the scheduler was never told
-/// of (orphans) may stay.
+/// Fails if the scheduler or a node still has a task or an output. Orphans, which are scattered values never reported
+/// to the scheduler, may remain.
 pub(crate) fn check(
     scheduler: &Scheduler,
     nodes: &[SimNode],

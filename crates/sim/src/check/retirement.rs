@@ -1,26 +1,25 @@
-//! A worker that the scheduler lets go takes no data with it, unless no other worker can take over or a fault
-//! intervenes.
+//! Graceful retirement: a worker that is allowed to leave loses no data, unless no other worker can take over or a
+//! fault intervenes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::ids::{TaskId, WorkerId};
 use starling_core::scheduler::Scheduler;
 
-/// The workers that leave.
+/// The state of retiring workers.
 #[derive(Debug, Default)]
-pub(crate) struct LeavingWorkers {
+pub(crate) struct RetirementCheck {
     /// The workers whose departure was requested.
     requested: BTreeSet<WorkerId>,
-    /// The workers that were let go, with the number of faults until then; `None` for one that had to take data with
-    /// it.
+    /// The workers allowed to leave, with the fault count at that time; `None` if data loss was unavoidable.
     granted: BTreeMap<WorkerId, Option<u64>>,
-    /// True once a worker was let go with data that nobody could take over.
+    /// True once a worker has retired with data that no other worker could accept.
     has_lost: bool,
 }
 
-impl LeavingWorkers {
-    /// Notes a request that this worker leaves.
-    pub(crate) fn ask(&mut self, worker: WorkerId) {
+impl RetirementCheck {
+    /// Records a request to retire this worker.
+    pub(crate) fn request(&mut self, worker: WorkerId) {
         self.requested.insert(worker);
     }
 
@@ -28,13 +27,13 @@ impl LeavingWorkers {
         self.granted.contains_key(&worker)
     }
 
-    /// Returns true once a worker was let go with data that nobody could take over.
+    /// Returns true once a worker has retired with data that no other worker could accept.
     pub(crate) fn has_lost(&self) -> bool {
         self.has_lost
     }
 
-    /// Checks that the scheduler may let this worker go. With `is_new` the scheduler may not know all data of the
-    /// worker yet: the last worker then takes it along.
+    /// Checks that the scheduler may allow this worker to leave. A new scheduler (`is_new`) may not yet know all of the
+    /// worker's data, which is then lost with the last worker.
     pub(crate) fn grant(
         &mut self,
         scheduler: &Scheduler,
@@ -42,15 +41,20 @@ impl LeavingWorkers {
         faults: u64,
         is_new: bool,
     ) -> Result<(), String> {
-        let Some(view) = scheduler.worker(worker) else { return Err(format!("{worker:?} is let go, but is unknown")) };
+        let Some(view) = scheduler.worker(worker) else {
+            return Err(format!("{worker:?} is allowed to leave, but is unknown"));
+        };
         if !self.requested.contains(&worker) {
-            return Err(format!("{worker:?} is let go without a request"));
+            return Err(format!("{worker:?} is allowed to leave without a request"));
         }
         let is_clean = view.outputs == 0 && view.processing == 0;
         let is_alone =
             scheduler.workers().iter().all(|view| view.worker == worker || self.requested.contains(&view.worker));
         if !is_clean && !is_alone {
-            return Err(format!("{worker:?} is let go with {} tasks and {} outputs", view.processing, view.outputs));
+            return Err(format!(
+                "{worker:?} is allowed to leave with {} tasks and {} outputs",
+                view.processing, view.outputs
+            ));
         }
         self.has_lost |= !is_clean;
         let takes_nothing = is_clean && !(is_new && is_alone);
@@ -58,17 +62,17 @@ impl LeavingWorkers {
         Ok(())
     }
 
-    /// Checks the loss of a worker: if it was let go and no fault came since, no output may be lost with it.
+    /// Checks a worker's exit: if it retired and no fault has occurred since, no output may be lost.
     pub(crate) fn check_lost(&self, scheduler: &Scheduler, worker: WorkerId, faults: u64) -> Result<(), String> {
         let Some(Some(faults_then)) = self.granted.get(&worker) else { return Ok(()) };
         if *faults_then != faults {
             return Ok(());
         }
         let only_here = |task: &TaskId| scheduler.who_has(*task).len() < 2;
-        // A value that a client has just put there may be lost.
+        // A value that a client has just scattered there may be lost.
         let is_put = |task: &TaskId| scheduler.explain(*task).name == "scattered value";
         match scheduler.has_what(worker).into_iter().find(|task| only_here(task) && !is_put(task)) {
-            Some(task) => Err(format!("{worker:?} was let go and takes the output of {task} with it")),
+            Some(task) => Err(format!("{worker:?} retired with the only copy of {task}")),
             None => Ok(()),
         }
     }

@@ -1,32 +1,30 @@
-//! The end of a run: everything is healed, all promises are checked, and after the release of all results nothing may
-//! be left.
+//! The final phase of a run: heals all faults, checks liveness, and releases all results for the leak check.
 
 use starling_core::ids::{ClientId, WorkerId};
 use starling_core::scheduler::TaskState;
 use starling_core::wire::FromClient;
 
-use crate::check::{acknowledged_is_kept, registry_converges};
+use crate::check::{data_locations, durability};
 use crate::client::{ClientEffect, SimClient};
-use crate::cluster::{LONG_US, SimCluster, SimEvent};
+use crate::cluster::{ALL_TIMEOUTS_US, SimCluster, SimEvent};
 
 impl SimCluster {
     /// Ends all faults and restarts every node that is down.
     pub(crate) fn heal(&mut self) -> Result<(), String> {
         self.is_healed = true;
         for node in 0..self.nodes.len() {
-            self.at(0, SimEvent::NodeRegisters { node });
-            self.at(0, SimEvent::NodePauses { node, is_paused: false });
+            self.schedule(0, SimEvent::NodeRegisters { node });
+            self.schedule(0, SimEvent::NodePauses { node, is_paused: false });
         }
-        self.run_until_quiet()?;
-        // After this time no machine waits for an input that nobody has requested again, and workers that held copies
-        // of it may leave.
-        self.now += LONG_US;
+        self.run_until_idle()?;
+        // Expire the waits for inputs that no task has requested again, so that workers with copies of them can retire.
+        self.now += ALL_TIMEOUTS_US;
         self.run_and_fetch()
     }
 
     fn run_and_fetch(&mut self) -> Result<(), String> {
-        self.run_until_quiet()?;
-        // Clients have not fetched yet all that they have scattered or were told of.
+        self.run_until_idle()?;
+        // Clients have not yet fetched all scattered values and announced results.
         for _ in 0..1_000 {
             let mut effects = Vec::new();
             for client in self.clients.values() {
@@ -41,14 +39,14 @@ impl SimCluster {
             for (client, effect) in effects {
                 self.perform_client_effect(client, Some(effect))?;
             }
-            self.run_until_quiet()?;
+            self.run_until_idle()?;
         }
         Err("a client fails to fetch a result although nothing fails any more".to_owned())
     }
 
-    /// Has clients cancel the tasks that no node may ever run. Fails if any other task has no outcome.
-    pub(crate) fn give_up_the_impossible(&mut self) -> Result<(), String> {
-        // A cancelled task may make room for submissions that no node may run either.
+    /// Makes clients cancel their unschedulable tasks. Fails if any other task has no outcome.
+    pub(crate) fn cancel_unschedulable(&mut self) -> Result<(), String> {
+        // A cancellation may admit delayed submissions that are unschedulable too.
         for _ in 0..1_000 {
             let mut messages = Vec::new();
             for client in self.clients.values_mut() {
@@ -72,14 +70,14 @@ impl SimCluster {
                     }
                 }
                 self.report.count("given-up");
-                self.client_says(client, vec![message]);
+                self.send_from_client(client, vec![message]);
             }
             self.run_and_fetch()?;
         }
         Err("tasks that no node may run remain after 1000 cancellations".to_owned())
     }
 
-    pub(crate) fn check_promises(&mut self) -> Result<(), String> {
+    pub(crate) fn check_liveness(&mut self) -> Result<(), String> {
         for client in self.clients.values() {
             client.check_answered()?;
             if let Some((task, _)) = client.unresolved().first() {
@@ -94,27 +92,27 @@ impl SimCluster {
         Ok(())
     }
 
-    /// Fails unless everything that clients were told of, and everything that the scheduler lists, is in a store.
-    pub(crate) fn check_where_things_are(&mut self) -> Result<(), String> {
+    /// Checks that every result announced to a client, and every output that the scheduler lists, is in a store.
+    pub(crate) fn check_data_locations(&mut self) -> Result<(), String> {
         let node_of = |worker: WorkerId| {
             let node = self.workers.get(&worker)?;
             Some(&self.nodes[*node]).filter(|node| node.registration == Some(worker))
         };
-        let checked = acknowledged_is_kept::check(&self.scheduler, self.clients.values(), node_of)?;
+        let checked = durability::check(&self.scheduler, self.clients.values(), node_of)?;
         self.report.count_many("acknowledged", checked);
-        // The scheduler believes a node that lies until a fetch fails.
+        // The scheduler trusts a bogus message until a fetch fails.
         if self.plan.lies == 0 {
-            let checked = registry_converges::check(&self.scheduler, &self.nodes, |task| self.orphans.contains(&task))?;
+            let checked = data_locations::check(&self.scheduler, &self.nodes, |task| self.orphans.contains(&task))?;
             self.report.count_many("agreed", checked);
         }
-        self.spread_news();
-        let checked = registry_converges::check_registries(&self.nodes)?;
+        self.gossip_until_converged();
+        let checked = data_locations::check_registries(&self.nodes)?;
         self.report.count_many("registries-agree", checked);
         Ok(())
     }
 
-    /// Lets nodes exchange data locations until all know the same.
-    pub(crate) fn spread_news(&mut self) {
+    /// Gossips data locations until all registries agree.
+    pub(crate) fn gossip_until_converged(&mut self) {
         let count = self.nodes.len();
         let mut is_new = true;
         while is_new {
@@ -130,11 +128,11 @@ impl SimCluster {
         for id in clients {
             if self.rng.chance(20) {
                 self.departed_clients.extend(self.clients.remove(&id));
-                self.at(1, SimEvent::ClientIsDown { client: id });
+                self.schedule(1, SimEvent::ClientIsDown { client: id });
             } else if let Some(message) = self.clients.get_mut(&id).and_then(SimClient::release_all) {
-                self.client_says(id, vec![message]);
+                self.send_from_client(id, vec![message]);
             }
         }
-        self.run_until_quiet()
+        self.run_until_idle()
     }
 }

@@ -1,20 +1,20 @@
-//! A term has only one leader, and at no moment do two nodes lead. Two starts of a node count as two leaders.
+//! Election safety: at most one leader per term and at any instant. Two incarnations of a node count as two leaders.
 
 use std::collections::BTreeMap;
 
 use starling_core::ids::{NodeId, Term};
 
-use super::world::World;
+use super::world::ElectionCluster;
 
 /// The leader of each term.
 #[derive(Default)]
-pub(crate) struct OneLeaderATerm {
+pub(crate) struct ElectionSafetyCheck {
     leaders: BTreeMap<Term, (NodeId, u64)>,
 }
 
-impl OneLeaderATerm {
+impl ElectionSafetyCheck {
     /// Checks all nodes at one moment.
-    pub(crate) fn check(&mut self, world: &World) -> Result<(), String> {
+    pub(crate) fn check(&mut self, world: &ElectionCluster) -> Result<(), String> {
         let leading: Vec<_> =
             world.running().filter_map(|(node, quorum)| Some((quorum.still_leads()?, (node.id, node.start)))).collect();
         if leading.len() > 1 {

@@ -1,5 +1,5 @@
-//! At rest the scheduler knows exactly the outputs that the nodes hold, and every node knows from the data-location
-//! registry where the others hold listed data.
+//! Convergence of data locations: at quiescence the scheduler knows exactly which outputs each node holds, and every
+//! node's data-location registry knows where the listed outputs are.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use starling_core::wire::KeptName;
 
 use crate::node::SimNode;
 
-/// Fails unless the scheduler and the nodes agree. Returns the number of copies. Scattered values that the scheduler
-/// was never told of (orphans) are ignored.
+/// Checks that the scheduler and the nodes agree. Returns the number of copies. Orphans, which are scattered values
+/// never reported to the scheduler, are ignored.
 pub(crate) fn check(
     scheduler: &Scheduler,
     nodes: &[SimNode],

@@ -1,10 +1,10 @@
-//! After healing, all nodes know the same leader, the right number of voters and the same ledger.
+//! Liveness: after healing, all nodes agree on the leader and the ledger, and the number of voters is correct.
 
-use super::committed_is_kept::LedgerOracle;
-use super::world::World;
+use super::leader_completeness::LedgerOracle;
+use super::world::ElectionCluster;
 
-/// The first difference from that state; `None` if there is none.
-pub(crate) fn what_is_missing(world: &World, oracle: &LedgerOracle) -> Option<String> {
+/// Describes the first obstacle to convergence; `None` if the cluster has converged.
+pub(crate) fn find_divergence(world: &ElectionCluster, oracle: &LedgerOracle) -> Option<String> {
     let views: Vec<_> = world.running().map(|(node, quorum)| (node.id, quorum.view().borrow().clone())).collect();
     let Some((_, leads)) = views.iter().find(|(_, view)| view.is_leader) else {
         return Some(format!("nobody leads: {views:?}"));

@@ -1,12 +1,12 @@
-//! A result that a client was told of stays available while the client holds it: at the end of a run some store has it,
-//! with the right value.
+//! Durability of results: a result announced to a client stays available while the client holds it. At the end of a run
+//! some store has it, with the right value.
 //!
-//! The report also counts, without an error, how often the scheduler frees the last copy of such a result, fails it or
-//! computes it again although a worker has it. A few seeds in two thousand do so.
+//! The report also counts, without failing, how often the scheduler frees the last copy of such a result, fails it or
+//! recomputes it although a worker has it. This happens in a few of every two thousand seeds.
 //!
-//! The known copies follow from the messages that the scheduler receives, not from its state. They exclude copies that
-//! somebody has failed to fetch, and those of a kept job whose client has not returned: the scheduler may compute that
-//! job again.
+//! Copies are tracked from the messages that the scheduler receives, not from its state. They exclude copies that could
+//! not be fetched, and those of a kept job whose client has not reconnected, since the scheduler may recompute that
+//! job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,50 +17,55 @@ use starling_core::wire::{FromClient, FromWorker, ToClient};
 use crate::client::SimClient;
 use crate::node::SimNode;
 
-/// The results that clients were told of, and their known copies.
+/// The results announced to clients, and their known copies.
 #[derive(Debug, Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct DurabilityCheck {
     /// The results that the scheduler has announced and not reported as failed or lost since.
     acknowledged: BTreeSet<TaskId>,
     holders: BTreeMap<TaskId, BTreeSet<WorkerId>>,
 }
 
-impl Acknowledged {
-    /// Notes a message of a worker before the scheduler handles it. `is_there` looks into that worker's store.
-    pub(crate) fn hear_worker(&mut self, worker: WorkerId, message: &FromWorker, is_there: impl Fn(TaskId) -> bool) {
+impl DurabilityCheck {
+    /// Records a worker's message before the scheduler handles it. `is_present` checks that worker's store.
+    pub(crate) fn on_worker_message(
+        &mut self,
+        worker: WorkerId,
+        message: &FromWorker,
+        is_present: impl Fn(TaskId) -> bool,
+    ) {
         match message {
-            FromWorker::Finished { task, .. } | FromWorker::Replica { task, .. } if is_there(*task) => {
+            FromWorker::Finished { task, .. } | FromWorker::Replica { task, .. } if is_present(*task) => {
                 self.add(*task, worker);
             }
             FromWorker::Inventory(inventory) => {
                 let outputs = inventory.outputs.iter().map(|output| output.0);
-                outputs.filter(|task| is_there(*task)).for_each(|task| self.add(task, worker));
+                outputs.filter(|task| is_present(*task)).for_each(|task| self.add(task, worker));
             }
             FromWorker::InputsMissing { missing, .. } => {
-                missing.iter().for_each(|(task, holders)| self.complain(*task, holders));
+                missing.iter().for_each(|(task, holders)| self.mark_unreachable(*task, holders));
             }
             _ => {}
         }
     }
 
-    /// Notes a message of a client before the scheduler handles it. `is_there` looks into a worker's store.
-    pub(crate) fn hear_client(&mut self, message: &FromClient, is_there: impl Fn(WorkerId, TaskId) -> bool) {
+    /// Records a client's message before the scheduler handles it. `is_present` checks a worker's store.
+    pub(crate) fn on_client_message(&mut self, message: &FromClient, is_present: impl Fn(WorkerId, TaskId) -> bool) {
         match message {
             FromClient::Scattered { job, values } => {
                 for (index, _, workers) in values {
                     let task = TaskId::new(*job, *index);
-                    for worker in workers.iter().filter(|worker| is_there(**worker, task)) {
+                    for worker in workers.iter().filter(|worker| is_present(**worker, task)) {
                         self.add(task, *worker);
                     }
                 }
             }
-            FromClient::Unreachable { task, holders } => self.complain(*task, holders),
+            FromClient::Unreachable { task, holders } => self.mark_unreachable(*task, holders),
             _ => {}
         }
     }
 
     /// The scheduler has accepted a scattered value.
-    pub(crate) fn take_value(&mut self, task: TaskId) {
+    pub(crate) fn on_scattered(&mut self, task: TaskId) {
         self.acknowledged.insert(task);
     }
 
@@ -68,7 +73,7 @@ impl Acknowledged {
         self.holders.entry(task).or_default().insert(worker);
     }
 
-    fn complain(&mut self, task: TaskId, holders: &[WorkerId]) {
+    fn mark_unreachable(&mut self, task: TaskId, holders: &[WorkerId]) {
         holders.iter().for_each(|worker| self.drop_holder(task, *worker));
     }
 
@@ -93,13 +98,13 @@ impl Acknowledged {
         self.holders.clear();
     }
 
-    /// Drops the promises to the client of this job, which is gone.
+    /// Stops tracking the results of a job whose client has disconnected.
     pub(crate) fn leave(&mut self, job: JobId) {
         self.acknowledged.retain(|task| task.job != job);
     }
 
-    /// Notes that a worker frees its copy. Returns true if that was the last copy of a result that a client was told of
-    /// and, by `is_held`, still holds.
+    /// Records that a worker frees its copy. Returns true if it was the last copy of an announced result that the
+    /// client still holds, according to `is_held`.
     pub(crate) fn free(&mut self, task: TaskId, worker: WorkerId, is_held: impl Fn(TaskId) -> bool) -> bool {
         let is_last = self.holders.get(&task).is_some_and(|holders| holders.len() == 1 && holders.contains(&worker));
         let is_early = is_last && self.acknowledged.contains(&task) && is_held(task);
@@ -107,23 +112,23 @@ impl Acknowledged {
         is_early
     }
 
-    /// Notes a message to a client. Returns the name under which the report counts a broken promise.
-    pub(crate) fn tell_client(&mut self, message: &ToClient) -> Option<&'static str> {
+    /// Records a message to a client. Returns the report counter to increment if it revokes an announced result.
+    pub(crate) fn on_message_to_client(&mut self, message: &ToClient) -> Option<&'static str> {
         match message {
             ToClient::Finished { task, .. } => {
                 self.acknowledged.insert(*task);
                 None
             }
             ToClient::Failed { task, .. } | ToClient::Recomputing { task } if self.acknowledged.remove(task) => {
-                let is_there = self.holders.contains_key(task);
-                Some(if is_there { "acknowledged-given-up-early" } else { "acknowledged-lost" })
+                let is_present = self.holders.contains_key(task);
+                Some(if is_present { "acknowledged-given-up-early" } else { "acknowledged-lost" })
             }
             _ => None,
         }
     }
 }
 
-/// Fails unless a store that the scheduler names has each result that a client holds and was told of. Returns the
+/// Checks that each announced result that a client holds is on a worker that the scheduler lists for it. Returns the
 /// number of results.
 pub(crate) fn check<'a>(
     scheduler: &Scheduler,
@@ -140,7 +145,7 @@ pub(crate) fn check<'a>(
             if !holders.iter().any(has_it) {
                 let state = scheduler.state(task);
                 return Err(format!(
-                    "the client was told of {task}, but no worker of {holders:?} has it; its state is {state:?}"
+                    "{task} was announced to the client, but no worker of {holders:?} has it; its state is {state:?}"
                 ));
             }
             checked += 1;

@@ -1,21 +1,21 @@
-//! All readers of an output see the same execution. In one term, the tasks that take the output and the client that
-//! fetches it see one execution, until the scheduler loses that output and runs the task again. The scheduler of a new
-//! term continues with the last attempt among the surviving outputs.
+//! Read consistency: all readers of an output see the same execution. Within a term, dependent tasks and the fetching
+//! client see one execution, until the scheduler loses that output and reruns the task. The scheduler of a new term
+//! adopts the latest attempt among the surviving outputs.
 //!
-//! One exception is allowed. A task that is cancelled while it runs still stores its output, even in place of a copy
-//! that its node has fetched meanwhile. Tasks on that node may take it.
+//! One exception is allowed. A task that is cancelled while running still stores its output, even over a copy that its
+//! node has fetched meanwhile. Tasks on that node may read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::ids::{Attempt, TaskId, WorkerId};
 use starling_core::wire::FromWorker;
 
-/// The execution that made a value, since the same attempt may be executed twice; 0 for a scattered value.
+/// Identifies the execution that produced a value, since one attempt may execute twice; 0 for a scattered value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ValueOrigin(u64);
 
 impl ValueOrigin {
-    /// The origin of the output of a thread in one life of a node.
+    /// The origin for a thread in one incarnation (`life`) of a node.
     pub(crate) fn of(node: u8, life: u32, thread: u64) -> ValueOrigin {
         ValueOrigin(u64::from(node) << 56 | u64::from(life) << 40 | (thread + 1))
     }
@@ -29,7 +29,7 @@ impl ValueOrigin {
 #[derive(Debug, Default)]
 struct SeenOrigins {
     origins: BTreeSet<ValueOrigin>,
-    /// The number of repetitions after the scheduler knew of an output or lost the worker that ran the task.
+    /// The number of reruns after the scheduler knew of an output or lost the worker that ran the task.
     losses: usize,
     /// True while the task runs again.
     is_run_again: bool,
@@ -46,7 +46,7 @@ impl SeenOrigins {
 
 /// The executions that readers have seen in this term, by task.
 #[derive(Debug, Default)]
-pub(crate) struct OneAttempt {
+pub(crate) struct ReadConsistencyCheck {
     seen: BTreeMap<TaskId, SeenOrigins>,
     /// The attempt of each output that a worker has reported in this term.
     reported: BTreeMap<TaskId, BTreeMap<WorkerId, Attempt>>,
@@ -54,15 +54,15 @@ pub(crate) struct OneAttempt {
     inputs_taken: BTreeMap<ValueOrigin, Vec<(TaskId, ValueOrigin)>>,
 }
 
-impl OneAttempt {
+impl ReadConsistencyCheck {
     /// An execution begins with these inputs.
-    pub(crate) fn take(&mut self, execution: ValueOrigin, inputs: Vec<(TaskId, ValueOrigin)>) {
+    pub(crate) fn record_inputs(&mut self, execution: ValueOrigin, inputs: Vec<(TaskId, ValueOrigin)>) {
         self.inputs_taken.insert(execution, inputs);
     }
 
     /// The scheduler accepts the output of an execution. Returns the number of its inputs, and of those that fall under
     /// the exception for cancelled tasks on the same node.
-    pub(crate) fn count(&mut self, execution: ValueOrigin) -> Result<(u64, u64), String> {
+    pub(crate) fn check_inputs(&mut self, execution: ValueOrigin) -> Result<(u64, u64), String> {
         let inputs = self.inputs_taken.remove(&execution).unwrap_or_default();
         let mut own = 0;
         for (task, origin) in &inputs {
@@ -70,14 +70,14 @@ impl OneAttempt {
             if !is_seen && origin.node() == execution.node() {
                 own += 1;
             } else {
-                self.see(*task, *origin)?;
+                self.observe(*task, *origin)?;
             }
         }
         Ok((inputs.len() as u64, own))
     }
 
     /// A reader sees the output of this execution. Fails if others have seen another one.
-    pub(crate) fn see(&mut self, task: TaskId, origin: ValueOrigin) -> Result<(), String> {
+    pub(crate) fn observe(&mut self, task: TaskId, origin: ValueOrigin) -> Result<(), String> {
         let seen = self.seen.entry(task).or_default();
         if !seen.origins.contains(&origin) && seen.is_full() {
             return Err(format!("a reader sees another execution of {task}, {origin:?}: {seen:?}"));
@@ -87,17 +87,17 @@ impl OneAttempt {
     }
 
     /// The scheduler learns from an inventory that the output of an unfinished task exists.
-    pub(crate) fn take_in(&mut self, task: TaskId) {
+    pub(crate) fn adopt_output(&mut self, task: TaskId) {
         let seen = self.seen.entry(task).or_default();
         seen.losses += usize::from(!std::mem::replace(&mut seen.is_run_again, false));
     }
 
     /// The scheduler assigns a task to a worker.
     pub(crate) fn assign(&mut self, task: TaskId, worker: WorkerId) {
-        let is_told = self.reported.contains_key(&task);
+        let is_reported = self.reported.contains_key(&task);
         let seen = self.seen.entry(task).or_default();
         seen.at = Some(worker);
-        if is_told {
+        if is_reported {
             seen.losses += usize::from(!std::mem::replace(&mut seen.is_run_again, true));
         }
     }
@@ -117,7 +117,7 @@ impl OneAttempt {
     }
 
     /// Notes a message of a worker before the scheduler handles it.
-    pub(crate) fn hear(&mut self, worker: WorkerId, message: &FromWorker) {
+    pub(crate) fn on_worker_message(&mut self, worker: WorkerId, message: &FromWorker) {
         match message {
             FromWorker::Finished { task, attempt, .. } => {
                 self.reported.entry(*task).or_default().insert(worker, *attempt);
@@ -132,7 +132,7 @@ impl OneAttempt {
     }
 
     /// Notes that a worker frees an output, or with `None` is lost.
-    pub(crate) fn drop_at(&mut self, worker: WorkerId, task: Option<TaskId>) {
+    pub(crate) fn forget_outputs(&mut self, worker: WorkerId, task: Option<TaskId>) {
         match task {
             Some(task) => {
                 self.reported.get_mut(&task).map(|reported| reported.remove(&worker));

@@ -1,4 +1,4 @@
-//! The ledger of every later leader contains all acknowledged entries, and no entry that nobody has proposed.
+//! Leader completeness: every later leader's ledger contains all acknowledged entries, and only proposed ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::ledger::{Entry, KeptEntry, Ledger};
 use starling_core::wire::KeptName;
 
-use super::world::World;
+use super::world::ElectionCluster;
 
 /// The proposed and the acknowledged entries.
 #[derive(Clone, Default)]
@@ -48,7 +48,7 @@ impl LedgerOracle {
     }
 
     /// Compares the ledger of each current leader with the acknowledged entries.
-    pub(crate) fn check(&self, world: &World) -> Result<(), String> {
+    pub(crate) fn check(&self, world: &ElectionCluster) -> Result<(), String> {
         for (node, quorum) in world.running() {
             let Some(term) = quorum.still_leads() else { continue };
             let mut state = self.state();

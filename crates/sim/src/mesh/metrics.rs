@@ -1,4 +1,4 @@
-//! Measures a mesh of one scheduler and many workers.
+//! Measures membership overhead and failure detection in a mesh of one scheduler and many workers.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use starling_membership::Departure;
 
 use super::network::SimMesh;
 
-/// The time in which the connections of the start are released.
+/// The time after which the connections opened at startup have been released.
 const SETTLING: Duration = Duration::from_secs(35);
 const IDLE_SECONDS: u64 = 10;
 
-/// The figures of one mesh, in simulated time. Those of workers are means.
+/// The metrics of one mesh, in simulated time. Per-worker values are means.
 #[derive(Clone, Debug, Serialize)]
 pub struct MeshFigures {
     /// The number of nodes.
@@ -22,7 +22,7 @@ pub struct MeshFigures {
     pub connections: f64,
     /// The most connections that any idle worker has.
     pub connections_max: usize,
-    /// The size of a worker's list of members, the only part of its machine that grows with the mesh.
+    /// The size of a worker's member table, the only part of its state that grows with the mesh.
     pub table_bytes: usize,
     /// The bytes that an idle worker sends.
     pub worker_bytes_per_s: u64,
@@ -30,11 +30,11 @@ pub struct MeshFigures {
     pub scheduler_bytes_per_s: u64,
     /// The time until every node knows that a process has ended.
     pub killed_noticed_s: f64,
-    /// The time until every node takes a silent one for down.
+    /// The time until every node declares an unresponsive one down.
     pub silent_noticed_s: f64,
     /// The suspicions in the whole mesh during a minute in which 10% of the packets are lost.
     pub false_suspicions: u64,
-    /// The times that any node took another for down in that minute.
+    /// The number of times that any node declared another down in that minute.
     pub false_downs: usize,
 }
 
