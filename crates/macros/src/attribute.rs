@@ -1,4 +1,4 @@
-//! `#[task]`: makes a function a task, and adds a function for calls of it.
+//! `#[task]`: registers a function as a task, and generates its `task(..)` call constructor.
 
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote};
@@ -15,7 +15,7 @@ struct TaskAttributeOptions {
     krate: Path,
     version: u32,
     json: bool,
-    /// The module path in the task's name, if that is not the path of the module where the task stands.
+    /// Overrides the module path in the task's name.
     module: Option<LitStr>,
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<Token
     let options = parse_options(attributes)?;
     let function: ItemFn = match syn::parse2(item.clone()) {
         Ok(function) => function,
-        // The parser's error would speak of a malformed function, but this is another valid item.
+        // A valid item that is not a function: the parser's own error would be misleading.
         Err(_) if syn::parse2::<Item>(item.clone()).is_ok() => return Err(Error::new_spanned(item, NO_FUNCTION)),
         Err(error) => return Err(error),
     };
@@ -79,8 +79,8 @@ fn check(function: &ItemFn) -> Result<()> {
     Ok(())
 }
 
-/// The place where a function uses `Self`, which is valid only in an `impl` or a `trait`. A function that contains such
-/// an item, or passes `Self` to a macro, may use it, so nothing is reported.
+/// Finds a use of `Self`, which is valid only in an `impl` or a `trait`. Ignores functions that contain such an item,
+/// and `Self` in macro arguments, since those uses may be valid.
 fn span_of_self(function: TokenStream) -> Option<Span> {
     let mut found = None;
     let mut is_of_macro = false;
@@ -99,8 +99,8 @@ fn span_of_self(function: TokenStream) -> Option<Span> {
     found
 }
 
-/// The way from a stored value, which the store may share, to the function's parameter.
-enum Pass {
+/// How a stored, possibly shared value is passed to the function.
+enum PassingMode {
     /// `T`: the value is moved, or cloned if it is shared.
     Owned,
     /// `Arc<T>`.
@@ -118,7 +118,7 @@ struct TaskParameter {
     written: String,
     /// The type of the value that a caller passes.
     data: Type,
-    pass: Pass,
+    pass: PassingMode,
 }
 
 impl TaskParameter {
@@ -136,7 +136,7 @@ impl TaskParameter {
             Pat::Ident(name) => name.ident.unraw().to_string(),
             _ => "_".to_owned(),
         };
-        let written = spelled(&typed.ty);
+        let written = format_type(&typed.ty);
         let (data, pass) = match &*typed.ty {
             Type::Reference(reference) if reference.mutability.is_some() => {
                 return Err(Error::new(reference.span(), "a task cannot change its input: take it owned or by `&`"));
@@ -144,35 +144,39 @@ impl TaskParameter {
             Type::Reference(reference) => match &*reference.elem {
                 Type::Slice(slice) => {
                     let element = &slice.elem;
-                    (parse_quote!(::std::vec::Vec<#element>), Pass::Sliced)
+                    (parse_quote!(::std::vec::Vec<#element>), PassingMode::Sliced)
                 }
-                Type::Path(path) if path.path.is_ident("str") => (parse_quote!(::std::string::String), Pass::Sliced),
+                Type::Path(path) if path.path.is_ident("str") => {
+                    (parse_quote!(::std::string::String), PassingMode::Sliced)
+                }
                 // A `&Path` parameter takes a `PathBuf`. Another type called `Path` is taken as it is.
-                path if is_path(path) => (parse_quote!(<#path as ::std::borrow::ToOwned>::Owned), Pass::Borrowed),
-                data => (data.clone(), Pass::Borrowed),
+                path if is_path(path) => {
+                    (parse_quote!(<#path as ::std::borrow::ToOwned>::Owned), PassingMode::Borrowed)
+                }
+                data => (data.clone(), PassingMode::Borrowed),
             },
             ty => match arc_of(ty) {
-                Some(data) => (data, Pass::Shared),
-                None => (ty.clone(), Pass::Owned),
+                Some(data) => (data, PassingMode::Shared),
+                None => (ty.clone(), PassingMode::Owned),
             },
         };
         Ok(TaskParameter { name, written, data, pass })
     }
 }
 
-/// Writes a type as a person would: a space stays only where two words would run together, and after commas.
-fn spelled(ty: &Type) -> String {
+/// Formats a type in conventional style, with spaces only between words and after commas.
+fn format_type(ty: &Type) -> String {
     let text = quote!(#ty).to_string();
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let mut spelled = String::new();
+    let mut formatted = String::new();
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
-        let is_between_words = spelled.ends_with(is_word) && chars.peek().is_some_and(|&next| is_word(next));
-        if c != ' ' || is_between_words || spelled.ends_with(',') {
-            spelled.push(c);
+        let is_between_words = formatted.ends_with(is_word) && chars.peek().is_some_and(|&next| is_word(next));
+        if c != ' ' || is_between_words || formatted.ends_with(',') {
+            formatted.push(c);
         }
     }
-    spelled
+    formatted
 }
 
 /// The `T` of a type `Arc<T>`.
@@ -221,10 +225,10 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
     let data: Vec<_> = parameters.iter().map(|parameter| &parameter.data).collect();
     let at = 0..parameters.len();
     let passed = parameters.iter().zip(&names).map(|(parameter, name)| match parameter.pass {
-        Pass::Owned => quote!(::std::sync::Arc::unwrap_or_clone(#name)),
-        Pass::Shared => quote!(#name),
-        Pass::Borrowed => quote!(&*#name),
-        Pass::Sliced => quote!(&#name[..]),
+        PassingMode::Owned => quote!(::std::sync::Arc::unwrap_or_clone(#name)),
+        PassingMode::Shared => quote!(#name),
+        PassingMode::Borrowed => quote!(&*#name),
+        PassingMode::Sliced => quote!(&#name[..]),
     });
     let called = quote!(#name(#(#passed),*));
     let run = if function.sig.asyncness.is_some() { quote!(#private::block_on(#called)) } else { called };
@@ -275,7 +279,7 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
             #private::inventory::submit! { #private::Linked(&DEF) }
 
             impl #name {
-                /// Makes a call of the task, which can be submitted.
+                /// Creates a call of the task, which can be submitted.
                 #[allow(clippy::too_many_arguments)]
                 #visibility fn task(#(#names: impl #private::IntoArg<#data>),*) -> #private::Call<#output> {
                     #private::Call::new(&DEF)#(.arg::<#data>(#names))*
@@ -290,14 +294,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_spelled_as_a_person_writes_them() {
+    fn types_are_formatted_conventionally() {
         for text in ["u64", "&[i64]", "&str", "BTreeMap<String, Vec<u8>>", "&'static str", "(u8, dyn Any)", "[u8;16]"] {
-            assert_eq!(spelled(&syn::parse_str(text).unwrap()), text);
+            assert_eq!(format_type(&syn::parse_str(text).unwrap()), text);
         }
     }
 
     #[test]
-    fn a_method_is_told_to_move_out_of_its_impl() {
+    fn method_error_suggests_a_free_function() {
         let error = |item: &str| {
             let expanded = expand(quote!(), item.parse().unwrap());
             expanded.err().map(|error| error.to_string()).unwrap_or_default()
@@ -311,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_attribute_does_not_take_is_an_error_that_names_what_it_takes() {
+    fn unknown_option_error_lists_the_valid_ones() {
         let function = quote!(
             fn f() {}
         );

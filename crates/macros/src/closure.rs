@@ -1,10 +1,11 @@
-//! `task!`: registers a closure as a task, and gives a typed handle to it.
+//! `task!`: registers a closure as a task, and returns a typed handle to it.
 //!
 //! The generated code contains the closure twice. The copy that runs is in the registration, which is an item and
 //! cannot see local variables. The other copy never runs; from it the compiler infers the handle's result type. The
 //! captures are parameters of an outer closure, so that the body can use them like captured variables.
 //!
-//! A closure whose written result borrows from its item becomes a function instead: see [`lent`](super::lent).
+//! A closure whose declared return type borrows from its item becomes a function instead: see
+//! [`borrowed`](super::borrowed).
 
 use proc_macro2::{Delimiter, Spacing, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote};
@@ -13,7 +14,7 @@ use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::{Error, Expr, ExprClosure, Ident, LitStr, Pat, Path, Result, Token, Type, bracketed, parse_quote};
 
-use crate::lent::{self, BorrowedOutput};
+use crate::borrowed::{self, BorrowedOutput};
 use crate::unlisted;
 
 mod keyword {
@@ -23,7 +24,7 @@ mod keyword {
 /// The content of `task!( ... )`.
 pub(crate) struct ClosureInput {
     krate: Path,
-    /// Stands for the path of the module in the name, for built-in closures that have moved.
+    /// Overrides the module path in the task's name, for built-in closures that have moved.
     module: Option<LitStr>,
     pub(crate) captures: Vec<Capture>,
     pub(crate) closure: ExprClosure,
@@ -124,8 +125,8 @@ impl ClosureParameter {
         if self.by_ref { quote!(<#ty as ::std::borrow::ToOwned>::Owned) } else { quote!(#ty) }
     }
 
-    /// The expression that makes the closure's argument from the shared value.
-    fn passed(&self, name: &Ident) -> TokenStream {
+    /// The expression that converts the shared value into the closure's argument.
+    fn argument_expr(&self, name: &Ident) -> TokenStream {
         let ty = &self.ty;
         if self.by_ref {
             quote!(::std::borrow::Borrow::<#ty>::borrow(&*#name))
@@ -145,8 +146,8 @@ pub(crate) fn expand(input: TokenStream) -> Result<TokenStream> {
     if parameters.len() > 5 {
         return Err(Error::new(input.closure.inputs[5].span(), "a task closure takes at most 5 parameters"));
     }
-    let lent = lent::of(&input.closure, &parameters)?;
-    Ok(generate(&input, &parameters, lent.as_ref()))
+    let borrowed = borrowed::of(&input.closure, &parameters)?;
+    Ok(generate(&input, &parameters, borrowed.as_ref()))
 }
 
 fn check(closure: &ExprClosure) -> Result<()> {
@@ -159,7 +160,7 @@ fn check(closure: &ExprClosure) -> Result<()> {
     Ok(())
 }
 
-fn generate(input: &ClosureInput, parameters: &[ClosureParameter], lent: Option<&BorrowedOutput>) -> TokenStream {
+fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Option<&BorrowedOutput>) -> TokenStream {
     let ClosureInput { krate, module, captures, closure } = input;
     let private = quote!(#krate::__private);
     let capture_names: Vec<_> = captures.iter().map(|capture| &capture.name).collect();
@@ -169,26 +170,28 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], lent: Option<
 
     let signature = signature(input);
     // Rustc warns about unused captures and the like once, for this copy. The other copy allows all warnings.
-    let make = match lent {
+    let make = match borrowed {
         None => quote!(let make = |(#(#capture_names,)*): #captured| #closure;),
-        Some(lent) => lent.function(input, &captured, &parameters[0]),
+        Some(borrowed) => borrowed.function(input, &captured, &parameters[0]),
     };
 
     let names: Vec<_> = (0..parameters.len()).map(|at| format_ident!("argument_{at}")).collect();
     let data: Vec<_> = parameters.iter().map(ClosureParameter::data).collect();
     let at = 1..=parameters.len();
-    let passed = parameters.iter().zip(&names).map(|(parameter, name)| parameter.passed(name));
+    let passed = parameters.iter().zip(&names).map(|(parameter, name)| parameter.argument_expr(name));
     let nevers: Vec<_> = parameters.iter().map(|_| quote!(#private::items::never())).collect();
     let markers = parameters.iter().map(|parameter| parameter.marker(&private));
-    let (returned, like, items) = match lent {
+    let (returned, result_witness, items) = match borrowed {
         None => (
             quote!(make(captures)(#(#passed),*)),
             quote!((|(#(#capture_names,)*): #captured| #closure)(#private::items::never())(#(#nevers),*)),
             items(&private, &captured, parameters, &nevers),
         ),
-        Some(lent) => {
-            (lent.returned(&private, passed), lent.like(&private), lent.items(&private, &captured, &parameters[0]))
-        }
+        Some(borrowed) => (
+            borrowed.returned(&private, passed),
+            borrowed.result_witness(&private),
+            borrowed.items(&private, &captured, &parameters[0]),
+        ),
     };
 
     let module = module.as_ref().map_or_else(|| quote!(::std::module_path!()), |module| quote!(#module));
@@ -232,14 +235,14 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], lent: Option<
         let handle = #private::items::TaskFn::<(#(#markers,)*), _>::new(
             &__TASK,
             { let captures: #captured = (#(#capture_values,)*); captures },
-            || #like,
+            || #result_witness,
         );
         handle
     }}
 }
 
-/// The expression for the closure's `ItemFns`, the operations on items that it can serve. A closure of several
-/// parameters can also take them from the parts of a tuple.
+/// The expression for the closure's `ItemFns`, the per-item operations that it supports. A closure with several
+/// parameters also supports `starmap`.
 fn items(
     private: &TokenStream,
     captured: &TokenStream,
@@ -303,7 +306,7 @@ fn starmap(private: &TokenStream, captured: &TokenStream, parameters: &[ClosureP
     }}
 }
 
-/// The text that lists of tasks show, with a digest of the body. The digest keeps nodes apart whose closures differ.
+/// The signature shown in task lists, with a digest of the body, so that nodes with different closures do not mix.
 fn signature(input: &ClosureInput) -> String {
     let parameters = &input.closure.inputs;
     let output = &input.closure.output;
@@ -315,18 +318,18 @@ fn signature(input: &ClosureInput) -> String {
             .iter()
             .map(|capture| {
                 let (name, ty) = (&capture.name, &capture.ty);
-                spelled(quote!(#name: #ty))
+                format_tokens(quote!(#name: #ty))
             })
             .collect();
         text += &format!("[{}]", captures.join(","));
     }
-    text += &format!("|{}|{}", spelled(quote!(#parameters)), spelled(quote!(#output)));
-    format!("{text}#{:08x}", digest(&spelled(quote!(#body))))
+    text += &format!("|{}|{}", format_tokens(quote!(#parameters)), format_tokens(quote!(#output)));
+    format!("{text}#{:08x}", digest(&format_tokens(quote!(#body))))
 }
 
-/// Writes the tokens on one line, independent of the source's layout. Literals stay as they are, and a space stands
-/// only where two tokens would otherwise run together.
-fn spelled(tokens: TokenStream) -> String {
+/// Formats tokens on one line, independent of the source layout. Literals are unchanged, and a space appears only
+/// where two tokens would otherwise merge.
+fn format_tokens(tokens: TokenStream) -> String {
     let mut text = String::new();
     let mut before = None;
     for token in tokens {
@@ -344,11 +347,11 @@ fn spelled(tokens: TokenStream) -> String {
                     Delimiter::Parenthesis => ("(", ")"),
                     Delimiter::Brace => ("{", "}"),
                     Delimiter::Bracket => ("[", "]"),
-                    // Tokens that a macro has inserted as one piece. They bind as if they stood in parentheses.
+                    // An invisible group from a macro expansion, which binds like parentheses.
                     Delimiter::None => ("\u{27e8}", "\u{27e9}"),
                 };
                 text += open;
-                text += &spelled(group.stream());
+                text += &format_tokens(group.stream());
                 text += close;
             }
             other => text += &other.to_string(),
@@ -372,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_task_is_an_error_that_says_what_to_write() {
+    fn invalid_closures_get_actionable_errors() {
         assert!(error(quote!(parse)).starts_with("task! takes a closure"));
         assert!(error(quote!(|line| line)).starts_with("a task's parameter needs its type"));
         assert!(error(quote!(|line: &mut String| ())).starts_with("a task cannot change its input"));
@@ -385,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_signature_tells_bodies_apart_but_not_layouts() {
+    fn signature_depends_on_body_but_not_on_layout() {
         let of = |tokens| signature(&syn::parse2(tokens).unwrap());
         let one = of(quote!([min: i64 = 3] |n: &i64| *n > min));
         assert!(one.starts_with("[min:i64]|n: &i64|#"), "{one}");

@@ -8,8 +8,8 @@ use proc_macro::TokenStream;
 
 mod actor;
 mod attribute;
+mod borrowed;
 mod closure;
-mod lent;
 mod remote;
 mod unlisted;
 
@@ -52,7 +52,7 @@ pub fn task(attributes: TokenStream, item: TokenStream) -> TokenStream {
 /// alone clones the variable `tag`. The closure's body uses them like any captured variable. If the compiler cannot
 /// infer the result type (`|x: u32| 1`), write it: `|x: u32| -> u64 { 1 }`. A `task!` cannot contain another one.
 ///
-/// A closure with one parameter `&T` can return references into the item if its result type says so:
+/// A closure with one parameter `&T` can return references into the item if it declares that return type:
 /// `|line: &str| -> &str { line.trim() }`, or for `flat_map`
 /// `|line: &str| -> impl Iterator<Item = &str> { line.split(' ') }`. Strings then reach the next step without a copy.
 /// Such a closure gets its captures by reference.
@@ -68,7 +68,7 @@ pub fn task_closure(input: TokenStream) -> TokenStream {
 
 /// Makes a serde type a message that actors on any node can receive. `#[remote(Counter, Audit)]` lists the actors of
 /// this crate that accept it. Each of them needs an ordinary actix `Handler` for it. `#[derive(actix::Message)]` and
-/// `#[rtype(result = "...")]` set the type of the answer.
+/// `#[rtype(result = "...")]` set the response type.
 ///
 /// ```ignore
 /// #[derive(Serialize, Deserialize, Message, RemoteMessage)]
@@ -82,14 +82,14 @@ pub fn task_closure(input: TokenStream) -> TokenStream {
 /// `#[remote(version = 2, Counter)]`. `crate = path` sets the path at which the generated code finds Starling. The
 /// default is `::starling`.
 ///
-/// A handler returns a number, a string, an `Option`, a `Result` or a `Vec` directly. Any other answer, such as a
+/// A handler returns a number, a string, an `Option`, a `Result` or a `Vec` directly. Any other response, such as a
 /// tuple, is wrapped in an `actix::MessageResult`.
 #[proc_macro_derive(RemoteMessage, attributes(remote))]
 pub fn remote_message(input: TokenStream) -> TokenStream {
     remote::expand(input.into()).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Lets the cluster spawn actors of a type. The attribute stands on the type's `impl RemoteActor`. If the type
+/// Lets the cluster spawn actors of a type. Put the attribute on the type's `impl RemoteActor`. If the type
 /// implements `Snapshot` as well, write `#[starling::actor(snapshot)]`; other nodes then store its state.
 /// `crate = path` sets the path at which the generated code finds Starling. The default is `::starling`.
 ///

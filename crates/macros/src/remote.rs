@@ -54,7 +54,7 @@ pub(crate) fn expand(item: TokenStream) -> Result<TokenStream> {
     let MessageAttributeOptions { krate, version, actors } = options;
     let message = &item.ident;
     let name = message.to_string();
-    let accepted = actors.iter().map(|actor| accept(&krate, actor, &parse_quote!(#message)));
+    let accepted = actors.iter().map(|actor| accept_impls(&krate, actor, &parse_quote!(#message)));
     Ok(quote! {
         impl #krate::__remote::RemoteMessage for #message {
             const DEF: #krate::__remote::MessageDef = #krate::__remote::MessageDef {
@@ -67,10 +67,10 @@ pub(crate) fn expand(item: TokenStream) -> Result<TokenStream> {
     })
 }
 
-fn accept(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
-    let answer = answer(krate, actor, message);
+fn accept_impls(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
+    let response_check = response_check(krate, actor, message);
     quote! {
-        #answer
+        #response_check
 
         impl #krate::__remote::actix::Handler<#krate::__remote::Delivered<#message>> for #actor {
             type Result = ();
@@ -90,8 +90,8 @@ fn accept(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
     }
 }
 
-/// Makes the compiler suggest a remedy where actix does not accept the handler's answer directly, such as a tuple.
-fn answer(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
+/// Generates a compile-time check with a hint, for handler return types that actix does not accept, such as tuples.
+fn response_check(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
     let remedy = format!(
         "wrap a tuple or a type of your own: write `type Result = actix::MessageResult<{}>;`, and return \
          `MessageResult(answer)`",
@@ -130,8 +130,7 @@ fn options_of(attributes: &[Attribute]) -> Result<MessageAttributeOptions> {
     Ok(options)
 }
 
-/// A hash of everything that decides about the encoding, as the source has it: the fields with their serde attributes,
-/// and the result.
+/// Hashes the source tokens that determine the encoding: the fields with their serde attributes, and the result type.
 fn schema_of(item: &DeriveInput) -> u64 {
     let mut item = item.clone();
     let is_of_encoding = |attribute: &Attribute| attribute.path().is_ident("serde");
@@ -163,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_actor_is_asked_for_an_answer_that_it_can_give() {
+    fn response_type_is_checked_for_each_actor() {
         let message: DeriveInput = parse_quote! {
             #[rtype(result = "(u64, String)")]
             #[remote(Counter, Audit)]

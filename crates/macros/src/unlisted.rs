@@ -1,8 +1,8 @@
-//! Finds variables that a `task!` closure uses without listing them.
+//! Diagnoses variables that a `task!` closure uses but omits from its capture list.
 //!
-//! The compiler's own error would speak of constants, which confuses. A macro does not know which names are variables.
-//! So a name counts as one only if it begins with a small letter, nothing in the closure may bind it, and it stands
-//! where a function makes no sense. All other cases are left to the compiler.
+//! The compiler's own error refers to constants, which is confusing. A macro cannot resolve names, so a name counts as
+//! a variable only if it starts with a lowercase letter, nothing in the closure may bind it, and it appears where a
+//! function makes no sense. All other cases are left to the compiler.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ use syn::{
     ExprUnary, Item, Lit, Macro, PatIdent, Token,
 };
 
-/// Macros whose arguments are expressions. The first string among these may have names in braces.
-const FORMATTING: [&str; 9] =
+/// Formatting macros. Their arguments are expressions, and the first string literal may capture names.
+const FORMAT_MACROS: [&str; 9] =
     ["eprint", "eprintln", "format", "format_args", "panic", "print", "println", "write", "writeln"];
 
-/// Methods of strings and collections only. Functions may have methods of other names through traits.
-const OF_VALUES: [&str; 9] =
+/// Methods whose receiver is a string or collection. Other methods may be trait methods on a function.
+const VALUE_METHODS: [&str; 9] =
     ["as_str", "binary_search", "contains", "contains_key", "ends_with", "is_empty", "iter", "len", "starts_with"];
 
 /// Fails for the first unlisted variable, with a hint on how to list it. `listed` are the names of the captures.
@@ -31,7 +31,7 @@ pub(crate) fn check<'a>(
     listed: impl Iterator<Item = &'a proc_macro2::Ident>,
 ) -> syn::Result<()> {
     let mut bound = BoundNames(listed.map(ToString::to_string).collect());
-    // Nothing is changed, but other dependencies already build this part of `syn`.
+    // Nothing is mutated. `VisitMut` is used because other dependencies already enable that feature of `syn`.
     let mut closure = closure.clone();
     bound.visit_expr_closure_mut(&mut closure);
     let mut unlisted = UnlistedVariables { bound: bound.0, found: None };
@@ -55,10 +55,10 @@ pub(crate) fn check<'a>(
 struct BoundNames(BTreeSet<String>);
 
 impl BoundNames {
-    fn take_all(&mut self, tokens: TokenStream) {
+    fn bind_all(&mut self, tokens: TokenStream) {
         for token in tokens {
             match token {
-                TokenTree::Group(group) => self.take_all(group.stream()),
+                TokenTree::Group(group) => self.bind_all(group.stream()),
                 TokenTree::Ident(name) => {
                     self.0.insert(name.to_string());
                 }
@@ -75,28 +75,28 @@ impl VisitMut for BoundNames {
     }
 
     fn visit_item_mut(&mut self, item: &mut Item) {
-        self.take_all(item.to_token_stream());
+        self.bind_all(item.to_token_stream());
     }
 
     fn visit_expr_mut(&mut self, expression: &mut Expr) {
         if let Expr::Verbatim(tokens) = expression {
-            self.take_all(tokens.clone());
+            self.bind_all(tokens.clone());
         }
         visit_mut::visit_expr_mut(self, expression);
     }
 
     /// An unknown macro may bind any name that it is given.
     fn visit_macro_mut(&mut self, call: &mut Macro) {
-        match formatted(call) {
+        match format_arguments(call) {
             Some(mut arguments) => arguments.iter_mut().for_each(|argument| match argument {
                 // A named argument, such as `width = 3`.
                 Expr::Assign(named) => {
-                    self.take_all(named.left.to_token_stream());
+                    self.bind_all(named.left.to_token_stream());
                     self.visit_expr_mut(&mut named.right);
                 }
                 other => self.visit_expr_mut(other),
             }),
-            None => self.take_all(call.tokens.clone()),
+            None => self.bind_all(call.tokens.clone()),
         }
     }
 }
@@ -115,7 +115,7 @@ impl UnlistedVariables {
         }
     }
 
-    /// Checks an expression in a place where no function can stand.
+    /// Checks an expression in a position where a function makes no sense.
     fn operand(&mut self, expression: &Expr) {
         match expression {
             Expr::Paren(inner) => self.operand(&inner.expr),
@@ -166,7 +166,7 @@ impl VisitMut for UnlistedVariables {
     }
 
     fn visit_expr_method_call_mut(&mut self, call: &mut ExprMethodCall) {
-        if OF_VALUES.iter().any(|method| call.method == method) {
+        if VALUE_METHODS.iter().any(|method| call.method == method) {
             self.operand(&call.receiver);
             // An argument by value may be a function, such as the one that selects characters for `str::contains`.
             call.args.iter().filter(|argument| matches!(argument, Expr::Reference(_))).for_each(|it| self.operand(it));
@@ -178,7 +178,7 @@ impl VisitMut for UnlistedVariables {
 
     fn visit_macro_mut(&mut self, call: &mut Macro) {
         let mut has_format = false;
-        for mut argument in formatted(call).into_iter().flatten() {
+        for mut argument in format_arguments(call).into_iter().flatten() {
             match &mut argument {
                 Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if !std::mem::replace(&mut has_format, true) => {
                     names_in(&text.value()).into_iter().for_each(|name| self.name(name, text.span()));
@@ -197,9 +197,9 @@ impl VisitMut for UnlistedVariables {
 }
 
 /// The arguments of a macro that formats text.
-fn formatted(call: &Macro) -> Option<Punctuated<Expr, Token![,]>> {
+fn format_arguments(call: &Macro) -> Option<Punctuated<Expr, Token![,]>> {
     let name = &call.path.segments.last()?.ident;
-    if !FORMATTING.iter().any(|formatting| name == formatting) {
+    if !FORMAT_MACROS.iter().any(|formatting| name == formatting) {
         return None;
     }
     let arguments = Punctuated::<Expr, Token![,]>::parse_terminated;
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_no_variable_is_left_to_the_compiler() {
+    fn possible_non_variables_are_left_to_the_compiler() {
         for closure in [
             "|n: i64| n > listed && n < MAX && n != limits::least",
             "|line: &str| line.split(is_space).map(parse).filter(&is_wanted).count()",

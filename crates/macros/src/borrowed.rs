@@ -1,8 +1,8 @@
-//! Closures whose written result borrows from their item: `-> &V`, or `-> impl Iterator<Item = &V>`.
+//! Closures whose declared return type borrows from their item: `-> &V`, or `-> impl Iterator<Item = &V>`.
 //!
-//! Rust infers a borrowing result for a function but not for a closure. So such a closure becomes a function that takes
-//! its captures and its item by reference. The macro recognises it by the written result, since it does not know the
-//! compiler's types.
+//! Lifetime elision ties the result to the argument for functions but not for closures. So such a closure is rewritten
+//! as a function that takes its captures and its item by reference. Detection is syntactic, since a macro has no type
+//! information.
 
 use proc_macro2::{Ident, Punct, Spacing, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -22,10 +22,10 @@ pub(crate) enum BorrowedOutput {
     Many(TypeImplTrait, Type),
 }
 
-/// The borrowing result of the closure, if its written result is one.
+/// Classifies the closure's declared return type; `None` if it does not borrow.
 pub(crate) fn of(closure: &ExprClosure, parameters: &[ClosureParameter]) -> Result<Option<BorrowedOutput>> {
     let ReturnType::Type(_, output) = &closure.output else { return Ok(None) };
-    let lent = match &**output {
+    let borrowed = match &**output {
         Type::Reference(reference) if is_elided(reference) => BorrowedOutput::One((*reference.elem).clone()),
         Type::ImplTrait(iterator) => {
             let item = iterator.bounds.iter().find_map(item_of).ok_or_else(|| {
@@ -38,7 +38,7 @@ pub(crate) fn of(closure: &ExprClosure, parameters: &[ClosureParameter]) -> Resu
         _ => return Ok(None),
     };
     match parameters {
-        [item] if item.by_ref => Ok(Some(lent)),
+        [item] if item.by_ref => Ok(Some(borrowed)),
         _ => Err(Error::new(output.span(), "a closure whose result borrows has one parameter: `|item: &T| -> &U ..`")),
     }
 }
@@ -89,11 +89,11 @@ impl BorrowedOutput {
             }
             body => body.to_token_stream(),
         };
-        let taken_apart = (!names.is_empty()).then(|| quote!(let (#(#names,)*) = captures;));
+        let destructure = (!names.is_empty()).then(|| quote!(let (#(#names,)*) = captures;));
         quote! {
             #[allow(unused_variables, clippy::needless_lifetimes, clippy::extra_unused_lifetimes)]
             fn lend<'item>(captures: &'item #captured, #pattern: &'item #ty) -> #output {
-                #taken_apart
+                #destructure
                 #body
             }
         }
@@ -107,8 +107,8 @@ impl BorrowedOutput {
         }
     }
 
-    /// An expression of the result type in the handle's type.
-    pub(crate) fn like(&self, private: &TokenStream) -> TokenStream {
+    /// A never-evaluated expression from which the handle's result type is inferred.
+    pub(crate) fn result_witness(&self, private: &TokenStream) -> TokenStream {
         match self {
             BorrowedOutput::One(part) => quote!(#private::items::never::<<#part as ::std::borrow::ToOwned>::Owned>()),
             BorrowedOutput::Many(_, part) => quote!(#private::items::never::<#private::items::Lends<#part>>()),
@@ -171,29 +171,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lifetimes_that_are_left_out_become_the_items() {
+    fn elided_lifetimes_become_the_item_lifetime() {
         let with = |text: &str| with_lifetimes(text.parse().unwrap()).to_string().replace(' ', "");
         assert_eq!(with("impl Iterator<Item = &str> + '_"), with("impl Iterator<Item = &'item str> + 'item"));
         assert_eq!(with("impl Iterator<Item = &(u8, &'static str)>"), "implIterator<Item=&'item(u8,&'staticstr)>");
     }
 
-    fn lent(closure: TokenStream) -> std::result::Result<Option<BorrowedOutput>, String> {
+    fn borrowed(closure: TokenStream) -> std::result::Result<Option<BorrowedOutput>, String> {
         let closure: ExprClosure = syn::parse2(closure).unwrap();
         let parameters: Vec<_> = closure.inputs.iter().map(|pattern| ClosureParameter::of(pattern).unwrap()).collect();
         of(&closure, &parameters).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn only_a_written_result_that_borrows_is_lent() {
-        assert!(matches!(lent(quote!(|line: &str| -> &str { line })), Ok(Some(BorrowedOutput::One(_)))));
+    fn only_declared_borrowing_results_are_rewritten() {
+        assert!(matches!(borrowed(quote!(|line: &str| -> &str { line })), Ok(Some(BorrowedOutput::One(_)))));
         assert!(matches!(
-            lent(quote!(|line: &str| -> impl Iterator<Item = &str> { line.lines() })),
+            borrowed(quote!(|line: &str| -> impl Iterator<Item = &str> { line.lines() })),
             Ok(Some(BorrowedOutput::Many(..)))
         ));
         for owned in [quote!(|line: &str| line.len()), quote!(|n: u32| -> &'static str { "n" })] {
-            assert!(matches!(lent(owned), Ok(None)));
+            assert!(matches!(borrowed(owned), Ok(None)));
         }
-        let error = |closure| lent(closure).map(|_| ()).unwrap_err();
+        let error = |closure| borrowed(closure).map(|_| ()).unwrap_err();
         assert!(error(quote!(|n: u32| -> impl Iterator<Item = u32> { 0..n })).contains("`Vec<T>`"));
         assert!(error(quote!(|line: String| -> &str { &line })).contains("`|item: &T| -> &U ..`"));
         assert!(error(quote!(|a: &str, b: &str| -> &str { a })).contains("one parameter"));
