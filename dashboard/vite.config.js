@@ -1,6 +1,6 @@
 import { defineConfig } from "vite";
 
-// Fixed names, because the node has the files in its program.
+// Fixed file names, because the files are embedded in the node's binary.
 export default defineConfig({
   base: "./",
   server: { proxy: { "/api": "http://127.0.0.1:8787" } },

@@ -1,8 +1,8 @@
 //! `bench csv`: queries over a large file of posts, in SQL and with bags, on a cluster of processes.
 //!
-//! There are two files of the same size. In the clean one every record is a line; in the other, quoted fields contain
-//! newlines, as real posts do. The generator knows the right answers, and every answer is checked. Each run starts
-//! without knowledge of the file, so finding the records is part of its time.
+//! There are two files of the same size. In the clean one every record is one line; in the other, quoted fields
+//! contain newlines, as real posts do. Every answer is checked against the generator's. Nothing is cached between runs,
+//! so the time includes finding record boundaries.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const NBYTES: u64 = 1_000_000_000;
 const NBYTES_QUICK: u64 = 100_000_000;
 /// The number of tags in the answer of `top-tags`.
 const TOP_TAGS: usize = 20;
-/// The name of bags in the output. Other systems are compared with SQL, which has the name of Starling.
+/// The system name for bags in the output. SQL is reported as Starling, and other systems are compared with it.
 const BAG: &str = "starling-bag";
 /// The table's name in the queries.
 const TABLE: &str = "posts";
@@ -127,7 +127,7 @@ impl CsvQuery {
             |(name, is_number)| Field::new(name, if is_number { DataType::Int64 } else { DataType::Utf8 }, true);
         let options = CsvReadOptions {
             schema: Some(Arc::new(Schema::new(COLUMNS.map(field).to_vec()))),
-            // Each run finds the records again.
+            // Each run finds the record boundaries again.
             reuse_cuts: false,
             ..CsvReadOptions::default()
         };
@@ -178,8 +178,8 @@ impl CsvQuery {
         }
     }
 
-    /// The right answer.
-    fn truth(self, facts: &Facts) -> Value {
+    /// The expected answer.
+    fn expected(self, facts: &Facts) -> Value {
         match self {
             CsvQuery::Count => json!({ "records": facts.records }),
             CsvQuery::ByType => json!({
@@ -259,9 +259,9 @@ async fn months(files: &CsvFiles) -> Result<Value, BagError> {
     Ok(json!({ "questions_per_month": months }))
 }
 
-/// A file, and the right answers to queries on it.
+/// An input file, and the expected answers to queries on it.
 struct CsvInput {
-    /// The end of the names of its cases.
+    /// The suffix of its case names.
     name: &'static str,
     path: PathBuf,
     nbytes: u64,
@@ -275,8 +275,8 @@ impl CsvInput {
         fs::create_dir_all(&folder)?;
         let folder = folder.canonicalize()?;
         let path = folder.join(format!("posts-{name}-{size}.csv"));
-        let truths = path.with_extension("json");
-        if !path.is_file() || !truths.is_file() {
+        let expected_path = path.with_extension("json");
+        if !path.is_file() || !expected_path.is_file() {
             eprint_line(format_args!("{BENCH}: making {}", path.display()));
             let options = GenerateOptions { size, clean, ..GenerateOptions::default() };
             let new = NewFile::create(&path)?;
@@ -284,13 +284,12 @@ impl CsvInput {
             let facts = generate(&options, &mut file)?;
             file.flush()?;
             drop(file);
-            // The right answers are written first. A file is used only with the answers that were found when it was
-            // created.
-            fs::write(&truths, serde_json::to_string(&facts)?)?;
+            // The expected answers are written first, so that a file is only used with the answers generated with it.
+            fs::write(&expected_path, serde_json::to_string(&facts)?)?;
             new.put_in_place()?;
         }
-        let facts = serde_json::from_str(&fs::read_to_string(&truths)?)
-            .with_context(|| format!("{} holds no truths: remove it", truths.display()))?;
+        let facts = serde_json::from_str(&fs::read_to_string(&expected_path)?)
+            .with_context(|| format!("{} holds no expected answers: remove it", expected_path.display()))?;
         let nbytes = fs::metadata(&path)?.len();
         Ok(CsvInput { name, path, nbytes, facts })
     }
@@ -310,7 +309,7 @@ impl CsvInput {
     }
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let size = if plan.quick { NBYTES_QUICK } else { NBYTES };
     let inputs = [CsvInput::cached("clean", true, size)?, CsvInput::cached("quoted", false, size)?];
@@ -377,7 +376,7 @@ async fn measure(
         answer = asked.await.context("the query did not end in time")??;
         repeat.add(input.nbytes as f64 / started.elapsed().as_secs_f64() / 1e9);
     }
-    let wrong = answer != query.truth(&input.facts);
+    let wrong = answer != query.expected(&input.facts);
     let line = ResultLine::new(BENCH, input.case(query), system.name(), UNIT, &repeat.finish())
         .wrong(wrong)
         .note(if wrong { "the answer is wrong" } else { "" })
@@ -400,8 +399,8 @@ fn peer_cases(inputs: &[CsvInput]) -> anyhow::Result<Vec<PeerCase>> {
             let quoted = input.name == "quoted";
             peer_case.request =
                 Map::from_iter([("path".to_owned(), json!(input.path_text()?)), ("quoted".to_owned(), json!(quoted))]);
-            let truth = Arc::new(query.truth(&input.facts));
-            peer_case.check = Box::new(move |answer| *answer == *truth);
+            let expected = Arc::new(query.expected(&input.facts));
+            peer_case.check = Box::new(move |answer| *answer == *expected);
             peer_case.note = size_note(input);
             peer_cases.push(peer_case);
         }
@@ -416,7 +415,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_query_gives_the_generators_truth_on_both_kinds_of_file() {
+    async fn every_query_matches_the_generator_on_both_kinds_of_file() {
         let folder = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for clean in [true, false] {
@@ -430,7 +429,7 @@ mod tests {
             {
                 let asked = query.run(system, &cluster, path.to_str().unwrap());
                 let answer = tokio::time::timeout(Duration::from_secs(60), asked).await.unwrap().unwrap();
-                assert_eq!(answer, query.truth(&facts), "{query:?}, {system:?}, clean: {clean}");
+                assert_eq!(answer, query.expected(&facts), "{query:?}, {system:?}, clean: {clean}");
             }
         }
     }

@@ -1,9 +1,9 @@
-//! `bench failover`: the time that a job stands still when a node is lost, and the work that has to be repeated.
+//! `bench failover`: how long a job stalls when a node is lost, and how much work is repeated.
 //!
-//! Three nodes may hold the scheduler, and workers run tasks of 20 ms. Each task appends a byte to a file of its own
-//! when it runs. In the middle of the job a node is killed with SIGKILL, or stopped with SIGSTOP. `resumed` is the time
-//! from then to the end of the longest pause between two results at the client. Every result is checked, and the files
-//! show how many tasks ran more than once.
+//! Three nodes can be elected scheduler, and workers run tasks of 20 ms. Each task appends a byte to its own file when
+//! it runs. In the middle of the job a node is killed with SIGKILL, or suspended with SIGSTOP. `resumed` is the time
+//! from the fault to the end of the longest gap between two results at the client. Every result is checked, and the
+//! files show how many tasks ran more than once.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ use starling::core::ids::Term;
 use starling::{Cluster, ClusterSecret, ConnectOptions, NodeStatus};
 use tempfile::TempDir;
 
-use crate::measure::{BenchPlan, Measured};
+use crate::measure::{BenchPlan, Measurements};
 use crate::processes::{OwnedProcess, directory_with_secret, node};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
 /// The subcommand's name in the output.
 const BENCH: &str = "failover";
 const UNIT: &str = "s";
-/// The number of nodes that may hold the scheduler.
+/// The number of nodes that can be elected scheduler.
 const SCHEDULERS: usize = 3;
 /// The number of tasks of the job.
 const TASKS: u64 = 600;
@@ -34,7 +34,7 @@ const TASK: Duration = Duration::from_millis(20);
 /// The number of results after which a node is lost.
 const RESULTS_BEFORE_FAULT: usize = 100;
 /// The timeout of every step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailoverCase {
@@ -79,7 +79,7 @@ fn expected(number: u64) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 struct FailoverRun {
     resumed: Duration,
-    /// The time until another node held the scheduler.
+    /// The time until a new leader was elected.
     elected: Option<Duration>,
     lost: u64,
     wrong: u64,
@@ -120,7 +120,7 @@ fn line(case: FailoverCase, seen: &[FailoverRun]) -> ResultLine {
     let values = seen.iter().map(|seen| seen.resumed.as_secs_f64()).collect();
     let sum = |of: fn(&FailoverRun) -> u64| seen.iter().map(of).sum::<u64>();
     let (lost, wrong) = (sum(|seen| seen.lost), sum(|seen| seen.wrong));
-    let measured = Measured { values, ..Measured::default() };
+    let measured = Measurements { values, ..Measurements::default() };
     let mut line = ResultLine::new(BENCH, case.name(), STARLING, UNIT, &measured)
         .without_usage()
         .with("lost", lost)
@@ -136,7 +136,7 @@ fn line(case: FailoverCase, seen: &[FailoverRun]) -> ResultLine {
 }
 
 /// The cluster of one run.
-struct Nodes {
+struct FailoverCluster {
     directory: TempDir,
     secret: ClusterSecret,
     schedulers: Vec<OwnedProcess>,
@@ -144,10 +144,11 @@ struct Nodes {
     addresses: Vec<String>,
 }
 
-impl Nodes {
-    fn start(plan: &BenchPlan) -> anyhow::Result<Nodes> {
+impl FailoverCluster {
+    fn start(plan: &BenchPlan) -> anyhow::Result<FailoverCluster> {
         let (directory, secret) = directory_with_secret()?;
-        let mut nodes = Nodes { directory, secret, schedulers: Vec::new(), workers: Vec::new(), addresses: Vec::new() };
+        let mut nodes =
+            FailoverCluster { directory, secret, schedulers: Vec::new(), workers: Vec::new(), addresses: Vec::new() };
         for number in 0..SCHEDULERS {
             let name = format!("scheduler-{number}");
             let data = nodes.directory.path().join(&name).display().to_string();
@@ -155,7 +156,7 @@ impl Nodes {
             let join: Vec<String> = nodes.addresses.first().cloned().into_iter().collect();
             args.extend(join.iter().flat_map(|address| ["--join", address.as_str()]));
             let process = node(&nodes.directory, &name, &args)?;
-            nodes.addresses.push(process.wait_for_match(PATIENCE)?);
+            nodes.addresses.push(process.wait_for_match(STEP_TIMEOUT)?);
             nodes.schedulers.push(process);
         }
         for number in 0..plan.workers {
@@ -176,9 +177,9 @@ impl Nodes {
         Ok(Cluster::status_of(address, self.options()).await?)
     }
 
-    /// Waits until the cluster has all its voters. Returns the number of the node that holds the scheduler.
+    /// Waits until the cluster has all its voters. Returns the number of the leader.
     async fn leader(&self) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let status = self.status(0).await?;
             let voters = status.quorum.as_ref().map_or(0, |quorum| quorum.voters.len());
@@ -194,11 +195,11 @@ impl Nodes {
 }
 
 async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<FailoverRun> {
-    let mut nodes = Nodes::start(plan)?;
+    let mut nodes = FailoverCluster::start(plan)?;
     let leader = nodes.leader().await?;
     let other = nodes.addresses[(leader + 1) % SCHEDULERS].clone();
     let cluster = Cluster::connect_with(&other, nodes.options()).await?;
-    tokio::time::timeout(PATIENCE, cluster.wait_for_workers(nodes.workers.len()))
+    tokio::time::timeout(STEP_TIMEOUT, cluster.wait_for_workers(nodes.workers.len()))
         .await
         .context("no workers came")??;
     let term = Cluster::status_of(&other, nodes.options()).await?.term;
@@ -216,7 +217,7 @@ async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<Fa
     let mut last = Instant::now();
     let mut longest = Duration::ZERO;
     for count in 1..=tasks as usize {
-        let next = tokio::time::timeout(PATIENCE, results.next()).await;
+        let next = tokio::time::timeout(STEP_TIMEOUT, results.next()).await;
         let (number, result) = next.ok().flatten().ok_or_else(|| anyhow!("only {} results came", count - 1))?;
         match result {
             Ok(value) if value == expected(number) => {}
@@ -239,7 +240,7 @@ async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<Fa
             last = Instant::now();
             fault_at = Some(last);
             if case.loses_scheduler() {
-                watch = Some(tokio::spawn(later_term(other.clone(), nodes.options(), term, last)));
+                watch = Some(tokio::spawn(time_to_next_term(other.clone(), nodes.options(), term, last)));
             }
         }
     }
@@ -249,12 +250,12 @@ async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<Fa
     if case == FailoverCase::Pause {
         signal(&nodes.schedulers[leader], "-CONT")?;
     }
-    seen.rerun = runs_in(&marks)?.checked_sub(tasks).context("some tasks left no mark")?;
+    seen.rerun = count_runs(&marks)?.checked_sub(tasks).context("some tasks left no mark")?;
     cluster.shutdown().await;
     Ok(seen)
 }
 
-impl Nodes {
+impl FailoverCluster {
     /// Kills or stops the nodes that the case is about.
     fn inject_fault(&mut self, case: FailoverCase, leader: usize) -> anyhow::Result<()> {
         let worker = self.workers.first_mut().context("there is no worker")?;
@@ -274,8 +275,13 @@ fn signal(process: &OwnedProcess, signal: &str) -> anyhow::Result<()> {
 }
 
 /// The time from `since` until a node knows a later term and its leader.
-async fn later_term(address: String, options: ConnectOptions, term: Option<Term>, since: Instant) -> Option<Duration> {
-    while since.elapsed() < PATIENCE {
+async fn time_to_next_term(
+    address: String,
+    options: ConnectOptions,
+    term: Option<Term>,
+    since: Instant,
+) -> Option<Duration> {
+    while since.elapsed() < STEP_TIMEOUT {
         match Cluster::status_of(&address, options.clone()).await {
             Ok(status) if status.term > term && status.leader.is_some() => return Some(since.elapsed()),
             _ => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -285,7 +291,7 @@ async fn later_term(address: String, options: ConnectOptions, term: Option<Term>
 }
 
 /// The number of times that tasks ran, which is the number of bytes in all files.
-fn runs_in(folder: &Path) -> anyhow::Result<u64> {
+fn count_runs(folder: &Path) -> anyhow::Result<u64> {
     let mut runs = 0;
     for entry in std::fs::read_dir(folder)? {
         runs += entry?.metadata()?.len();

@@ -1,5 +1,5 @@
-//! `bench` measures whole systems: Starling, and its peers beside it. `bench/README.md` describes the cases and the
-//! output.
+//! `bench`: end-to-end benchmarks of Starling and of comparable systems ("peers"). `bench/README.md` describes the
+//! cases and the output.
 //!
 //! Each finished measurement is one JSON object on standard output; everything else goes to standard error. The
 //! clusters are real: a scheduler and workers, each a process of its own on loopback. This file only reads the command
@@ -60,7 +60,7 @@ struct BenchOptions {
 enum BenchCommand {
     /// Measure task graphs of no-ops, the round trip of a single task, and the scheduler alone.
     Tasks(CommonOptions),
-    /// Measure METG(50%) of Task Bench's dependence patterns: the smallest tasks that still work for half of the time.
+    /// Measure METG(50%) of Task Bench's dependence patterns: the smallest task size with 50% efficiency.
     Taskbench {
         /// The number of columns of the graphs, which is the number of tasks that may run at the same time.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
@@ -80,18 +80,17 @@ enum BenchCommand {
         file: PathBuf,
 
         /// The factor for run times. By default all tasks together take 4 s, or 1 s with --quick.
-        #[arg(long, value_name = "X", value_parser = scale, allow_negative_numbers = true)]
+        #[arg(long, value_name = "X", value_parser = parse_scale, allow_negative_numbers = true)]
         scale: Option<f64>,
 
         /// The factor for output sizes. The default is 1, or less if all outputs together would have more than 64 MB.
-        #[arg(long, value_name = "X", value_parser = scale, allow_negative_numbers = true)]
+        #[arg(long, value_name = "X", value_parser = parse_scale, allow_negative_numbers = true)]
         bytes_scale: Option<f64>,
 
         #[command(flatten)]
         common: CommonOptions,
     },
-    /// Measure how long a job stands still when its scheduler, a worker or both are killed, or its scheduler is stopped
-    /// for a while.
+    /// Measure how long a job stalls when its scheduler, a worker or both are killed, or its scheduler is suspended.
     Failover(CommonOptions),
     /// Measure the transfer of a large value from one worker to another.
     Transfer(CommonOptions),
@@ -99,12 +98,12 @@ enum BenchCommand {
     Wire(CommonOptions),
     /// Measure asks and tells between actors of two processes, and of two threads.
     Actors(CommonOptions),
-    /// Measure computations over large arrays, beside loops over the memory of one process.
+    /// Measure computations over large arrays, against single-process baselines.
     #[cfg(feature = "arrays")]
     Array(CommonOptions),
-    /// Measure programs of Python: small tasks, arrays between tasks, and Dask's own collections.
+    /// Measure Python programs: small tasks, arrays between tasks, and Dask's own collections.
     Python(CommonOptions),
-    /// Measure bags over a gigabyte of text, word count and accounts in JSON lines, beside a program written by hand.
+    /// Measure bags over a gigabyte of text (word count, JSON accounts), against a single-machine baseline.
     Bag(CommonOptions),
     /// Measure queries over a large CSV file of posts.
     #[cfg(feature = "queries")]
@@ -113,7 +112,7 @@ enum BenchCommand {
     #[cfg(feature = "queries")]
     Tpch {
         /// The scale factor; 1 is about a gigabyte of text. The default is 1, or 0.1 with --quick or --check.
-        #[arg(long, value_name = "X", value_parser = scale_factor, allow_negative_numbers = true)]
+        #[arg(long, value_name = "X", value_parser = parse_scale_factor, allow_negative_numbers = true)]
         sf: Option<f64>,
 
         #[command(flatten)]
@@ -136,7 +135,7 @@ enum BenchCommand {
         #[command(flatten)]
         common: CommonOptions,
     },
-    /// Measure ten questions to a wide table of page views. Every answer is compared with plain DataFusion's.
+    /// Measure ten queries on a wide table of page views. Every answer is compared with plain DataFusion's.
     #[cfg(feature = "queries")]
     Scans {
         /// The number of rows. The default is 5,000,000, a tenth of that with --quick, and 100,000 with --check.
@@ -165,7 +164,7 @@ enum BenchCommand {
         #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
         workers: u32,
 
-        /// Print a table for people on standard error at the end.
+        /// Print a summary table on standard error at the end.
         #[arg(long)]
         table: bool,
     },
@@ -210,7 +209,7 @@ struct CommonOptions {
     #[arg(long)]
     quick: bool,
 
-    /// Print a table for people on standard error at the end.
+    /// Print a summary table on standard error at the end.
     #[arg(long)]
     table: bool,
 
@@ -222,7 +221,7 @@ struct CommonOptions {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     threads: u32,
 
-    /// The memory limit of each worker of Starling and Dask, in MiB. By default a worker finds one itself.
+    /// The memory limit of each worker of Starling and Dask, in MiB. By default each worker detects its limit.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=1 << 30))]
     worker_memory: Option<u64>,
 
@@ -271,15 +270,15 @@ impl CommonOptions {
 }
 
 /// Parses a factor, which is finite and not negative.
-fn scale(text: &str) -> Result<f64, String> {
+fn parse_scale(text: &str) -> Result<f64, String> {
     let scale = text.parse::<f64>().map_err(|error| error.to_string())?;
     if scale.is_finite() && scale >= 0.0 { Ok(scale) } else { Err("it must be finite and not negative".to_owned()) }
 }
 
 /// Parses a scale factor. Below 0.001 some tables would have no rows.
 #[cfg(feature = "queries")]
-fn scale_factor(text: &str) -> Result<f64, String> {
-    let factor = scale(text)?;
+fn parse_scale_factor(text: &str) -> Result<f64, String> {
+    let factor = parse_scale(text)?;
     if (0.001..=1000.0).contains(&factor) { Ok(factor) } else { Err("it must be from 0.001 to 1000".to_owned()) }
 }
 
@@ -288,7 +287,7 @@ fn main() -> ExitCode {
     let program = args.next();
     // The nodes of a cluster run this program again, so that they have the benchmark's tasks.
     if args.next().is_some_and(|first| first == "node") {
-        processes::end_with_starter();
+        processes::exit_with_parent();
         return starling::cli::run(program.into_iter().chain(args));
     }
     let options = BenchOptions::parse();
@@ -302,7 +301,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns true if every answer of Starling was right. A peer that fails is a finding, not a failure.
+/// Returns true if every answer of Starling was correct. A peer's failure is reported but does not fail the run.
 fn run(command: BenchCommand) -> anyhow::Result<bool> {
     let mut report = BenchReport::new();
     let report_to = &mut report;
@@ -368,13 +367,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn the_clap_definition_is_valid() {
         BenchOptions::command().debug_assert();
     }
 
     #[test]
     #[cfg(feature = "queries")]
-    fn a_check_is_of_four_sizes_unless_others_are_given() {
+    fn check_defaults_to_four_cluster_sizes() {
         let sizes = |args: &[&str]| match BenchOptions::try_parse_from(args).unwrap().command {
             BenchCommand::Tpch { check, .. } => check.sizes().map(<[u32]>::to_vec),
             _ => None,
@@ -389,16 +388,16 @@ mod tests {
     #[test]
     #[cfg(feature = "queries")]
     fn a_scale_factor_has_bounds() {
-        assert_eq!(scale_factor("0.01"), Ok(0.01));
-        assert!(scale_factor("0").is_err() && scale_factor("1e6").is_err());
+        assert_eq!(parse_scale_factor("0.01"), Ok(0.01));
+        assert!(parse_scale_factor("0").is_err() && parse_scale_factor("1e6").is_err());
     }
 
     #[test]
     fn a_scale_is_finite_and_not_negative() {
-        assert_eq!(scale("0.001"), Ok(0.001));
-        assert_eq!(scale("0"), Ok(0.0));
+        assert_eq!(parse_scale("0.001"), Ok(0.001));
+        assert_eq!(parse_scale("0"), Ok(0.0));
         for text in ["-1", "inf", "NaN", "1,5", ""] {
-            assert!(scale(text).is_err(), "{text}");
+            assert!(parse_scale(text).is_err(), "{text}");
         }
         let error = BenchOptions::try_parse_from(["bench", "wfformat", "w.json", "--scale", "-1"]).unwrap_err();
         assert!(error.to_string().contains("it must be finite and not negative"), "{error}");

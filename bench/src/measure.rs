@@ -1,8 +1,8 @@
-//! The runs of a case: their number, their time limit, and their median.
+//! Repetition of a benchmark case: the number of runs, their time budget, and their median.
 
 use std::time::{Duration, Instant};
 
-use crate::usage::{Meter, Used};
+use crate::usage::{Meter, ResourceUsage};
 
 /// The options that all measurements have in common.
 #[derive(Clone, Debug)]
@@ -11,7 +11,7 @@ pub(crate) struct BenchPlan {
     pub(crate) quick: bool,
     pub(crate) workers: u32,
     pub(crate) threads: u32,
-    /// The memory limit of each worker in bytes; `None` for the one that it finds itself.
+    /// The memory limit of each worker in bytes; `None` lets the worker detect it.
     pub(crate) worker_memory: Option<u64>,
     /// A case is measured if its name contains one of these strings, or if there are none.
     pub(crate) only: Vec<String>,
@@ -32,7 +32,7 @@ impl BenchPlan {
         if self.quick { Duration::from_millis(2500).min(self.left()) } else { Duration::from_secs(45) }
     }
 
-    /// The time for all runs of one case of another system. There are many more of these.
+    /// The time for all runs of one case of a peer. Peers have many more cases in total.
     pub(crate) fn peer_budget(&self) -> Duration {
         if self.quick { Duration::from_millis(700) } else { Duration::from_secs(30) }
     }
@@ -63,11 +63,11 @@ impl BenchPlan {
 
 /// The results of a case's runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Measured {
-    /// One figure for each run.
+pub(crate) struct Measurements {
+    /// One value per run.
     pub(crate) values: Vec<f64>,
     /// The resources that all runs together used.
-    pub(crate) used: Used,
+    pub(crate) used: ResourceUsage,
 }
 
 /// The runs of a case that is being measured.
@@ -85,7 +85,7 @@ impl Repeat {
         Repeat { runs, budget, meter: Meter::start(), started: Instant::now(), values: Vec::new() }
     }
 
-    /// True for the first run, and as long as another run is wanted and fits the budget, judged by the runs before it.
+    /// True for the first run, and while more runs are requested and the next is expected to fit the budget.
     pub(crate) fn wants_more(&self) -> bool {
         let done = self.values.len() as u32;
         if done == 0 {
@@ -95,14 +95,14 @@ impl Repeat {
         done < self.runs && spent + spent / done <= self.budget
     }
 
-    /// Adds the figure of a run that has ended.
+    /// Records the value of a finished run.
     pub(crate) fn add(&mut self, value: f64) {
         self.values.push(value);
     }
 
     /// Ends the measurement.
-    pub(crate) fn finish(self) -> Measured {
-        Measured { values: self.values, used: self.meter.stop() }
+    pub(crate) fn finish(self) -> Measurements {
+        Measurements { values: self.values, used: self.meter.stop() }
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spent_budget_ends_the_runs_but_the_first_is_always_made() {
+    fn an_exhausted_budget_still_allows_the_first_run() {
         let mut repeat = Repeat::start(5, Duration::ZERO);
         assert!(repeat.wants_more());
         repeat.add(1.0);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_runs_are_made_than_asked_for() {
+    fn runs_stop_at_the_requested_count() {
         let mut repeat = Repeat::start(2, Duration::from_secs(3600));
         let mut runs = 0;
         while repeat.wants_more() {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_cases_that_were_asked_for_are_wanted() {
+    fn only_selected_cases_are_measured() {
         let mut plan = BenchPlan {
             runs: 1,
             quick: true,

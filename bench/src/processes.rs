@@ -1,7 +1,7 @@
-//! The processes that this program starts, and clusters of them.
+//! Child processes, and clusters of them.
 //!
-//! A process reads from a pipe that this program holds, and ends when the pipe closes. So no process outlives a program
-//! that was killed. A process that still runs when its handle is dropped is killed by its id.
+//! A child reads from a pipe that this program holds, and exits when the pipe closes, so no child outlives a killed
+//! parent. A child that still runs when its handle is dropped is killed by its pid.
 
 use std::collections::VecDeque;
 use std::fs::OpenOptions;
@@ -31,8 +31,8 @@ pub(crate) fn own_program() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("the program's own file cannot be found")
 }
 
-/// Ends this process once its standard input closes, which is when the program that started it has ended.
-pub(crate) fn end_with_starter() {
+/// Exits this process once its standard input closes, which means that the parent has exited.
+pub(crate) fn exit_with_parent() {
     std::thread::spawn(|| {
         // An error means the same as the end of the input.
         let _ = std::io::stdin().lock().read_to_end(&mut Vec::new());
@@ -46,7 +46,7 @@ pub(crate) struct OwnedProcess {
     child: Child,
     stdin: Option<ChildStdin>,
     stderr: Arc<StderrLines>,
-    /// The time that the process has to end by itself once its standard input is closed.
+    /// The grace period for the process to exit once its standard input is closed.
     grace: Duration,
 }
 
@@ -60,7 +60,7 @@ struct StderrLines {
 #[derive(Default)]
 struct StderrState {
     tail: VecDeque<String>,
-    /// The first match of `look_for`.
+    /// The first match of `matcher`.
     found: Option<String>,
     ended: bool,
 }
@@ -70,7 +70,7 @@ impl StderrLines {
         self.state.lock()
     }
 
-    fn listen(&self, stderr: impl Read, look_for: fn(&str) -> Option<String>) {
+    fn listen(&self, stderr: impl Read, matcher: fn(&str) -> Option<String>) {
         let mut lines = BufReader::new(stderr);
         let mut line = Vec::new();
         // Lines need not be UTF-8.
@@ -79,7 +79,7 @@ impl StderrLines {
             line.clear();
             let mut state = self.lock();
             if state.found.is_none() {
-                state.found = look_for(&text);
+                state.found = matcher(&text);
             }
             if state.tail.len() == TAIL_LINES {
                 state.tail.pop_front();
@@ -93,12 +93,12 @@ impl StderrLines {
 }
 
 impl OwnedProcess {
-    /// Starts `command`, and applies `look_for` to each line of its standard error until it finds something. Standard
-    /// output stays as the command has it.
+    /// Starts `command`, and applies `matcher` to each line of its standard error until the first match. Standard
+    /// output is left as the command configures it.
     pub(crate) fn spawn(
         name: impl Into<String>,
         mut command: Command,
-        look_for: fn(&str) -> Option<String>,
+        matcher: fn(&str) -> Option<String>,
     ) -> anyhow::Result<OwnedProcess> {
         let name = name.into();
         command.stdin(Stdio::piped()).stderr(Stdio::piped());
@@ -106,13 +106,13 @@ impl OwnedProcess {
         let lines = Arc::new(StderrLines::default());
         if let Some(stderr) = child.stderr.take() {
             let lines = Arc::clone(&lines);
-            std::thread::spawn(move || lines.listen(stderr, look_for));
+            std::thread::spawn(move || lines.listen(stderr, matcher));
         }
         let stdin = child.stdin.take();
         Ok(OwnedProcess { name, child, stdin, stderr: lines, grace: Duration::ZERO })
     }
 
-    /// Gives the process this time to end by itself before it is killed.
+    /// Sets the grace period before the process is killed.
     pub(crate) fn with_grace(mut self, grace: Duration) -> OwnedProcess {
         self.grace = grace;
         self
@@ -134,9 +134,9 @@ impl OwnedProcess {
         Ok(stdin.flush()?)
     }
 
-    /// Waits until `look_for` has found something in standard error, and returns it.
-    pub(crate) fn wait_for_match(&self, patience: Duration) -> anyhow::Result<String> {
-        let deadline = Instant::now() + patience;
+    /// Waits until `matcher` has found something in standard error, and returns it.
+    pub(crate) fn wait_for_match(&self, timeout: Duration) -> anyhow::Result<String> {
+        let deadline = Instant::now() + timeout;
         let mut state = self.stderr.lock();
         loop {
             if let Some(found) = &state.found {
@@ -165,23 +165,22 @@ impl OwnedProcess {
         self.child.kill().with_context(|| format!("{} cannot be killed", self.name))
     }
 
-    fn has_ended(&mut self) -> bool {
+    fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 }
 
 impl Drop for OwnedProcess {
     fn drop(&mut self) {
-        // Descendants get another parent when the process ends. Their start times tell them from later processes with
-        // the same ids.
+        // Descendants are reparented when the process exits. Their start times guard against pid reuse.
         let started: Vec<(u32, Option<u64>)> =
             usage::tree(self.pid()).into_iter().map(|pid| (pid, usage::start_time(pid))).collect();
         self.stdin.take();
         let deadline = Instant::now() + self.grace;
-        while Instant::now() < deadline && !self.has_ended() {
+        while Instant::now() < deadline && !self.has_exited() {
             std::thread::sleep(Duration::from_millis(20));
         }
-        // The process may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         for (pid, start_time) in started {
@@ -194,7 +193,7 @@ impl Drop for OwnedProcess {
 
 /// A cluster of processes: a scheduler and workers on loopback, with a secret of their own.
 pub(crate) struct NodeProcesses {
-    // Fields are dropped in this order. Workers end first, so that none looks for a lost scheduler.
+    // Fields are dropped in this order. Workers exit first, so that none tries to reconnect to the scheduler.
     workers: Vec<OwnedProcess>,
     scheduler: OwnedProcess,
     address: String,
@@ -249,10 +248,10 @@ impl NodeProcesses {
     /// Kills the worker at this index, modulo their number, with SIGKILL, and starts a new one. The new worker may
     /// still have to join.
     #[cfg(feature = "queries")]
-    pub(crate) fn replace_worker(&mut self, place: usize) -> anyhow::Result<()> {
-        let place = place % self.workers.len().max(1);
-        self.workers.get_mut(place).context("the cluster has no workers")?.kill()?;
-        self.workers[place] = self.start_worker()?;
+    pub(crate) fn replace_worker(&mut self, index: usize) -> anyhow::Result<()> {
+        let index = index % self.workers.len().max(1);
+        self.workers.get_mut(index).context("the cluster has no workers")?.kill()?;
+        self.workers[index] = self.start_worker()?;
         Ok(())
     }
 
@@ -324,20 +323,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_process_says_is_found_among_its_lines() {
+    fn a_matching_stderr_line_is_found() {
         let process = shell("echo starting >&2; echo listening on 127.0.0.1:5 >&2; cat");
         assert_eq!(process.wait_for_match(Duration::from_secs(20)).unwrap(), "127.0.0.1:5");
     }
 
     #[test]
-    fn a_process_that_ends_without_saying_it_is_an_error_with_its_last_words() {
+    fn exit_without_a_match_is_an_error_with_the_last_output() {
         let process = shell("echo the port is in use >&2");
         let error = process.wait_for_match(Duration::from_secs(20)).unwrap_err();
         assert_eq!(error.to_string(), "sh did not start: the port is in use");
     }
 
     #[test]
-    fn dropping_a_process_ends_it_and_what_it_has_started() {
+    fn dropping_a_process_kills_it_and_its_descendants() {
         let process = shell("sleep 600 & echo listening on $! >&2; wait");
         let sleeper: u32 = process.wait_for_match(Duration::from_secs(20)).unwrap().parse().unwrap();
         let (pid, started) = (process.pid(), usage::start_time(sleeper));

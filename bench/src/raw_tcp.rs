@@ -1,8 +1,8 @@
-//! The speed of the machine's own sockets, to compare with figures that depend on them.
+//! Raw TCP baselines: loopback latency and throughput, for comparison with network-bound results.
 //!
-//! The other end is this program again, in a process of its own, so that waking it costs the same as in a cluster. The
-//! kernel may put both ends of a ping-pong on one core, where it takes a tenth of the time. So both ends are pinned,
-//! and each figure says on how many cores it was measured.
+//! The server is this program in a child process, so that waking it costs the same as in a cluster. The kernel may put
+//! both ends of a ping-pong on one core, where it takes a tenth of the time. So both ends are pinned, and each result
+//! states how many cores it used.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -22,18 +22,18 @@ const PING_BYTES: usize = 64;
 /// The size of each write and read.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The timeout for the other process to start and to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 const PING_PONG: u8 = b'p';
 const STREAM: u8 = b's';
 
-/// Runs the other end: it serves one connection after another until the program that started it ends.
+/// Runs the server: one connection at a time, until the parent process exits.
 pub(crate) fn serve() -> anyhow::Result<()> {
-    crate::processes::end_with_starter();
+    crate::processes::exit_with_parent();
     let listener = TcpListener::bind("127.0.0.1:0")?;
     crate::report::eprint_line(format_args!("listening on {}", listener.local_addr()?));
     for stream in listener.incoming() {
-        // A broken connection means that the other side has ended.
+        // A broken connection means that the client has exited.
         let _ = stream.and_then(answer);
     }
     Ok(())
@@ -97,7 +97,7 @@ pub(crate) fn pin(core: usize) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// The process of the other end.
+/// The server process.
 pub(crate) struct RawTcp {
     _process: OwnedProcess,
     address: String,
@@ -109,7 +109,7 @@ impl RawTcp {
         let mut command = Command::new(own_program()?);
         command.arg("raw-tcp").stdout(Stdio::null());
         let process = OwnedProcess::spawn("raw-tcp", command, listening_on)?;
-        let address = process.wait_for_match(PATIENCE)?;
+        let address = process.wait_for_match(SERVER_TIMEOUT)?;
         Ok(RawTcp { _process: process, address })
     }
 
@@ -149,7 +149,7 @@ pub(crate) fn listening_on(line: &str) -> Option<String> {
 fn connect(address: &str, what: u8, core: u8) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(SERVER_TIMEOUT))?;
     stream.write_all(&[what, core])?;
     Ok(stream)
 }
@@ -170,7 +170,7 @@ fn ping_pong(stream: &mut TcpStream, trips: u32) -> io::Result<f64> {
     Ok(median(&seconds).unwrap_or(0.0))
 }
 
-/// Fills `buffer` with bytes of the other end, and returns the seconds that it took.
+/// Fills `buffer` with bytes from the server, and returns the elapsed seconds.
 pub(crate) fn receive(stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<f64> {
     let started = Instant::now();
     stream.write_all(&(buffer.len() as u64).to_le_bytes())?;
@@ -184,7 +184,7 @@ pub(crate) fn receive(stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<f
 mod tests {
     use super::*;
 
-    /// Runs the other end in a thread that ends with the test.
+    /// Runs the server in a thread that ends with the test.
     fn serve_one() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn pings_come_back_as_they_were() {
+    fn pings_are_echoed() {
         let mut stream = connect(&serve_one(), PING_PONG, available_cores().unwrap()[0] as u8).unwrap();
         assert!(ping_pong(&mut stream, 50).unwrap() > 0.0);
     }
 
     #[test]
-    fn a_block_that_is_asked_for_comes_whole_and_again() {
+    fn requested_blocks_arrive_complete_and_repeatedly() {
         let mut stream = connect(&serve_one(), STREAM, 0).unwrap();
         for _ in 0..2 {
             let mut buffer = vec![0; 3 * BLOCK_BYTES + 5];
@@ -209,12 +209,12 @@ mod tests {
     }
 
     #[test]
-    fn a_core_that_is_not_there_is_an_error() {
+    fn pinning_to_a_missing_core_is_an_error() {
         assert!(pin(CpuSet::MAX_CPU).is_err());
     }
 
     #[test]
-    fn the_address_is_found_in_what_a_process_says() {
+    fn the_address_is_parsed_from_process_output() {
         assert_eq!(listening_on("listening on 127.0.0.1:80\n").as_deref(), Some("127.0.0.1:80"));
         assert_eq!(listening_on("worker is ready"), None);
     }

@@ -1,4 +1,4 @@
-//! The output: one JSON object for each finished measurement, and a table for people.
+//! Benchmark output: one JSON line per finished measurement, and a summary table.
 //!
 //! An object is written to standard output as soon as it is measured, so that a later failure does not lose it.
 //! Everything else goes to standard error.
@@ -10,7 +10,7 @@ use std::io::Write;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::measure::{Measured, median};
+use crate::measure::{Measurements, median};
 
 /// The field for the size of a graph, in cases where it varies.
 pub(crate) const SIZE: &str = "n";
@@ -18,7 +18,7 @@ pub(crate) const SIZE: &str = "n";
 /// The name of Starling in the output.
 pub(crate) const STARLING: &str = "starling";
 
-/// One finished measurement. The figures of a failed one are null.
+/// One finished measurement. The values of a failed one are null.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ResultLine {
     bench: &'static str,
@@ -48,7 +48,7 @@ impl ResultLine {
         case: impl Into<String>,
         system: impl Into<String>,
         unit: &'static str,
-        measured: &Measured,
+        measured: &Measurements,
     ) -> ResultLine {
         let values = &measured.values;
         let least = values.iter().copied().reduce(f64::min);
@@ -80,11 +80,11 @@ impl ResultLine {
         reason: impl fmt::Display,
     ) -> ResultLine {
         let reason = format!("{reason:#}");
-        ResultLine::new(bench, case, system, unit, &Measured::default())
+        ResultLine::new(bench, case, system, unit, &Measurements::default())
             .note(reason.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
-    /// Adds a note for people, behind those before it.
+    /// Appends a human-readable note.
     pub(crate) fn note(mut self, note: impl AsRef<str>) -> ResultLine {
         let note = note.as_ref();
         if !note.is_empty() {
@@ -102,7 +102,7 @@ impl ResultLine {
         self
     }
 
-    /// Adds a figure, rounded as the others are.
+    /// Adds a numeric field, rounded like the others.
     pub(crate) fn with_figure(self, field: &'static str, value: f64) -> ResultLine {
         self.with(field, rounded(value))
     }
@@ -142,9 +142,9 @@ pub(crate) struct BenchReport {
 impl BenchReport {
     /// Starts an empty report. Prints the machine, and notes whether other programs keep it busy.
     pub(crate) fn new() -> BenchReport {
-        let machine = MachineInfo::look();
+        let machine = MachineInfo::detect();
         eprint_line(format_args!("{machine}"));
-        BenchReport { lines: Vec::new(), busy: machine.busy() }
+        BenchReport { lines: Vec::new(), busy: machine.load_warning() }
     }
 
     /// Prints a line, and stores it for the table.
@@ -161,7 +161,7 @@ impl BenchReport {
         self.lines.push(line);
     }
 
-    /// A line whose figures are the sums over these cases of one system.
+    /// A line with the sums over these cases of one system.
     #[cfg(feature = "queries")]
     pub(crate) fn total(
         &self,
@@ -171,7 +171,7 @@ impl BenchReport {
         unit: &'static str,
         of: &[&str],
     ) -> ResultLine {
-        let mut total = ResultLine::new(bench, case, system, unit, &Measured::default());
+        let mut total = ResultLine::new(bench, case, system, unit, &Measurements::default());
         let (mut sums, mut cpu_s) = ([0.0; 3], 0.0);
         for name in of {
             let line = self.lines.iter().find(|line| line.system == system && line.case == *name && line.ok);
@@ -256,17 +256,17 @@ fn row(line: &ResultLine) -> Vec<String> {
     ]
 }
 
-/// The machine and the commit that the figures belong to.
+/// The machine and the commit that the results belong to.
 struct MachineInfo {
     cores: usize,
     model: String,
     commit: String,
-    /// The number of threads that wanted to run, averaged over the last minute.
+    /// The one-minute load average.
     load: Option<f64>,
 }
 
 impl MachineInfo {
-    fn look() -> MachineInfo {
+    fn detect() -> MachineInfo {
         let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
         let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
@@ -283,8 +283,8 @@ impl MachineInfo {
         }
     }
 
-    /// A note if the load makes the figures unreliable.
-    fn busy(&self) -> String {
+    /// A warning if the load makes the results unreliable.
+    fn load_warning(&self) -> String {
         match self.load {
             Some(load) if load > 0.5 => format!("the machine was busy before: load {load} on {} cores", self.cores),
             _ => String::new(),
@@ -311,10 +311,10 @@ pub(crate) fn eprint_line(text: fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::usage::Used;
+    use crate::usage::ResourceUsage;
 
-    fn measured(values: &[f64]) -> Measured {
-        Measured { values: values.to_vec(), used: Used { cpu_s: 1.5, peak_rss_mb: 91 } }
+    fn measured(values: &[f64]) -> Measurements {
+        Measurements { values: values.to_vec(), used: ResourceUsage { cpu_s: 1.5, peak_rss_mb: 91 } }
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn further_fields_stand_beside_the_others() {
+    fn extra_fields_are_flattened() {
         let line = ResultLine::new("tasks", "spin1ms-10k", STARLING, "us/task", &measured(&[600.0]));
         let value = serde_json::to_value(line.with_figure("efficiency", 0.83333).note("a").note("b")).unwrap();
         assert_eq!(value["efficiency"], 0.8333);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_measurement_has_no_figures_and_says_why() {
+    fn a_failed_measurement_has_no_values_and_gives_the_reason() {
         let line = ResultLine::failed("csv", "count-quoted", "dask", "GB/s", "EOF inside\n string");
         let value = serde_json::to_value(line).unwrap();
         assert_eq!(value["ok"], false);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_of_unlike_sizes_says_so() {
+    fn a_ratio_of_different_sizes_is_flagged() {
         let mut report = BenchReport::default();
         report.lines.push(ResultLine::new("tasks", "a", STARLING, "us/task", &measured(&[2.0])).with(SIZE, 1_000));
         let same = ResultLine::new("tasks", "a", "ray", "us/task", &measured(&[4.0])).with(SIZE, 1_000);
@@ -376,9 +376,9 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_machine_is_told() {
+    fn a_busy_machine_is_reported() {
         let machine = |load| MachineInfo { cores: 2, model: "m".into(), commit: "c".into(), load: Some(load) };
-        assert_eq!(machine(0.2).busy(), "");
-        assert!(machine(3.5).busy().contains("load 3.5 on 2 cores"));
+        assert_eq!(machine(0.2).load_warning(), "");
+        assert!(machine(3.5).load_warning().contains("load 3.5 on 2 cores"));
     }
 }

@@ -1,8 +1,8 @@
-//! `bench transfer`: a large value that one worker makes and another one takes.
+//! `bench transfer`: throughput of moving a large value from one worker to another.
 //!
-//! The scheduler places a task where the fewest bytes have to be moved. So the producer takes a small value from one
-//! worker, and the consumer takes, beside the product, a larger value from the other. Both tasks report their process,
-//! so that a product that was not moved is a wrong answer, not a fast one.
+//! The scheduler places a task where the fewest bytes have to be moved. So the producer depends on a small value on one
+//! worker, and the consumer also depends on a larger anchor value on the other. Both tasks report their pid, so that a
+//! value that was not moved counts as a wrong answer, not a fast one.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use arrow_schema::{ArrowError, DataType, Field, Schema};
 use serde::{Deserialize, Serialize};
 use starling::{Buffer, Cluster, Future};
 
-use crate::measure::{BenchPlan, Measured, Repeat};
+use crate::measure::{BenchPlan, Measurements, Repeat};
 use crate::peers::{self, PeerCase, PeerSystem};
 use crate::processes::NodeProcesses;
 use crate::raw_tcp::{self, RAW_TCP, RawTcp};
@@ -30,7 +30,7 @@ const UNIT: &str = "GB/s";
 /// The size of the value.
 const NBYTES: u64 = 256 << 20;
 const NBYTES_QUICK: u64 = 64 << 20;
-/// The distance between two checked words: each block of a transfer has one, and the check takes no time to speak of.
+/// The stride between checked words: one per transfer block, so the check's cost is negligible.
 const CHECKED_WORDS: usize = 64 * 1024 / 8;
 
 /// The kind of value that is moved.
@@ -46,7 +46,7 @@ enum TransferCase {
 
 impl TransferCase {
     const ALL: [TransferCase; 3] = [TransferCase::Bytes, TransferCase::Arrow, TransferCase::Vec];
-    /// A peer has one way to make bytes.
+    /// The cases for peers, which have only one kind of byte value.
     const OF_PEERS: [TransferCase; 2] = [TransferCase::Bytes, TransferCase::Arrow];
 
     fn name(self) -> &'static str {
@@ -68,9 +68,9 @@ impl TransferCase {
 /// The consumer's report on the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ReceivedValue {
-    /// The id of the process that made the value.
+    /// The pid of the producer.
     producer: u32,
-    /// The id of the process that took the value.
+    /// The pid of the consumer.
     consumer: u32,
     /// The number of words.
     words: u64,
@@ -95,7 +95,7 @@ fn words(nbytes: u64) -> Vec<u64> {
 }
 
 /// Checks some of `count` words. `word_at` reads a single word, so that the others cost nothing.
-fn look(count: usize, word_at: impl Fn(usize) -> u64, in_place: bool) -> ReceivedValue {
+fn check_words(count: usize, word_at: impl Fn(usize) -> u64, in_place: bool) -> ReceivedValue {
     let producer = if count > 0 { word_at(0) as u32 } else { 0 };
     let checked = (0..count).step_by(CHECKED_WORDS).skip(1);
     let wrong = checked.filter(|at| word_at(*at) != word(*at)).count() as u64;
@@ -123,7 +123,7 @@ fn take_bytes(value: &Buffer, _anchor: &Buffer) -> ReceivedValue {
         let bytes = value[at * 8..].first_chunk::<8>();
         bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
     };
-    look(value.len() / 8, word_at, true)
+    check_words(value.len() / 8, word_at, true)
 }
 
 #[starling::task]
@@ -148,10 +148,10 @@ fn take_arrow(value: &Buffer, _anchor: &Buffer) -> Result<ReceivedValue, ArrowEr
     let column = batch.column(0).as_primitive_opt::<UInt64Type>();
     let column = column.ok_or_else(|| ArrowError::SchemaError("the column holds no words".into()))?;
     let in_place = stored.contains(&column.values().inner().as_ptr());
-    Ok(look(column.len(), |at| column.value(at), in_place))
+    Ok(check_words(column.len(), |at| column.value(at), in_place))
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     ensure!(plan.workers >= 2, "a transfer needs two workers: give --workers 2 or more");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -193,14 +193,14 @@ fn size_note(nbytes: u64) -> String {
 async fn measure(plan: &BenchPlan, case: TransferCase, nbytes: u64) -> anyhow::Result<ResultLine> {
     let nodes = NodeProcesses::start(plan)?;
     let cluster = nodes.connect().await?;
-    let places = TransferAnchors::new(&cluster, nbytes).await.context("the two values that fix the places")?;
-    // The first transfer, which does not count, opens the connection and touches the memory.
-    let warm = tokio::time::timeout(plan.timeout(), places.transfer(&cluster, case, nbytes));
+    let anchors = TransferAnchors::new(&cluster, nbytes).await.context("the two values that fix the places")?;
+    // A warm-up transfer opens the connection and touches the memory.
+    let warm = tokio::time::timeout(plan.timeout(), anchors.transfer(&cluster, case, nbytes));
     warm.await.context("the first transfer did not end in time")??;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut in_place = true;
     while repeat.wants_more() {
-        let transfer = tokio::time::timeout(plan.timeout(), places.transfer(&cluster, case, nbytes));
+        let transfer = tokio::time::timeout(plan.timeout(), anchors.transfer(&cluster, case, nbytes));
         let (seconds, seen) = transfer.await.context("a transfer did not end in time")??;
         in_place &= seen.in_place;
         repeat.add(rate(nbytes, seconds));
@@ -218,13 +218,13 @@ struct TransferAnchors {
 
 impl TransferAnchors {
     async fn new(cluster: &Cluster, nbytes: u64) -> anyhow::Result<TransferAnchors> {
-        // The cluster puts scattered values on its workers in turn.
+        // Scattered values are placed round-robin.
         let seed = cluster.scatter(1_u64).await?;
         let anchor = cluster.scatter(Buffer::from(vec![1_u8; nbytes as usize + nbytes as usize / 4])).await?;
         Ok(TransferAnchors { seed, anchor })
     }
 
-    /// Makes a value and has it moved. Returns the seconds of the move and the consumer's report.
+    /// Produces a value and transfers it. Returns the transfer time in seconds and the consumer's report.
     async fn transfer(
         &self,
         cluster: &Cluster,
@@ -265,7 +265,7 @@ fn measure_raw(plan: &BenchPlan, case: TransferCase, nbytes: u64) -> anyhow::Res
     while repeat.wants_more() {
         repeat.add(rate(nbytes, raw_tcp::receive(&mut stream, &mut buffer)?));
     }
-    let measured: Measured = repeat.finish();
+    let measured: Measurements = repeat.finish();
     let note = "1 MiB writes and reads on one socket into memory that is warm, neither encrypted nor checked";
     Ok(ResultLine::new(BENCH, case.name(), RAW_TCP, UNIT, &measured).note(note).note(size_note(nbytes)))
 }
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arrow_columns_are_read_where_they_lie() {
+    fn arrow_columns_are_read_without_a_copy() {
         let value = make_arrow(&1, 1 << 20).unwrap();
         let seen = take_arrow(&value, &Buffer::default()).unwrap();
         assert!(seen.in_place);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_where_it_is_looked_for_is_seen() {
+    fn a_changed_byte_in_a_checked_word_is_detected() {
         let mut bytes = make_bytes(&1, 1 << 20).unwrap().to_vec();
         assert_eq!(take_bytes(&bytes.clone().into(), &Buffer::default()).wrong, 0);
         bytes[CHECKED_WORDS * 8] ^= 1;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_batch_is_an_error() {
+    fn an_invalid_record_batch_is_an_error() {
         assert!(take_arrow(&Buffer::from(vec![1, 2, 3]), &Buffer::default()).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! CPU time and memory of processes, from `/proc`. A process that has ended counts as zero.
+//! CPU time and memory of processes, from `/proc`. A process that has exited counts as zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,7 +8,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The resources that a measurement used.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Used {
+pub(crate) struct ResourceUsage {
     /// The CPU seconds of all processes.
     pub(crate) cpu_s: f64,
     /// The sum of the peak memory of all processes.
@@ -25,15 +25,15 @@ impl Meter {
     pub(crate) fn start() -> Meter {
         let pids = tree(std::process::id());
         for pid in &pids {
-            // The write fails for a process that has just ended, and on kernels without this file. The peak is then
-            // that of the process's whole life.
+            // This fails for a process that has just exited, and on kernels without this file. The peak then covers
+            // the process's whole lifetime.
             let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
         }
         Meter { ticks: pids.into_iter().map(|pid| (pid, ticks(pid).unwrap_or(0))).collect() }
     }
 
     /// Returns the resources that were used since the start.
-    pub(crate) fn stop(self) -> Used {
+    pub(crate) fn stop(self) -> ResourceUsage {
         let pids = tree(std::process::id());
         let used = pids.iter().map(|pid| {
             let before = self.ticks.get(pid).copied().unwrap_or(0);
@@ -41,7 +41,7 @@ impl Meter {
         });
         let cpu_s = used.sum::<u64>() as f64 / TICKS_PER_SECOND;
         let peak = pids.iter().filter_map(|pid| status_bytes(*pid, "VmHWM:")).sum::<u64>();
-        Used { cpu_s, peak_rss_mb: peak / 1_000_000 }
+        ResourceUsage { cpu_s, peak_rss_mb: peak / 1_000_000 }
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn tree(root: u32) -> BTreeSet<u32> {
     found
 }
 
-/// The start time of a process in the kernel's units. It tells a process from a later one with the same id.
+/// The start time of a process in clock ticks, which detects pid reuse.
 pub(crate) fn start_time(pid: u32) -> Option<u64> {
     stat(pid)?.get(19)?.parse().ok()
 }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_of_this_process_holds_its_child_until_it_is_gone() {
+    fn the_process_tree_contains_a_child_until_it_exits() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = child.id();
         assert!(tree(std::process::id()).contains(&pid));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_and_peak_are_seen() {
+    fn cpu_time_and_peak_memory_are_measured() {
         let pid = std::process::id();
         let before = ticks(pid).unwrap();
         let meter = Meter::start();

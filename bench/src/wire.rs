@@ -1,5 +1,5 @@
-//! `bench wire`: the mesh alone, between two processes. Messages there and back, messages one way, large blocks as
-//! between two hosts and as within one, and messages while such blocks fill the network.
+//! `bench wire`: the mesh transport between two processes. Measures round-trip latency, one-way throughput, bulk
+//! transfers over the network and through shared memory, and latency during bulk transfers.
 
 use std::convert::Infallible;
 use std::process::{Command, Stdio};
@@ -15,8 +15,8 @@ use starling_runtime::secret::SECRET_ENV;
 use starling_runtime::value::{Buffer, Encoded};
 use tokio::sync::mpsc;
 
-use crate::measure::{BenchPlan, Measured, Repeat, median, percentile};
-use crate::processes::{OwnedProcess, end_with_starter, own_program};
+use crate::measure::{BenchPlan, Measurements, Repeat, median, percentile};
+use crate::processes::{OwnedProcess, exit_with_parent, own_program};
 use crate::raw_tcp::{self, Cores, RAW_TCP, RawTcp, listening_on};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
@@ -30,21 +30,21 @@ const FRAME_BYTES: usize = 64;
 /// The numbers of messages of a run.
 const ASKS: u32 = 10_000;
 const TELLS: u64 = 1_000_000;
-/// The part of them that a `--quick` run sends.
-const QUICK_PART: u32 = 10;
-/// The distance between two bytes that are read of a received block: a page.
+/// The divisor of these counts in a `--quick` run.
+const QUICK_DIVISOR: u32 = 10;
+/// The stride at which a received block is read: one byte per page.
 const PAGE_BYTES: usize = 4096;
 /// The timeout for the other process to start and to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const HOST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The hello of a link whose frames come back.
+/// The handshake of a link whose frames are echoed.
 const ASK: &[u8] = b"ask";
-/// The hello of a link whose frames are counted. An empty frame asks for the count.
+/// The handshake of a link whose frames are counted. An empty frame requests the count.
 const TELL: &[u8] = b"tell";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WireCase {
-    /// A message there and back.
+    /// A round trip.
     Ask,
     /// Messages one way.
     Tell,
@@ -52,7 +52,7 @@ enum WireCase {
     Bulk,
     /// A block between two processes of one host.
     SameHost,
-    /// The slowest of a hundred messages there and back, while blocks are fetched all the time.
+    /// The 99th percentile of round trips, while blocks are fetched continuously.
     BusyAsk,
 }
 
@@ -88,7 +88,7 @@ impl WireCase {
     }
 }
 
-/// Has one block, which every task gets.
+/// A store that serves the same block for every task.
 struct OneBlock(Encoded);
 
 impl BlockStore for OneBlock {
@@ -134,7 +134,7 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Runs the other process, which has a block of `nbytes` bytes. It prints its address to standard error.
 pub(crate) fn host(nbytes: usize) -> anyhow::Result<()> {
-    end_with_starter();
+    exit_with_parent();
     let (secret, _) = ClusterSecret::find(None, None)?;
     runtime()?.block_on(async {
         let (mesh, mut events) = start(secret, MeshLimits::default(), block(nbytes)?).await?;
@@ -150,7 +150,7 @@ pub(crate) fn host(nbytes: usize) -> anyhow::Result<()> {
     })
 }
 
-/// Sends frames back, or counts them.
+/// Echoes frames, or counts them.
 async fn answer(mut link: Link, hello: Bytes) {
     let mut count = 0_u64;
     while let Some(frame) = link.rx.recv().await {
@@ -169,20 +169,20 @@ async fn answer(mut link: Link, hello: Bytes) {
 }
 
 /// A node in this process that has joined the other one.
-struct Near {
+struct WireClient {
     mesh: Mesh,
     far: NodeId,
     _events: mpsc::Receiver<MeshEvent>,
 }
 
-impl Near {
-    async fn join(secret: &ClusterSecret, address: &str, limits: MeshLimits) -> anyhow::Result<Near> {
+impl WireClient {
+    async fn join(secret: &ClusterSecret, address: &str, limits: MeshLimits) -> anyhow::Result<WireClient> {
         let (mesh, events) = start(secret.clone(), limits, Encoded::default()).await?;
         let far = mesh.join(&parse_addr(address)?).await?;
-        Ok(Near { mesh, far, _events: events })
+        Ok(WireClient { mesh, far, _events: events })
     }
 
-    /// The seconds that each of `count` messages takes there and back.
+    /// The round-trip time of each of `count` messages, in seconds.
     async fn asks(&self, count: u32) -> anyhow::Result<Vec<f64>> {
         let mut link = self.mesh.open_link(self.far, Bytes::from_static(ASK)).await?;
         let mut seconds = Vec::with_capacity(count as usize);
@@ -232,7 +232,7 @@ impl Near {
         }
     }
 
-    /// The seconds of the slowest of a hundred messages, while blocks are fetched.
+    /// The 99th percentile of round-trip times in seconds, while blocks are fetched.
     async fn busy_ask(&self, count: u32, nbytes: usize) -> anyhow::Result<f64> {
         let seconds = tokio::select! {
             asked = self.asks(count) => asked?,
@@ -247,11 +247,11 @@ fn start_host(secret: &ClusterSecret, nbytes: usize) -> anyhow::Result<(OwnedPro
     let mut command = Command::new(own_program()?);
     command.args(["wire-host", &nbytes.to_string()]).env(SECRET_ENV, secret.to_text()).stdout(Stdio::null());
     let process = OwnedProcess::spawn("wire-host", command, listening_on)?;
-    let address = process.wait_for_match(PATIENCE)?;
+    let address = process.wait_for_match(HOST_TIMEOUT)?;
     Ok((process, address))
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
     let nbytes = if plan.quick { NBYTES_QUICK } else { NBYTES };
     let secret = ClusterSecret::generate();
@@ -273,7 +273,7 @@ pub(crate) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<
     Ok(())
 }
 
-fn line(case: WireCase, system: &str, note: &str, measured: anyhow::Result<Measured>) -> ResultLine {
+fn line(case: WireCase, system: &str, note: &str, measured: anyhow::Result<Measurements>) -> ResultLine {
     match measured {
         Ok(measured) => ResultLine::new(BENCH, case.name(), system, case.unit(), &measured).note(note),
         Err(error) => ResultLine::failed(BENCH, case.name(), system, case.unit(), format!("{error:#}")),
@@ -286,12 +286,12 @@ async fn measure(
     nbytes: usize,
     secret: &ClusterSecret,
     address: &str,
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<Measurements> {
     let default = MeshLimits::default();
-    // Without shared memory, blocks go as they do between hosts.
+    // Without shared memory, blocks are transferred as between hosts.
     let shared_bytes_min = if case == WireCase::SameHost { default.shared_bytes_min } else { u64::MAX };
-    let near = Near::join(secret, address, MeshLimits { shared_bytes_min, ..default }).await?;
-    let part = if plan.quick { QUICK_PART } else { 1 };
+    let near = WireClient::join(secret, address, MeshLimits { shared_bytes_min, ..default }).await?;
+    let part = if plan.quick { QUICK_DIVISOR } else { 1 };
     let (asks, tells) = (ASKS / part, TELLS / u64::from(part));
     let one = async || {
         anyhow::Ok(match case {
@@ -301,7 +301,7 @@ async fn measure(
             WireCase::BusyAsk => near.busy_ask(asks / 10, nbytes).await? * 1e6,
         })
     };
-    // The first run, which does not count, opens the connections.
+    // A warm-up run opens the connections.
     tokio::time::timeout(plan.timeout(), one()).await.context("the first run did not end in time")??;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     while repeat.wants_more() {
@@ -310,16 +310,16 @@ async fn measure(
     Ok(repeat.finish())
 }
 
-fn raw_asks(plan: &BenchPlan) -> anyhow::Result<Measured> {
+fn raw_asks(plan: &BenchPlan) -> anyhow::Result<Measurements> {
     let raw = RawTcp::start()?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     while repeat.wants_more() {
-        repeat.add(raw.ping_pong(Cores::Two, ASKS / QUICK_PART)?.context("there are no two cores")? * 1e6);
+        repeat.add(raw.ping_pong(Cores::Two, ASKS / QUICK_DIVISOR)?.context("there are no two cores")? * 1e6);
     }
     Ok(repeat.finish())
 }
 
-fn raw_blocks(plan: &BenchPlan, nbytes: usize) -> anyhow::Result<Measured> {
+fn raw_blocks(plan: &BenchPlan, nbytes: usize) -> anyhow::Result<Measurements> {
     let raw = RawTcp::start()?;
     let (mut stream, mut buffer) = (raw.stream()?, vec![0; nbytes]);
     raw_tcp::receive(&mut stream, &mut buffer)?;
@@ -346,7 +346,7 @@ mod tests {
                 }
             }
         });
-        let near = Near::join(&secret, &far.listen_addrs()[0].to_string(), MeshLimits::default()).await.unwrap();
+        let near = WireClient::join(&secret, &far.listen_addrs()[0].to_string(), MeshLimits::default()).await.unwrap();
         assert_eq!(near.asks(5).await.unwrap().len(), 5);
         near.tells(5).await.unwrap();
         near.fetch(LENGTH).await.unwrap();

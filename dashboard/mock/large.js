@@ -1,10 +1,10 @@
-// Plays a cluster with very many workers and short tasks, whose messages are as large as those of a node.
+// Simulates a cluster with many workers and short tasks, with messages as large as a real node's.
 //
 // The limits are those of `crates/observe/`: a row for each worker, bars of up to a quarter of a second, 100 transfers.
-// Workers and jobs come and go, so that whatever a page keeps of them shows in its memory.
+// Workers and jobs come and go, so that a leak in the page shows in its memory.
 
 const TICK_MS = 500;
-/** The number of steps before the first viewer comes. */
+/** The number of steps simulated before the first viewer connects. */
 const STEPS_PAST = 20;
 const MIB = 1 << 20;
 const THREADS = 8;
@@ -16,13 +16,13 @@ const SUBJECTS = ["flights", "weather", "prices", "orders", "sensors", "maps", "
 const STEPS = ["load", "clean", "join", "fit", "score"];
 /** The time after which a worker is replaced. */
 const LIFE_MS = 10_000;
-/** The limits of what a node remembers. */
+/** A node's retention limits. */
 const PAST = { history: 1_200, events: 300, bars: 20_000 };
 
 const none = () => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 });
 const pick = (random, list) => list[Math.floor(random() * list.length)];
 
-/** A cluster of `size` workers, each of which ends 100 tasks a second. */
+/** A cluster of `size` workers, each of which finishes 100 tasks a second. */
 export function large(size, random) {
   const grain = Math.max(GRAIN_MS_MIN, (size * 1_000) / BARS_EACH_SECOND);
   const begin_ms = Date.now() - STEPS_PAST * TICK_MS;
@@ -65,7 +65,7 @@ export function large(size, random) {
     state.jobs[1_576_326_952 + jobsEver++] = { name: `${subject} 2026`, has_client: true, weight: 1, threads: 0, run_us: 0, is_detached: false, data_sets: [], counts: none(), functions };
   }
 
-  /** Lets a job's tasks end, and returns true if none is left. */
+  /** Finishes some of a job's tasks, and returns true if none is left. */
   function advance(job, ended) {
     const all = Object.values(job.functions);
     for (const counts of all) {
@@ -118,7 +118,7 @@ export function large(size, random) {
     return [...pairs.values()].sort((one, other) => other.rate - one.rate);
   }
 
-  /** Lets half a second pass, and returns the update. */
+  /** Advances the clock by half a second, and returns the update. */
   function step() {
     const from_ms = state.at_ms;
     state.at_ms += TICK_MS;

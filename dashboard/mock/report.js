@@ -6,7 +6,7 @@ const dist = (name) => readFile(new URL(`../dist/${name}`, import.meta.url), "ut
 const SECOND = 1_000_000;
 const GIB = 2 ** 30;
 
-/** What two workers did in a minute. */
+/** One minute of activity on two workers. */
 function recorded() {
   const at_ms = Date.UTC(2026, 5, 1, 12);
   const names = ["flights::load_chunk", "flights::clean"];

@@ -1,7 +1,7 @@
-// Plays a node, so that the page can be worked on without a cluster: `npm run mock -- busy 8787`.
+// A mock node, for developing the page without a cluster: `npm run mock -- busy 8787`.
 //
-// The answers are those of /api/openapi.json. All figures come from a small simulation of workers. A third argument, such
-// as 60, makes the cluster's clock that much faster, as far as the page follows.
+// Responses follow /api/openapi.json. All metrics come from a small simulation of workers. A third argument, such as
+// 60, speeds up the cluster's clock by that factor, as far as the page keeps up.
 
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
@@ -19,19 +19,19 @@ const FUNCTIONS = [
 ];
 const MIB = 1 << 20;
 
-/** What each scenario begins with. */
+/** The initial state of each scenario. */
 const SCENARIOS = {
   empty: { workers: 2, threads: 8, tasks: [] },
   busy: { workers: 8, threads: 4, tasks: [["flights 2026", 400_000], ["nightly report", 90_000], ["", 96]] },
   short: { workers: 4, threads: 4, tasks: [["brief", 800]], isNew: true },
   trouble: { workers: 5, threads: 4, tasks: [["flights 2026", 200_000], ["train <b>model</b>", 40]] },
   large: { workers: 1_000 },
-  // Asks for the token `0123`.
+  // Requires the token `0123`.
   locked: { workers: 2, threads: 8, tasks: [] },
   leaderless: { workers: 3, threads: 4, tasks: [["flights 2026", 3_000]] },
 };
 
-/** Numbers that are the same at each start. */
+/** A seeded random number generator. */
 function numbers(seed) {
   return () => {
     seed = (seed * 1_664_525 + 1_013_904_223) >>> 0;
@@ -112,7 +112,7 @@ function simulation(name) {
     state.transfers = fetched.map((one) => ({ ...one, nbytes: Math.round(one.nbytes) })).sort((one, other) => other.rate - one.rate);
   };
 
-  /** Lets half a second pass, and returns the update. */
+  /** Advances the clock by half a second, and returns the update. */
   function step() {
     const from_ms = state.at_ms;
     state.at_ms += TICK_MS;
@@ -194,7 +194,7 @@ function simulation(name) {
   state.events.push({ at_ms: state.at_ms, level: "info", text: "alpha leads, in term 305" });
   for (let past = 0; past < (isNew ? 0 : 239); past++) step();
   if (isBad) state.events.push({ at_ms: state.at_ms - 40_000, level: "warning", text: "node gamma is down or has left" });
-  /** Goes on from now, after nobody has looked for a while. A faster clock may be ahead. */
+  /** Resumes at the current time after a period without viewers. An accelerated clock may be ahead. */
   const resume = () => {
     state.at_ms = Math.max(state.at_ms, Date.now());
     for (const lanes of free.values()) lanes.fill(state.at_ms);
@@ -256,7 +256,7 @@ function answer(state, url) {
 }
 
 /**
- * Starts a node that plays a scenario. With a token, it asks for that. Port 0 is a free port.
+ * Starts a mock node for a scenario. With a token, it requires that token. Port 0 picks a free port.
  *
  * Time passes `speed` times as fast as it does, or only by `play` if that is 0. `workers` is the size of the cluster "large".
  */
@@ -265,7 +265,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
   const viewers = new Set();
   const isBehind = () => viewers.size === 0 || [...viewers].some((viewer) => viewer.writableNeedDrain);
   const send = (response, event, data) => response.write(`event: ${event}\ndata: ${JSON.stringify(data)}\n\n`);
-  /** Lets half a second pass. `change` may change the update before the viewers get it. */
+  /** Advances the clock by half a second. `change` may modify the update before it is sent. */
   const tell = (change) => {
     const update = step();
     change?.(update);
@@ -273,7 +273,7 @@ export async function start(scenario, { port = 0, token, speed = 1, workers = SC
   };
   const tick = () => isBehind() || tell();
   const timer = speed > 0 ? setInterval(tick, TICK_MS / speed) : undefined;
-  /** Lets this much time pass, as fast as the viewers read. */
+  /** Advances the clock by `ms`, as fast as the viewers read. */
   const play = async (ms) => {
     const next = () => new Promise((go) => (isBehind() ? setTimeout(go, 2) : setImmediate(go)));
     for (const end = state.at_ms + ms; state.at_ms < end; await next()) tick();

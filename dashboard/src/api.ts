@@ -1,4 +1,4 @@
-// The answers of the API, as /api/openapi.json describes them.
+// The API's response types, as /api/openapi.json describes them.
 
 export interface Overview {
   at_ms: number;
@@ -21,7 +21,7 @@ export interface Recorded {
   is_partial: boolean;
 }
 
-/** A time in which a worker fetched or spilled outputs, in milliseconds since 1970, with the bytes in each second. */
+/** An interval in which a worker fetched or spilled outputs, in Unix milliseconds, with rates in bytes per second. */
 export interface Move {
   from: number;
   to: number;
@@ -162,7 +162,7 @@ export interface ClusterEvent {
   node?: string;
 }
 
-/** Worker, thread, begin and length in microseconds, function, tasks, their run time, failed tries. */
+/** Worker, thread, start and duration in microseconds, function, tasks, their run time, failed attempts. */
 export type Bar = [number, number, number, number, number, number, number, number];
 
 export interface Bars {
@@ -222,7 +222,7 @@ export interface Actor {
   problem: string | null;
 }
 
-/** An answer other than the wanted one. */
+/** An error response. */
 export class ApiError extends Error {
   constructor(
     readonly status: number,

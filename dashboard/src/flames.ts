@@ -1,17 +1,17 @@
-// Puts the stacks of a profile together as a tree of calls.
+// Builds the call tree of a flame graph from the stacks of a profile.
 
 import type { Profile } from "./api";
 
-/** A function that was called, with all samples that were in it. */
+/** A node of the call tree, with its inclusive sample count. */
 export interface Frame {
   name: string;
   parent?: Frame;
-  /** The functions that it called, the most frequent first. */
+  /** The callees, the most frequent first. */
   calls: Frame[];
   samples: number;
-  /** The samples in the function itself, and in none that it called. */
+  /** The self samples, excluding callees. */
   own: number;
-  /** The samples before this one's in the row of its parent. */
+  /** The offset within the parent, in samples. */
   from: number;
   depth: number;
   /** The number of the task's function, which gives the colour. */
@@ -58,7 +58,7 @@ export function label(name: string): string {
   return short.split("::").filter(Boolean).slice(-2).join("::") || name;
 }
 
-/** The frames to draw when `focus` has the whole width: its callers, itself and what it called, if it is not too small. */
+/** The frames to draw when zoomed to `focus`: its callers, itself, and its callees that are wide enough. */
 export function visible(focus: Frame, partMin: number): Frame[] {
   const found: Frame[] = [];
   for (let caller = focus.parent; caller; caller = caller.parent) found.unshift(caller);
@@ -70,7 +70,7 @@ export function visible(focus: Frame, partMin: number): Frame[] {
   return found;
 }
 
-/** The frame to which a key leads from another one. */
+/** The frame that a navigation key moves to. */
 export function step(from: Frame, key: string): Frame | undefined {
   const row = from.parent?.calls ?? [];
   const at = row.indexOf(from);
@@ -88,7 +88,7 @@ export function step(from: Frame, key: string): Frame | undefined {
   }
 }
 
-/** The functions with the most samples of their own, wherever they were called. */
+/** The functions with the most self samples, over all call sites. */
 export function busiest(root: Frame): { name: string; own: number }[] {
   const sums = new Map<string, number>();
   const open = [root];

@@ -1,4 +1,4 @@
-// Figures and names as people read them.
+// Formatting of numbers and names.
 
 const whole = new Intl.NumberFormat("en");
 const clock = new Intl.DateTimeFormat("en", { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
@@ -7,7 +7,7 @@ export function count(value: number): string {
   return whole.format(Math.round(value));
 }
 
-/** A number of things: `1 worker`, `2 workers`. */
+/** A count with a singular or plural noun: `1 worker`, `2 workers`. */
 export function things(value: number, one: string, many = `${one}s`): string {
   return `${count(value)} ${value === 1 ? one : many}`;
 }
@@ -32,7 +32,7 @@ export function duration(us: number): string {
   return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
 }
 
-/** A figure with a decimal if it is small. */
+/** A number, with one decimal place if it is small. */
 export function precise(value: number): string {
   return value < 10 ? value.toFixed(1).replace(".0", "") : String(Math.round(value));
 }

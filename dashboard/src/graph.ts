@@ -1,20 +1,20 @@
-// Arranges and draws the graph of a job: inputs on the left, and the tasks that take them to the right.
+// Layout and drawing of a job's task graph, with dependencies on the left and dependents on the right.
 
 import type { Counts, Graph } from "./api";
 import { count, shortName } from "./format";
 
-/** The place of a node: its column, and its place in it. */
+/** The position of a node: its column, and its row in that column. */
 export interface Place {
   column: number;
   row: number;
 }
 
-/** Puts each node one column behind the last of its inputs, and near the rows of its inputs. */
+/** Puts each node one column after its last input, and near the rows of its inputs. */
 export function arrange(graph: Graph): Place[] {
   const inputs: number[][] = graph.nodes.map(() => []);
   for (const [from, to] of graph.edges) if (from !== to) inputs[to]?.push(from);
   const places: Place[] = graph.nodes.map(() => ({ column: 0, row: 0 }));
-  // A task's inputs come before it. Functions may need each other in a circle, whose arrows back do not count.
+  // A task's inputs come before it. Functions may depend on each other in a cycle, whose back edges are ignored.
   graph.nodes.forEach((_, at) => {
     places[at]!.column = Math.max(0, ...inputs[at]!.filter((input) => input < at).map((input) => places[input]!.column + 1));
   });

@@ -1,35 +1,35 @@
-// The bars of the task stream, which are many: each worker has a block of numbers for them, and no objects.
+// Storage for the bars of the task stream. There are many, so each worker keeps them in a typed array, not in objects.
 
 import type { Bar, Move, Overview, Vitals } from "./api";
 
-/** The bars of all workers together. */
+/** The maximum number of bars over all workers. */
 const BARS_MAX = 200_000;
-/** The bars that each worker has in any case. */
+/** The minimum capacity of each worker, in bars. */
 const BARS_EACH_MIN = 200;
-/** The times of fetching and spilling that each worker has. */
+/** The maximum number of fetch and spill intervals per worker. */
 const MOVES_MAX = 120;
-/** The time for which the bars of a worker stay after it. It is away for a moment when another node takes the lead. */
+/** How long the bars of a departed worker are kept. Workers disappear briefly during leader failover. */
 const GONE_MS = 60_000;
-/** The time over which a worker's speeds of fetching and spilling are measured. They come after it. */
+/** The window over which fetch and spill rates are measured. The rates are reported at its end. */
 const RATE_MS = 1_000;
-/** The numbers of a bar, in the order of `Bar`. */
+/** The number of fields of a bar, which are stored in the order of `Bar`. */
 export const FIELDS = 8;
 
-/** The bars of a worker in the order of their ends. Their begins are in microseconds after `bars.from_ms`. */
+/** The bars of a worker, sorted by end time. Start times are in microseconds after `bars.from_ms`. */
 export class Lanes {
-  /** The numbers of all bars, one after the other. Those from `end` on have no meaning. */
+  /** The fields of all bars, concatenated. Entries from `end` on are unused. */
   numbers = new Float64Array(16 * FIELDS);
   end = 0;
   /** The end of the newest bar that was dropped, or the time at which the worker came, in microseconds after `bars.from_ms`. */
   droppedUntil = -Infinity;
   /** The number of threads that had bars so far. */
   threads = 1;
-  /** The times of fetching and spilling, oldest first. */
+  /** The fetch and spill intervals, oldest first. */
   moves: Move[] = [];
-  /** The last time at which the worker was there, in milliseconds since 1970. */
+  /** When the worker was last seen, in milliseconds since 1970. */
   seenAt = 0;
 
-  /** Adds a bar that begins `later` than it tells. With more than `max` bars, the oldest go. */
+  /** Adds a bar, with its start shifted by `later`. Beyond `max` bars, the oldest are dropped. */
   add(bar: Bar, later: number, max: number) {
     if (this.end === this.numbers.length) this.makeRoom(max);
     this.numbers.set(bar, this.end);
@@ -38,7 +38,7 @@ export class Lanes {
     this.threads = Math.max(this.threads, bar[1] + 1);
   }
 
-  /** Adds the time between two looks, if the worker has fetched or spilled in it. */
+  /** Records the interval between two polls, if the worker fetched or spilled in it. */
   addMove(from: number, to: number, { fetch_rate, spill_rate }: Vitals) {
     if (fetch_rate + spill_rate === 0) return;
     const last = this.moves.at(-1);
@@ -73,10 +73,10 @@ export class Lanes {
   }
 }
 
-/** The bars of each worker that is there, or was a moment ago. */
+/** The bars of each current or recently departed worker. */
 export const lanes = new Map<number, Lanes>();
 
-/** The begin of the first bar and the end of the last, in milliseconds since 1970. Undefined if there are no bars. */
+/** The start of the first bar and the end of the last, in milliseconds since 1970. Undefined if there are no bars. */
 export function extent({ bars }: Overview): [number, number] | undefined {
   const used = [...lanes.values()].filter(({ end }) => end > 0);
   if (used.length === 0) return undefined;
@@ -85,7 +85,7 @@ export function extent({ bars }: Overview): [number, number] | undefined {
   return [bars.from_ms + first / 1_000, bars.from_ms + last / 1_000];
 }
 
-/** The begin of the first bar that ends after a time, both in milliseconds since 1970. Infinite if there is none. */
+/** The start of the first bar that ends after a time, both in milliseconds since 1970. Infinite if there is none. */
 export function firstBarAfter({ bars }: Overview, ms: number): number {
   const after = (ms - bars.from_ms) * 1_000;
   let first = Infinity;
@@ -97,13 +97,13 @@ export function firstBarAfter({ bars }: Overview, ms: number): number {
   return bars.from_ms + first / 1_000;
 }
 
-/** Gives each worker of a new state of the cluster its lanes, which have no bars yet. A report has `moves`. */
+/** Creates empty lanes for each worker of a new cluster snapshot. A report also supplies `moves`. */
 export function resetLanes(data: Overview, moves: Record<string, Move[]> = {}) {
   lanes.clear();
   for (const id in data.workers) lanes.set(Number(id), Object.assign(new Lanes(), { seenAt: data.at_ms, moves: moves[id] ?? [] }));
 }
 
-/** Follows the workers that have come and gone since the look at `before_ms`, and what they fetch and spill. */
+/** Tracks the workers that joined or left since the poll at `before_ms`, and their fetching and spilling. */
 export function followWorkers(data: Overview, before_ms: number) {
   for (const id in data.workers) {
     let known = lanes.get(Number(id));
@@ -113,7 +113,7 @@ export function followWorkers(data: Overview, before_ms: number) {
     }
     known.seenAt = data.at_ms;
     const { vitals } = data.workers[id]!;
-    // While no leader answers, the figures of the workers are old.
+    // While no leader answers, the workers' metrics are stale.
     if (vitals && !data.history.at(-1)?.is_after_gap) known.addMove(before_ms - RATE_MS, data.at_ms - RATE_MS, vitals);
   }
   for (const [id, { seenAt }] of lanes) if (seenAt < data.at_ms - GONE_MS) lanes.delete(id);

@@ -47,7 +47,7 @@ function shownPages(): Page[] {
   return model.connection === "report" ? REPORT_PAGES : PAGES;
 }
 
-/** The page in the address, and what follows its name. */
+/** The current route: the page named in the URL, and the rest of the path. */
 function place(): [Page, string] {
   const [name = "", rest = ""] = location.hash.replace(/^#\/?/, "").split("/");
   const pages = shownPages();
@@ -126,7 +126,7 @@ function NoData() {
   );
 }
 
-/** Tells that the node is gone, and where else the dashboard may be. */
+/** The notice that the node is unreachable, with other nodes that may serve the dashboard. */
 function Lost({ data }: { data: Overview }) {
   const hosts = data.cluster.nodes
     .filter((node) => node.is_up && node.name !== data.cluster.served_by && node.role !== "worker")
@@ -156,7 +156,7 @@ function SignIn() {
   const submit = (event: SubmitEvent) => {
     event.preventDefault();
     const text = String(new FormData(event.target as HTMLFormElement).get("token")).trim();
-    // A whole link is as good as the token in it.
+    // A full link is accepted as well as a bare token.
     const token = /token=([0-9a-f]+)/.exec(text)?.[1] ?? text;
     signIn(token).then(resume, reportSignInError);
   };
@@ -181,7 +181,7 @@ function resume() {
   connect();
 }
 
-/** Signs in with the token in the address, and takes it out of there. False if there is none. */
+/** Signs in with the token in the URL, and removes it from the URL. False if there is none. */
 function openLink(): boolean {
   const token = /^#token=(.+)$/.exec(location.hash)?.[1];
   if (!token) return false;
@@ -200,5 +200,5 @@ function main() {
   window.addEventListener("hashchange", () => model.connection === "no-token" && openLink());
 }
 
-// This is the newest function that the page needs. A browser without it keeps the sentence of index.html.
+// Feature detection for the newest API that the page needs. Older browsers keep the fallback text of index.html.
 if ("toReversed" in Array.prototype) main();

@@ -15,15 +15,15 @@ export type Connection = "connecting" | "live" | "lost" | "no-token" | "report";
 export interface Model {
   connection: Connection;
   data?: Overview;
-  /** The time from which on the tasks are known, in milliseconds since 1970. */
+  /** The start of the recorded task history, in milliseconds since 1970. */
   knownFrom: number;
   /** The reason that the node gave when it refused to answer. */
   problem?: string;
   /** Why the last token, from a link or the form, was not accepted. */
   signInError?: string;
-  /** What a report has beyond the state of the cluster. */
+  /** The data of a report, in addition to the cluster state. */
   report?: Recorded;
-  /** The number of messages so far. Canvases draw again when it has changed. */
+  /** The number of messages so far. Canvases redraw when it changes. */
   version: number;
 }
 
@@ -77,7 +77,7 @@ export function apply(data: Overview, update: Update) {
 const names = new Intl.Collator("en", { numeric: true });
 let sorted: string[] = [];
 
-/** The workers' ids in the order of their names. It is the same list until other workers are there. */
+/** The workers' ids, sorted by name. The same array is returned until the set of workers changes. */
 export function workerIds(workers: Record<string, Worker>): string[] {
   const ids = Object.keys(workers);
   if (ids.length !== sorted.length || !sorted.every((id) => workers[id])) {
@@ -86,7 +86,7 @@ export function workerIds(workers: Record<string, Worker>): string[] {
   return sorted;
 }
 
-/** Shows another state of the cluster. */
+/** Replaces the cluster state with a new snapshot. */
 function begin(data: Overview, connection: Connection) {
   resetLanes(data, model.report?.moves);
   sorted = [];
@@ -165,7 +165,7 @@ export function connect() {
     changed();
   });
   stream.addEventListener("error", () => {
-    // The browser connects again by itself, unless the node has refused.
+    // The browser reconnects automatically, unless the node rejected the request.
     if (stream.readyState !== EventSource.CLOSED) return set("lost");
     stream.close();
     get("api/v1/actors").then(

@@ -1,4 +1,4 @@
-// Parts that several pages use.
+// Components shared by several pages.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -10,7 +10,7 @@ import { get } from "./api";
 import { bytes, count, shortName } from "./format";
 import { queryOf } from "./queries";
 
-/** The states of tasks in the order of their progress, each with the words for it. */
+/** The task states in lifecycle order, each with its label. */
 export const STATES = [
   { key: "done", label: "done" },
   { key: "processing", label: "running" },
@@ -81,14 +81,14 @@ export function useDark(): boolean {
   return isDark;
 }
 
-/** The last answer to a request that is repeated after a pause. Undefined until there is one. */
+/** Polls an endpoint, and returns the latest response. Undefined until the first one arrives. */
 export function useAnswer<T>(path: string, pause_ms: number): T | undefined {
   const [answer, set] = useState<T>();
   useEffect(() => {
     let timer: number | undefined;
     let isWanted = true;
     const ask = async () => {
-      // The header tells if the node is gone.
+      // The header reports a lost node.
       const next = await get<T>(path).catch(() => undefined);
       if (!isWanted) return;
       if (next) set(next);
@@ -106,13 +106,13 @@ export function useAnswer<T>(path: string, pause_ms: number): T | undefined {
 export interface Line {
   label: string;
   value: (sample: Sample) => number;
-  /** A property of the style sheet. */
+  /** A CSS custom property. */
   colour: string;
   isFilled?: boolean;
 }
 
 const POWERS = Array.from({ length: 50 }, (_, power) => power);
-/** The steps of an axis, so that its figures are round. */
+/** The tick intervals of an axis, chosen to give round labels. */
 const STEPS = { count: POWERS.slice(0, 14).flatMap((power) => [1, 2, 5].map((step) => step * 10 ** power)), bytes: POWERS.map((power) => 2 ** power) };
 
 /** The time of a tick, with its milliseconds if there are any. */
@@ -122,7 +122,7 @@ function clockText(at: number): string {
   return date.toTimeString().slice(0, 8) + (ms > 0 ? `.${String(ms).padStart(3, "0")}` : "");
 }
 
-/** A chart of earlier figures. The last ones are written above it, unless all are `isPast`. */
+/** A time series chart. The latest values are shown above it, unless `isPast` is set. */
 export function Chart({ history, lines, unit, isPast }: { history: Sample[]; lines: Line[]; unit: "count" | "bytes"; isPast?: boolean }) {
   const format = unit === "count" ? count : bytes;
   const box = useRef<HTMLDivElement>(null);

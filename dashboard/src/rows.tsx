@@ -1,13 +1,13 @@
-// Lists that may be long. Only the rows that are on the screen are drawn, and a field finds the others.
+// Virtualized lists: only the visible rows are rendered, and a search field filters them.
 
 import type { ComponentChildren, TargetedEvent } from "preact";
 import { useEffect, useState } from "preact/hooks";
 
 import { count, things } from "./format";
 
-/** Lists up to this length are drawn as a whole. */
+/** Lists up to this length are rendered in full. */
 export const SHORT = 50;
-/** The height of a long list, as a part of the window's. */
+/** The height of a long list, as a fraction of the window's. */
 const PART = 0.68;
 /** The number of rows that are drawn beyond each end, so that scrolling shows no gap. */
 const SPARE = 5;
@@ -21,7 +21,7 @@ interface Shown<T> {
 
 interface Props<T> {
   all: T[];
-  /** The word for one row. */
+  /** The noun for one row. */
   thing: string;
   name: (row: T) => string;
   /** The height of a row in a long list, in pixels: in a wide window, and in a narrow one. */
@@ -29,7 +29,7 @@ interface Props<T> {
   draw: (shown: Shown<T>) => ComponentChildren;
 }
 
-/** A field for a part of a name, which it tells in small letters. Once the field is gone, nothing is wanted. */
+/** A search field, which passes its text to `tell` in lower case. Unmounting it clears the filter. */
 export function Find({ thing, tell }: { thing: string; tell: (wanted: string) => void }) {
   useEffect(() => () => tell(""), []);
   const text = `Find a ${thing}`;

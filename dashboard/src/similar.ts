@@ -15,7 +15,7 @@ function keyOf(event: ClusterEvent): string {
   return key;
 }
 
-/** Puts events together that differ only in numbers and ids, the latest first. */
+/** Groups events that differ only in numbers and ids, the latest first. */
 export function similar(events: ClusterEvent[]): SimilarEvents[] {
   const groups = new Map<string, SimilarEvents>();
   for (const event of events.toReversed()) {

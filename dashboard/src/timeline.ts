@@ -6,19 +6,19 @@ import { extent, FIELDS, lanes } from "./lanes";
 import { model, workerIds } from "./model";
 import { type Span, unrecorded } from "./recorded";
 
-/** The rows share this part of the window's height, as `.timeline` in the style sheet, within these bounds for each. */
+/** The rows share this fraction of the window's height, like `.timeline` in the style sheet, within per-row bounds. */
 const WINDOW_PART = 0.68;
 const ROW_MIN = 13;
 const ROW_MAX = 240;
-/** The room below the rows of a worker, with the strip that shows when it fetches and spills. */
+/** The space below the rows of a worker, with the strip that shows when it fetches and spills. */
 const GAP = 8;
 const STRIP = 5;
 const AXIS = 20;
-/** The newest bars come up to this much late. */
+/** The maximum delay with which new bars arrive. */
 const DELAY_MS = 1_500;
 const SPAN_MIN_MS = 1;
 const SPAN_DEFAULT_MS = 30_000;
-/** The longest time that is shown unasked while tasks end. In a longer one, new tasks would be hard to see. */
+/** The longest span shown automatically while tasks finish. In a longer one, new tasks would be hard to see. */
 const FIT_LIVE_MAX_MS = 120_000;
 const SPAN_MAX_MS = 15 * 60_000;
 
@@ -28,29 +28,29 @@ interface Group {
   name: string;
   threads: number;
   top: number;
-  /** The name as far as it fits, once it was drawn. */
+  /** The name, truncated to fit; set when first drawn. */
   label?: string;
 }
 
 export class Timeline {
-  /** The shown time, in milliseconds since 1970. */
+  /** The visible time range, in milliseconds since 1970. */
   private from = 0;
   private to = 0;
   private groups: Group[] = [];
-  /** The times of which no worker's tasks are known. */
+  /** The intervals in which no worker's tasks were recorded. */
   private gaps: Span[] = [];
   private height = 0;
   private row = ROW_MIN;
   /** The cluster's time when this was first shown. */
   private openedAt = 0;
-  /** True until the user chooses a time, or a new task ends. Until then, the shown time is that of the earlier tasks. */
+  /** True until the user chooses a range, or a new task finishes. Until then, the view fits the earlier tasks. */
   private isFitting = true;
   private data?: Overview;
   private receivedAt = 0;
   private frame = 0;
   /** True if the next frame has to draw. */
   private isStale = false;
-  /** The size and the scrolled distance of the box. Asking the box for them would make it arrange the page each time. */
+  /** The cached size and scroll offset of the box. Reading them from the DOM would force a layout each time. */
   private size = { width: 1, height: 1 };
   private scrolled = 0;
   /** The longest time that is shown at once. */
@@ -59,7 +59,7 @@ export class Timeline {
   isLive = true;
   /** The function that is shown in colour. All are if this is undefined. */
   only?: number;
-  /** A part of the names of the workers that are shown, in small letters. */
+  /** The filter on worker names, in lower case. */
   wanted = "";
   private isDark = false;
   /** The colours of functions by their numbers. */
@@ -96,7 +96,7 @@ export class Timeline {
     this.stop.signal.addEventListener("abort", () => observer.disconnect());
     const isCalm = matchMedia("(prefers-reduced-motion: reduce)");
     const animate = () => {
-      // Without a movement of a pixel, the picture would be the same.
+      // A shift of less than a pixel needs no redraw.
       const moved = ((this.now() - this.to) / (this.to - this.from)) * this.width();
       if (this.isStale || (this.isLive && moved >= 1 && !isCalm.matches)) this.paint();
       this.frame = requestAnimationFrame(animate);
@@ -153,7 +153,7 @@ export class Timeline {
     this.draw();
   }
 
-  /** Shows the tasks from before the page was opened, however old they are. Time moves on once another one ends. */
+  /** Fits the view to the tasks from before the page was opened, however old. It scrolls once another finishes. */
   private fitEarlierTasks(data: Overview) {
     const bars = extent(data);
     if (!bars) return;
@@ -166,13 +166,13 @@ export class Timeline {
     this.from = this.to - Math.max(SPAN_DEFAULT_MS, Math.min(this.openedAt - first, FIT_LIVE_MAX_MS));
   }
 
-  /** Shows a time, or its end if it is too long. */
+  /** Shows a time range, or its end if it is too long. */
   private showSpan(from: number, to: number) {
     this.to = to;
     this.from = to - Math.max(SPAN_MIN_MS, Math.min(to - from, this.spanMax));
   }
 
-  /** The newest time that is complete. */
+  /** The latest time for which all bars have arrived. */
   private now(): number {
     return (this.data?.at_ms ?? 0) + Math.min(performance.now() - this.receivedAt, 1_000) - DELAY_MS;
   }
@@ -255,19 +255,19 @@ export class Timeline {
     return this.from + ((x - this.left()) / this.width()) * (this.to - this.from);
   }
 
-  /** The place of a time on the canvas, or the nearest edge of the rows. */
+  /** The x coordinate of a time, clamped to the rows. */
   private xOf(ms: number): number {
     const x = this.left() + ((ms - this.from) / (this.to - this.from)) * this.width();
     return Math.max(this.left(), Math.min(x, this.size.width));
   }
 
-  /** The times of which a worker's tasks are not known. */
+  /** The intervals in which a worker's tasks were not recorded. */
   private gapsOf(worker: number, data: Overview): Span[] {
     const dropped = lanes.get(worker)?.droppedUntil ?? -Infinity;
     return [[-Infinity, data.bars.from_ms + dropped / 1_000], ...this.gaps];
   }
 
-  /** Tells what is at a place of the canvas. */
+  /** Describes what is at a point of the canvas. */
   private describe(x: number, y: number): string {
     const top = y + this.scrolled - AXIS;
     const group = this.groups.find((group) => top >= group.top && top < group.top + group.threads * this.row + GAP);
@@ -295,13 +295,13 @@ export class Timeline {
     }
     const before = bars.findLast((bar) => bar[2] + bar[3] < at);
     const after = bars.find((bar) => bar[2] > at);
-    // Nobody knows how long a thread was idle next to a gap.
+    // The idle time next to a gap is unknown.
     const isBetween = ([from, to]: Span) => before && after && to > msOf(before[2] + before[3]) && from < msOf(after[2]);
     const length = before && after && !gaps.some(isBetween) ? ` for ${duration(after[2] - before[2] - before[3])}` : "";
     return `idle${length} ${place}${this.isReport ? "" : `: ${this.reason(ms)}`}`;
   }
 
-  /** The reason why a thread was idle, as far as the figures of that time tell. */
+  /** The reason why a thread was idle, inferred from the metrics of that time. */
   private reason(ms: number): string {
     const sample = this.data?.history.findLast((sample) => sample.at_ms <= ms + 500);
     if (ms > this.now()) return "tasks that still run appear when they end";
@@ -311,7 +311,7 @@ export class Timeline {
     return "the tasks that were left waited for inputs, for data from other workers, or for memory";
   }
 
-  /** Draws with the next frame, however often this is called before. */
+  /** Schedules a redraw for the next frame. Repeated calls are coalesced. */
   draw() {
     this.isStale = true;
   }
@@ -356,7 +356,7 @@ export class Timeline {
     this.drawAxis(g, width, height, ink, line);
   }
 
-  /** Writes into each gap what it is, if there is room. */
+  /** Labels each gap that is wide enough. */
   private nameGaps(g: CanvasRenderingContext2D, y: number) {
     for (const [from, to] of this.gaps) {
       const text = from === -Infinity ? "no earlier tasks are known" : "not recorded";
@@ -426,7 +426,7 @@ export class Timeline {
   }
 }
 
-/** Tells what a worker fetched and spilled at a time. */
+/** Describes what a worker fetched and spilled at a time. */
 function describeMove(group: Group, ms: number): string {
   const move = lanes.get(group.id)?.moves.find(({ from, to }) => ms >= from && ms <= to);
   if (!move) return "";

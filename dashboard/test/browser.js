@@ -22,7 +22,7 @@ before(async () => {
 
 after(() => browser?.close());
 
-/** A page that ends with the test, and the errors that it has. `settings` are those of a browser's context. */
+/** A page that closes with the test, and its collected errors. `settings` are browser context options. */
 export async function newPage(context, { width = 1_280, ...settings } = {}) {
   const session = await browser.newContext({ viewport: { width, height: 800 }, ...settings });
   context.after(() => session.close());
@@ -34,7 +34,7 @@ export async function newPage(context, { width = 1_280, ...settings } = {}) {
   return { page, errors };
 }
 
-/** Plays a node, and opens a page of it. Both end with the test. */
+/** Starts a mock node, and opens one of its pages. Both close with the test. */
 export async function open(context, scenario, { path = "", width, ...options } = {}) {
   const { page, errors } = await newPage(context, { width });
   const node = await start(scenario, options);
@@ -58,7 +58,7 @@ export async function show(page, path) {
   await page.locator("main .card, main table, main .notice, main .timeline").first().waitFor();
 }
 
-/** Asks again and again until the answer is true, and returns it. */
+/** Polls until the result is truthy, and returns it. */
 export async function until(what, ask) {
   for (const end = Date.now() + PATIENCE_MS; Date.now() < end; await setTimeout(50)) {
     const answer = await ask();
@@ -67,14 +67,14 @@ export async function until(what, ask) {
   throw new Error(`waited in vain until ${what}`);
 }
 
-/** The hint of the task stream for a place, which is a part of the width and a distance from the top. */
+/** The task stream's hint at a point, given as a fraction of the width and a distance from the top. */
 export async function hintAt(page, part, y) {
   const box = await page.locator(".timeline canvas").boundingBox();
   await page.mouse.move(box.x + part * box.width, box.y + y, { steps: 2 });
   return page.locator(".hint").textContent();
 }
 
-/** The memory of a page without garbage, and its elements, also those that are not in the document. */
+/** The page's memory after garbage collection, and its DOM nodes, including detached ones. */
 export async function used(inspector) {
   await inspector.send("HeapProfiler.collectGarbage");
   const { usedSize, backingStorageSize } = await inspector.send("Runtime.getHeapUsage");

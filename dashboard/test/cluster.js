@@ -11,7 +11,7 @@ import { until } from "./browser.js";
 const PROGRAM = process.env.STARLING_PROGRAM;
 if (!PROGRAM) throw new Error("name the program of the nodes in STARLING_PROGRAM");
 
-/** Starts a node of each name, with these further options. All may lead, and have a dashboard. */
+/** Starts a node of each name, with these extra options. All can be elected, and have a dashboard. */
 export async function startCluster(names, options = []) {
   const home = await mkdtemp(join(tmpdir(), "starling-page-"));
   const processes = [];

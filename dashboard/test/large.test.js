@@ -1,4 +1,4 @@
-// Tests that many workers and a long time do not slow the page: what it keeps and what it draws has bounds.
+// Tests that the page's memory and rendering stay bounded with many workers and over a long time.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

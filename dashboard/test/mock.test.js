@@ -1,4 +1,4 @@
-// Tests that the nodes of the mock answer as crates/observe/openapi.json says, as real ones do.
+// Tests that the mock's responses conform to crates/observe/openapi.json, as real ones do.
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";

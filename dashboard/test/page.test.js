@@ -1,4 +1,4 @@
-// Tests of the page in a browser, with nodes that the mock plays: `npm test`.
+// Browser tests of the page, against mock nodes: `npm test`.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -47,7 +47,7 @@ test("a job is watched from its beginning to its end", async (context) => {
 /** The distance from the top of the task stream to the first row, and to the strip of a worker with 8 threads. */
 const [ROW_Y, STRIP_Y] = [26, 126];
 
-/** Opens the task stream of a cluster whose time stands still. It shows 30 seconds, of which the last 10 have bars. */
+/** Opens the task stream of a cluster with a frozen clock. It shows 30 seconds, of which the last 10 have bars. */
 async function stillTasks(context, workers = 10) {
   const opened = await open(context, "large", { path: "tasks", speed: 0, workers });
   await opened.page.locator(".timeline canvas").waitFor();
@@ -105,7 +105,7 @@ test("keys, the wheel and dragging move through time", async (context) => {
   await node.play(10_000);
   await caughtUp({ node, page });
   const canvas = page.locator(".timeline canvas");
-  // The last 20 seconds are known. This place is 13 seconds old at first.
+  // The last 20 seconds are recorded. This point is 13 seconds old at first.
   const shows = (isKnown) => until(`the place is ${isKnown ? "known" : "too old"}`, async () => /^not recorded/.test(await hintAt(page, 0.6, ROW_Y)) !== isKnown);
   const press = async (...keys) => {
     for (const key of keys) await canvas.press(key);
@@ -141,7 +141,7 @@ test("all workers are shown again once there are too few for the field that find
 
 test("the page follows the system into the dark", async (context) => {
   const { page } = await open(context, "busy", { path: "tasks" });
-  /** The red of the page's ground, of its text, and of the names on the canvas. */
+  /** The red channel of the page's background, of its text, and of the names on the canvas. */
   const reds = () =>
     page.locator(".timeline canvas").evaluate((canvas) => {
       const { backgroundColor, color } = getComputedStyle(document.body);

@@ -1,5 +1,5 @@
 ---
-# Brings a file to all machines: ansible-playbook data.yml -e starling_data_url=URL -e starling_data_checksum=SHA256
+# Copies a file to all machines: ansible-playbook data.yml -e starling_data_url=URL -e starling_data_checksum=SHA256
 
 - name: Download the file
   hosts: master:compute

@@ -1,6 +1,6 @@
 ---
-# Replaces the program on one machine after the other, the workers first, while jobs keep running. A program that cannot
-# work together with the running one needs starling_stop_all: then all workers stop, and the scheduler is replaced first.
+# A rolling upgrade: replaces the binary one machine at a time, workers first, while jobs keep running. A binary that
+# is incompatible with the running one needs starling_stop_all: all workers stop, and the scheduler is replaced first.
 
 - name: Check the hosts file and the program
   hosts: localhost

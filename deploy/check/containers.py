@@ -1,7 +1,7 @@
-"""A stand-in for a container engine: overlays of the image that `last-stage` has made, on a bridge.
+"""A minimal container engine for tests: overlays of the image built by `last-stage`, on a network bridge.
 
-The calling process must have network, mount and PID namespaces of its own, whose end removes everything. Capabilities,
-seccomp profiles and limits of resources are not applied.
+The calling process must have its own network, mount and PID namespaces, so that its exit cleans up everything.
+Capabilities, seccomp profiles and resource limits are not applied.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CHECKS = Path(__file__).resolve().parent
 DEPLOY = CHECKS.parent
 BRIDGE_ADDRESS = "10.0.0.1"
 TIMEOUT_SECONDS = 120
-"""The time after which something counts as stuck."""
+"""The timeout of every wait."""
 
 PUBLISH = "from starling import Client; c = Client({}); c.publish_dataset(kept=c.submit(sum, [40, 2]))"
 READ_PUBLISHED = "from starling import Client; assert Client().get_dataset('kept').result() == 42"
@@ -130,7 +130,7 @@ def start_engine() -> Iterator[Engine]:
 
 
 class Container:
-    """Each has a new address, and an empty layer over the image."""
+    """A container, with a new address and an empty overlay on the image."""
 
     def __init__(self, engine: Engine, spec: ContainerSpec) -> None:
         number = next(engine.numbers)

@@ -115,7 +115,7 @@ class Kubernetes:
         return [*spec.get("command", self.engine.image.entrypoint), *spec.get("args", [])]
 
     def create_pod(self, name: str, template: Any, namespace_labels: Labels | None = None) -> Container:
-        """A pod that runs nothing yet."""
+        """Creates a pod without starting its command."""
         pod = template["spec"]
         [spec] = pod["containers"]
         security = pod["securityContext"]

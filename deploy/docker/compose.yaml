@@ -4,7 +4,7 @@
 #     docker compose up --build --detach --scale worker=2
 #     docker compose run --rm client script.py
 #
-# The scheduler makes the cluster's secret. Workers and clients get tickets, because tasks can read a worker's files.
+# The scheduler creates the cluster's secret. Workers and clients get tickets, because tasks can read a worker's files.
 name: starling
 
 x-node: &node
@@ -67,7 +67,7 @@ services:
         condition: service_completed_successfully
     # Longer than the 60 s in which a worker hands over its data.
     stop_grace_period: 90s
-    # The process needs some room above --memory-limit.
+    # The process needs some headroom above --memory-limit.
     mem_limit: ${CONTAINER_MEMORY:-3g}
     volumes:
       - worker-ticket:/var/lib/starling/.config/starling:ro

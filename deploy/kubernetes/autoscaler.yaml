@@ -1,11 +1,11 @@
-# Workers that come and go with the load, for the cluster of starling.yaml:
+# Autoscaled workers for the cluster of starling.yaml:
 #
 #     kubectl apply -f deploy/kubernetes/autoscaler.yaml
 #     kubectl scale deployment starling-worker --replicas 0
 #
-# Each is a pod of its own, because a Deployment would choose itself which one ends. The autoscaler may create and
-# delete any pod of its namespace, and such a pod can mount any Secret there. So give the cluster a namespace of its own.
-# Put the address of your image in both places of `starling:0.1.0`.
+# Each worker is a bare pod, because a Deployment would choose which pod to remove. The autoscaler may create and
+# delete any pod of its namespace, and such a pod can mount any Secret there. So give the cluster its own namespace.
+# Replace both occurrences of `starling:0.1.0` with your image.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-# A cluster of three schedulers, which survives the loss of one, and of workers:
+# A cluster of three schedulers and some workers, which survives the loss of one scheduler:
 #
 #     kubectl create secret generic starling --from-literal=secret="$(openssl rand -hex 32)"
 #     kubectl apply -f deploy/kubernetes/starling.yaml
@@ -6,7 +6,7 @@
 #     deploy/kubernetes/issue-tickets
 #     kubectl exec starling-0 -- starling status --wait 3
 #
-# Put the address of your image in the place of `starling:0.1.0`. Only the schedulers have the cluster's secret. Workers
+# Replace `starling:0.1.0` with your image. Only the schedulers have the cluster's secret. Workers
 # start once issue-tickets has stored their ticket.
 apiVersion: v1
 kind: ConfigMap
@@ -14,7 +14,7 @@ metadata:
   name: starling
   labels: {app.kubernetes.io/name: starling}
 data:
-  # Pods return with other addresses. Nodes look these names up again whenever a scheduler is gone.
+  # Restarted pods get new addresses. Nodes resolve these names again whenever a scheduler is lost.
   node.toml: |
     join = ["starling-0.starling", "starling-1.starling", "starling-2.starling"]
     listen = ["0.0.0.0:8786"]
@@ -67,7 +67,7 @@ spec:
       containers:
         - name: node
           image: starling:0.1.0
-          # The first pod founds the cluster, unless another node answers: then it has only lost its volume.
+          # The first pod bootstraps the cluster, unless another node answers: then it has only lost its volume.
           command:
             - sh
             - -c
@@ -149,7 +149,7 @@ spec:
       containers:
         - name: node
           image: starling:0.1.0
-          # The process needs some room above --memory-limit. Keep --threads equal to the CPU request: without it, a
+          # The process needs some headroom above --memory-limit. Keep --threads equal to the CPU request: without it, a
           # pod with no CPU limit takes a thread for each core of the host.
           args: [--role, worker, --threads, "2", --memory-limit, 6GiB, --config, /etc/starling/node.toml]
           ports: [{name: node, containerPort: 8786}]

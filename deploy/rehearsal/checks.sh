@@ -1,4 +1,4 @@
-# What the rehearsal does with playbooks and clusters, and expects of them.
+# Helpers and assertions for the rehearsal, the end-to-end test of the Ansible playbooks.
 
 checks=0
 
@@ -22,7 +22,7 @@ inventory() {
     } >"$1"
 }
 
-# Runs a playbook with its arguments, by default on the handout's hosts file. Its output goes to a file.
+# Runs a playbook with its arguments, by default on the inventory in $hosts/handout. Its output goes to a file.
 run_playbook() {
     local arguments=("$@")
     [[ " $* " = *" -i "* ]] || arguments+=(-i "$hosts/handout/hosts")
@@ -78,7 +78,7 @@ leads() {
     checks=$((checks + 1))
 }
 
-# A person on the host $1 asks for the answer to the SQL query $2.
+# Runs the SQL query $2 as a user on the host $1.
 ask() {
     on "$1" runuser -u student -- env HOME=/home/student starling sql "$2" --table posts=/srv/starling/posts.csv --output csv
 }
@@ -86,7 +86,7 @@ ask() {
 # The scheduler's list must have a job of a connected client with a task that a worker has.
 runs_a_job() { on alpha starling jobs | grep -Eq 'client here( +[0-9]+){3} +[1-9]'; }
 
-# A person on the host $1 must get the main job's answer.
+# A user on the host $1 must get the expected answer about the posts.
 answers() {
     local answer
     answer=$(ask "$1" 'SELECT count(*), sum(answer."Score") FROM posts question JOIN posts answer
@@ -107,8 +107,8 @@ write_posts() {
     }'
 }
 
-# Makes another build of the program, called $1: for another processor, of an older release, of a newer one that
-# cannot work together with this one, or only rebuilt.
+# Creates a variant of the binary, called $1: for another architecture, an older release, a newer and incompatible
+# release, or just a rebuild.
 variant() {
     python3 - "$node" "$hosts/$1" "$1" "$("$node" --version)" <<'PYTHON'
 import pathlib, re, sys

@@ -1,4 +1,4 @@
-"""Puts values on the workers, which nobody can compute again. After a line of input it says if all are there."""
+"""Scatters values, which cannot be recomputed. After a line of input it reports whether all of them survived."""
 
 import sys
 

@@ -1,10 +1,9 @@
-# Functions that make the hosts and run commands on them. The caller is the machine of the person who follows the
-# handout, at 10.12.0.1.
+# Functions that create the test hosts and run commands on them. The caller is the Ansible control node, at 10.12.0.1.
 
 declare -A address=([alpha]=10.12.0.10 [beta]=10.12.0.11 [gamma]=10.12.0.12)
 declare -A init=()
 
-# Makes the network and the hosts in the directory $1, with control groups in $2.
+# Creates the network and the hosts in the directory $1, with cgroups in $2.
 make_hosts() {
     local name
     mount -t tmpfs tmpfs "$1"
@@ -17,7 +16,7 @@ make_hosts() {
     for name in alpha beta gamma; do
         eventually 30 "no SSH server on $name" bash -c "</dev/tcp/${address[$name]}/22" 2>/dev/null
     done
-    # Nobody can dial the two others, except by SSH.
+    # The other two hosts accept no inbound connections except SSH.
     for name in beta gamma; do
         on "$name" nft -f - <<'RULES'
 table inet firewall {
@@ -31,7 +30,7 @@ RULES
     done
 }
 
-# Starts the host $1 in the directory $2, with the control group $3.
+# Starts the host $1 in the directory $2, with the cgroup $3.
 make_host() {
     local starter
     mkdir "$2" "$3"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a program on a cluster of the job's nodes, and ends the cluster with it:
+# Starts a cluster on the job's nodes, runs a program on it, and shuts the cluster down when the program exits:
 #
 #     sbatch --nodes 4 deploy/slurm/starling.sbatch ./my-program ARGUMENTS...
 #
@@ -10,7 +10,7 @@
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
-# At the time limit this script has 90 s to end the cluster in order.
+# At the time limit this script has 90 s to shut the cluster down gracefully.
 #SBATCH --signal=B:TERM@90
 set -euo pipefail
 
@@ -24,8 +24,8 @@ export STARLING_SCHEDULER_FILE=${STARLING_SHARED:-$PWD}/starling-$SLURM_JOB_ID.j
 STARLING_SECRET=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
 export STARLING_SECRET
 
-# Ends the nodes of a step in order: stop_step NAME PID_OF_SRUN. The signal goes through Slurm, because srun answers a
-# SIGTERM by killing its tasks. Only a step that has not begun, or that does not leave in time, ends in that way.
+# Stops a step gracefully: stop_step NAME PID_OF_SRUN. The signal goes through Slurm, because srun answers a
+# SIGTERM by killing its tasks. Only a step that has not started, or that does not exit in time, is killed that way.
 stop_step() {
     [ -n "$2" ] || return 0
     local step
@@ -43,7 +43,7 @@ program='' workers='' scheduler=''
 leave() {
     trap '' TERM
     if [ -n "$program" ] && kill "$program" 2>/dev/null; then wait "$program" || true; fi
-    # The workers go first, because one that leaves asks the scheduler.
+    # The workers stop first, because a graceful shutdown needs the scheduler.
     stop_step starling-workers "$workers"
     stop_step starling-scheduler "$scheduler"
     rm -f "$STARLING_SCHEDULER_FILE"

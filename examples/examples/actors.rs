@@ -16,7 +16,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use starling::{ActorEnv, BoxError, Cluster, RemoteActor, RemoteAddr, RemoteError, RemoteMessage, Snapshot};
 
-/// Keeps the number with the longest Collatz sequence that it has heard of.
+/// Keeps the number with the longest Collatz sequence reported so far.
 struct Record {
     number: u64,
     steps: u64,
@@ -50,7 +50,7 @@ impl Snapshot for Record {
     }
 }
 
-/// Reports the length of a number's sequence. The actor answers with the longest one that it knows.
+/// Reports the length of a number's sequence. The actor replies with the current record.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "(u64, u64)")]
 #[remote(Record)]
@@ -70,7 +70,7 @@ impl Handler<Found> for Record {
     }
 }
 
-/// Asks for the lengths of these numbers' sequences. The actor submits tasks that compute them.
+/// Requests the lengths of these numbers' sequences. The actor submits tasks that compute them.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Result<Vec<u64>, String>")]
 #[remote(Record)]

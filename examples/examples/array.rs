@@ -1,4 +1,4 @@
-//! Arrays: finds the trend at each place of a gridded record of temperatures, and draws a map of it.
+//! Arrays: computes the trend in each cell of a gridded temperature record, and draws a map of the trends.
 //!
 //! ```text
 //! cargo run --release --example array --features array
@@ -6,8 +6,8 @@
 //! cargo run --release --example array --features array -- --join 10.12.0.10:8786 --data s3://bucket/temperature.zarr
 //! ```
 //!
-//! The record has a temperature for each month, latitude and longitude. The cluster makes it from random numbers,
-//! unless there is one at `--data`. Every `node` can compute arrays, so a cluster needs no program of its own for this.
+//! The record has a temperature for each month, latitude and longitude. It is generated from random numbers unless it
+//! exists at `--data`. Every `node` has the array kernels, so the cluster needs no custom binary.
 
 #![allow(clippy::print_stdout, reason = "what the example shows is its output")]
 
@@ -24,18 +24,18 @@ use starling::array::random;
 use starling::ndarray::{ArrayD, Axis};
 use starling::prelude::*;
 
-/// Blocks are large, and this allocator keeps their memory for the next ones.
+/// Blocks are large, and this allocator reuses their memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const FIRST_YEAR: usize = 1980;
 const MONTHS: usize = 40 * 12;
 
-/// Finds the trend at each place of a gridded record of temperatures.
+/// Computes the trend in each cell of a gridded temperature record.
 #[derive(Parser)]
 struct Args {
-    /// The Zarr array with the record: a folder that all workers see, or a URL. It is made if it is not there. By
-    /// default it is made in a temporary folder
+    /// The Zarr array with the record: a directory shared by all workers, or a URL. It is created if missing, by
+    /// default in a temporary directory
     #[arg(long, value_name = "PATH")]
     data: Option<String>,
     /// The size of a new record in MB
@@ -62,37 +62,37 @@ async fn main() -> Result<()> {
 
     if let Err(ArrayError::Missing { .. }) = Array::<f32>::from_zarr(&cluster, &data).await {
         new_record(&cluster, args.size).to_zarr(&data, ZarrOptions::default()).await?;
-        done("made a record of temperatures", &mut started);
+        log_step("made a record of temperatures", &mut started);
     }
     let temperature = Array::<f32>::from_zarr(&cluster, &data).await?.astype::<f64>();
     let (months, rows) = (temperature.shape()[0], temperature.shape()[1]);
     println!("{data}: months, latitudes and longitudes {:?}", temperature.shape());
 
-    // The climate: the mean of each January, each February and so on, at each place.
+    // The climatology: the mean of each calendar month in each cell.
     let month_of_year: Vec<i64> = (0..months as i64).map(|month| month % 12).collect();
     let climate = temperature.group_mean(&month_of_year, 12, 0).persist().await?;
     let north = climate.slice(s![.., ..rows / 2, ..]).mean([1, 2]).compute().await?;
-    done("the climate of the northern half, from January to December, in °C", &mut started);
+    log_step("the climate of the northern half, from January to December, in °C", &mut started);
     println!("{north:5.1}");
 
-    // The anomalies: the differences from the climate. They are computed where they are needed, and never stored.
+    // The anomalies: the differences from the climatology. They are computed on demand, and never stored.
     let anomalies = &temperature - climate.take(&month_of_year, 0);
 
     // Rows near the poles are short, so they count less.
     let weights = latitudes(&cluster, rows).cos();
     let weights = &weights / weights.sum(All);
     let by_year = anomalies.mean(2).matmul(&weights).reshape([-1, 12]).mean(1).compute().await?;
-    done("the mean anomaly of each year, in °C", &mut started);
+    log_step("the mean anomaly of each year, in °C", &mut started);
     for (number, decade) in by_year.axis_chunks_iter(Axis(0), 10).enumerate() {
         println!("{} {decade:5.2}", FIRST_YEAR + 10 * number);
     }
 
-    // The slope of a line through the anomalies of each place, by least squares.
+    // The least-squares slope of each cell's anomalies.
     let middle = (months - 1) as f64 / 2.0;
     let decades = (Array::arange(&cluster, 0.0, months as f64, 1.0, Blocks::Auto) - middle) / 120.0;
     let slopes = (&anomalies * decades.reshape([-1, 1, 1])).sum(0) / decades.square().sum(All);
     let slopes = slopes.compute().await?;
-    done("the trend at each place", &mut started);
+    log_step("the trend at each place", &mut started);
     let largest = draw(&slopes, &args.picture)?;
     println!("{}: from blue to red, -{largest:.2} to {largest:.2} °C in a decade", args.picture.display());
 
@@ -100,8 +100,8 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Prints what was done since `started`, and how long it took. The next step starts now.
-fn done(step: &str, started: &mut Instant) {
+/// Prints a finished step and its duration, and resets `started` for the next step.
+fn log_step(step: &str, started: &mut Instant) {
     println!("\n{step} ({:.2} s)", started.elapsed().as_secs_f64());
     *started = Instant::now();
 }
@@ -112,8 +112,7 @@ fn latitudes(cluster: &Cluster, rows: usize) -> Array<f64> {
     Array::linspace(cluster, first, -first, rows, Blocks::Auto)
 }
 
-/// A record of about this size, as an expression that is not computed yet. Axes of length 1 are repeated to the length
-/// that the others have.
+/// A lazy array with a synthetic record of about this size. Axes of length 1 are broadcast.
 fn new_record(cluster: &Cluster, megabytes: u32) -> Array<f32> {
     let places = f64::from(megabytes) * 1e6 / (4 * MONTHS) as f64;
     let rows = (places / 2.0).sqrt() as usize;

@@ -9,7 +9,7 @@
 use anyhow::Result;
 use starling::blocking::Cluster;
 
-/// Counts the primes from `from` to before `below`.
+/// Counts the primes in `from..below`.
 #[starling::task]
 fn primes(from: u64, below: u64) -> u64 {
     (from.max(2)..below).filter(|n| (2..).take_while(|d| d * d <= *n).all(|d| !n.is_multiple_of(d))).count() as u64

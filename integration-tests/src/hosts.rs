@@ -16,8 +16,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::processes::NodeLauncher;
 
-/// The number of sets of hosts that this process has made.
-static MADE: AtomicUsize = AtomicUsize::new(0);
+/// The number of `Hosts` that this process has created.
+static NETWORKS_CREATED: AtomicUsize = AtomicUsize::new(0);
 
 /// The hosts and their switch. They are deleted when dropped, which cuts off whatever still runs on them.
 pub struct Hosts {
@@ -26,9 +26,9 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes `count` connected hosts. Returns `None` and records a skip where the system does not allow it.
+    /// Creates `count` connected hosts. Returns `None` and records a skip where the system does not allow it.
     pub fn make(count: usize) -> Result<Option<Arc<Hosts>>> {
-        let prefix = format!("stp{}x{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let prefix = format!("stp{}x{}", std::process::id(), NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed));
         let hosts = Hosts { prefix, count };
         let switch = hosts.switch();
         if let Err(reason) = ip(&format!("netns add {switch}")) {
@@ -150,7 +150,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Makes the link to a host slow and lossy. Returns a description.
+    /// Adds latency and packet loss to a host's link, or else limits its rate. Returns the `tc` rule applied.
     pub fn worsen(&self, host: usize) -> Result<&'static str> {
         const IMPAIRMENTS: [&str; 2] = ["netem delay 100ms 50ms loss 5%", "tbf rate 400kbit burst 3200 limit 12000"];
         let (switch, name) = (self.switch(), self.name(host));

@@ -1,4 +1,4 @@
-//! Tools of the integration tests: tasks, clusters of real processes, and hosts in network namespaces.
+//! Integration test support: tasks, multi-process clusters, and hosts in network namespaces.
 
 pub mod hosts;
 pub mod processes;

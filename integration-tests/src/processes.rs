@@ -20,7 +20,7 @@ use tempfile::TempDir;
 /// The longest time that a test waits for anything.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits for a condition that other threads or processes bring about.
+/// Polls until a condition holds.
 ///
 /// # Panics
 /// If it does not hold within [`PATIENCE`].
@@ -32,7 +32,7 @@ pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// A child process with its lines of standard error. It is killed when dropped.
+/// A child process with captured standard error. It is killed when dropped.
 pub struct ChildProcess {
     child: Child,
     lines: Arc<(Mutex<Vec<String>>, Condvar)>,
@@ -96,7 +96,7 @@ impl ChildProcess {
         Ok(())
     }
 
-    /// Stops the process with SIGTERM, as a service manager does, and waits for its successful end.
+    /// Stops the process with SIGTERM, as a service manager does, and waits for a successful exit.
     pub fn stop(&mut self) -> Result<()> {
         kill(Pid::from_raw(i32::try_from(self.id())?), Signal::SIGTERM)?;
         let status = self.wait()?;
@@ -104,7 +104,7 @@ impl ChildProcess {
         Ok(())
     }
 
-    /// Waits until the process has ended and all its lines are read.
+    /// Waits until the process has exited and its output is read.
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -124,7 +124,7 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -276,43 +276,43 @@ impl AutoCluster {
         Ok(auto)
     }
 
-    /// Starts a new node, or one that is down: then with its old port and data directory.
+    /// Starts a new node, or restarts a stopped one with its old port and data directory.
     pub fn start_one(&mut self, number: usize) -> Result<()> {
-        self.nodes[number] = Some(self.begin(number, self.command(number))?);
+        self.nodes[number] = Some(self.spawn_node(number, self.command(number))?);
         Ok(())
     }
 
-    /// Starts a node that is down without telling it any address of the others.
+    /// Restarts a stopped node without any peer addresses.
     pub fn start_alone(&mut self, number: usize) -> Result<()> {
         self.nodes[number] = Some(self.begin_alone(number)?);
         Ok(())
     }
 
-    /// Starts a node like [`start_alone`](AutoCluster::start_alone), but leaves it to the caller to put it into
-    /// `nodes`, so that several can start at a time.
+    /// Like [`start_alone`](AutoCluster::start_alone), but the caller inserts the node into `nodes`, so that several
+    /// can start concurrently.
     pub fn begin_alone(&self, number: usize) -> Result<AutoNode> {
-        self.begin(number, self.lone_command(number))
+        self.spawn_node(number, self.command_without_peers(number))
     }
 
-    fn begin(&self, number: usize, mut command: Command) -> Result<AutoNode> {
+    fn spawn_node(&self, number: usize, mut command: Command) -> Result<AutoNode> {
         let process = ChildProcess::start(&mut command)?;
         let addr = process.wait_for_line(|line| line.strip_prefix("listening on ").map(str::to_owned))?;
         process.wait_for_line(|line| line.contains("is ready").then_some(()))?;
-        std::fs::write(self.marker(number), &addr)?;
+        std::fs::write(self.addr_file(number), &addr)?;
         Ok(AutoNode { process, addr })
     }
 
     /// The command that starts node `number`.
     pub fn command(&self, number: usize) -> Command {
-        let mut command = self.lone_command(number);
+        let mut command = self.command_without_peers(number);
         for other in self.nodes.iter().flatten() {
             command.args(["--join", &other.addr]);
         }
         command
     }
 
-    fn lone_command(&self, number: usize) -> Command {
-        let listen = std::fs::read_to_string(self.marker(number)).unwrap_or_else(|_| self.launcher.listen(number));
+    fn command_without_peers(&self, number: usize) -> Command {
+        let listen = std::fs::read_to_string(self.addr_file(number)).unwrap_or_else(|_| self.launcher.listen(number));
         let data = self.data_dir(number);
         let mut command = self.launcher.command(number, &data);
         command.args(["--role", "auto", "--listen", &listen, "--name", &format!("node-{number}"), "--threads", "1"]);
@@ -326,7 +326,7 @@ impl AutoCluster {
     }
 
     /// The file with the address on which a node has listened.
-    fn marker(&self, number: usize) -> PathBuf {
+    fn addr_file(&self, number: usize) -> PathBuf {
         self.folder.path().join(format!("{number}.addr"))
     }
 
@@ -371,11 +371,11 @@ impl AutoCluster {
     }
 
     /// Waits until the status according to node `number` fulfils a condition.
-    pub async fn wait_for_status(&self, number: usize, is_so: impl Fn(&NodeStatus) -> bool) -> Result<NodeStatus> {
+    pub async fn wait_for_status(&self, number: usize, condition: impl Fn(&NodeStatus) -> bool) -> Result<NodeStatus> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let status = self.status(number).await?;
-            if is_so(&status) {
+            if condition(&status) {
                 return Ok(status);
             }
             if Instant::now() > deadline {
@@ -391,7 +391,7 @@ impl AutoCluster {
         number_of(&status, status.leader.context("nobody leads")?)
     }
 
-    /// Waits until these nodes know the same leader in the same term. Returns its number and the term.
+    /// Waits until these nodes agree on the leader and the term. Returns the leader's number and the term.
     pub async fn agreed_leader(&self, seen_by: &[usize]) -> Result<(usize, Term)> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -418,7 +418,7 @@ pub fn number_of(seen: &NodeStatus, node: NodeId) -> Result<usize> {
     member.name.strip_prefix("node-").and_then(|number| number.parse().ok()).context("the node has another name")
 }
 
-/// An address on loopback that no other test takes, not even while its node is down.
+/// Reserves a loopback address that no other test uses, even while its node is down.
 pub fn reserve_addr() -> String {
     format!("/ip4/127.0.0.1/tcp/{}", starling_testing::reserve_port())
 }

@@ -136,13 +136,13 @@ pub fn endless_items(cluster: &Cluster, begun: PathBuf) -> Bag<u64> {
     Bag::range(cluster, 0..1, 1).flat_map(make).filter(starling::prelude::task!(|_: &u64| false))
 }
 
-/// A list whose elements contain each other.
+/// A recursively nested list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NestedList {
     inner: Option<Box<NestedList>>,
 }
 
-/// Makes a list of `depth` elements.
+/// Builds a list nested `depth` levels deep.
 #[task]
 pub fn nested(depth: u64) -> NestedList {
     (0..depth).fold(NestedList::default(), |inner, _| NestedList { inner: Some(Box::new(inner)) })
@@ -162,7 +162,7 @@ pub fn touch_and_sleep(file: PathBuf, millis: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the file `begun`, and keeps its thread until the file `gate` exists.
+/// Creates the file `begun`, and blocks its thread until the file `gate` exists.
 #[task]
 pub fn touch_and_wait(begun: PathBuf, gate: PathBuf) -> anyhow::Result<()> {
     std::fs::write(begun, "")?;
@@ -172,29 +172,29 @@ pub fn touch_and_wait(begun: PathBuf, gate: PathBuf) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds its value to a file, for [`runs`], and keeps its thread busy for `millis`.
+/// Records its run in a file, for [`runs`], and keeps its thread busy for `millis`.
 #[task]
 pub fn noted(file: PathBuf, millis: u64, value: i64) -> anyhow::Result<i64> {
-    note(&file, value)?;
+    record_run(&file, value)?;
     std::thread::sleep(Duration::from_millis(millis));
     Ok(value)
 }
 
-/// Adds its value to a file, for [`runs`], and returns `length` bytes of that value.
+/// Records its run in a file, for [`runs`], and returns `length` bytes of that value.
 #[task]
 pub fn noted_bytes(file: PathBuf, length: u64, value: u8) -> anyhow::Result<Buffer> {
-    note(&file, i64::from(value))?;
+    record_run(&file, i64::from(value))?;
     std::thread::sleep(Duration::from_millis(20));
     Ok(vec![value; length as usize].into())
 }
 
-/// Adds a line. Lines that several processes add at a time do not mix.
-fn note(file: &Path, value: i64) -> std::io::Result<()> {
+/// Appends a line. Concurrent appends from several processes do not interleave.
+fn record_run(file: &Path, value: i64) -> std::io::Result<()> {
     let mut file = std::fs::OpenOptions::new().create(true).append(true).open(file)?;
     file.write_all(format!("{value}\n").as_bytes())
 }
 
-/// The number of times that each value was added to the file.
+/// The number of recorded runs for each value.
 pub fn runs(file: &Path) -> anyhow::Result<BTreeMap<i64, usize>> {
     let mut runs = BTreeMap::new();
     let text = if file.try_exists()? { std::fs::read_to_string(file)? } else { String::new() };
@@ -284,7 +284,8 @@ pub fn forgets_what_it_submits(count: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A number that cannot be encoded if it is 99. The store measures a list by its first elements and does not notice.
+/// A number that fails to encode if it is 99. The store's size estimate samples only a list's first elements, so it
+/// does not hit the failure.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Not99(u32);
 

@@ -1,4 +1,4 @@
-//! `node sql` from the outside: queries over files, printed and written results, and errors for wrong input.
+//! End-to-end tests of `node sql`: queries over files, printed and written results, and errors for invalid input.
 
 #![cfg(feature = "frame")]
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
@@ -12,27 +12,27 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Three records on six lines.
 const POSTS: &str = "Id,score,body\n1,10,\"<p>one,\ntwo</p>\"\n2,20,\"a \"\"quoted\"\" word\n\n\"\n3,,plain\n";
 
 /// The result of a run of `node sql`.
 #[derive(Debug)]
-struct Ran {
+struct SqlOutput {
     code: Option<i32>,
     stdout: String,
     stderr: String,
 }
 
-impl Ran {
+impl SqlOutput {
     /// The standard output of a run that must have succeeded.
-    fn good(self) -> String {
+    fn expect_success(self) -> String {
         assert_eq!(self.code, Some(0), "{}", self.stderr);
         self.stdout
     }
 
     /// The standard error of a run that must have failed with this exit code, and printed nothing.
-    fn bad(self, code: i32) -> String {
+    fn expect_failure(self, code: i32) -> String {
         assert_eq!((self.code, self.stdout.as_str()), (Some(code), ""), "{}", self.stderr);
         self.stderr
     }
@@ -41,7 +41,7 @@ impl Ran {
 struct Home(TempDir);
 
 impl Home {
-    /// Makes a home directory that contains `posts.csv`.
+    /// Creates a home directory that contains `posts.csv`.
     fn new() -> Home {
         let home = Home(tempfile::tempdir().unwrap());
         fs::write(home.path("posts.csv"), POSTS).unwrap();
@@ -62,18 +62,18 @@ impl Home {
         command
     }
 
-    fn sql(&self, args: &[&str]) -> Ran {
+    fn sql(&self, args: &[&str]) -> SqlOutput {
         self.sql_with(args, "")
     }
 
     /// Runs `node sql` with this text on standard input.
-    fn sql_with(&self, args: &[&str], input: &str) -> Ran {
+    fn sql_with(&self, args: &[&str], input: &str) -> SqlOutput {
         let mut command = self.command(env!("CARGO_BIN_EXE_node"));
         let mut child = command.arg("sql").args(args).stdin(Stdio::piped()).spawn().unwrap();
-        // The command may end without reading its input.
+        // The command may exit without reading its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
-        Ran {
+        SqlOutput {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout).unwrap(),
             stderr: String::from_utf8(output.stderr).unwrap(),
@@ -96,79 +96,82 @@ const TABLE: [&str; 2] = ["--table", "posts=posts.csv"];
 #[test]
 fn csv_with_newlines_in_quotes_is_a_table() {
     let home = Home::new();
-    let printed = home.sql(&["SELECT count(*), sum(score) AS sum FROM posts", TABLE[0], TABLE[1]]).good();
+    let printed = home.sql(&["SELECT count(*), sum(score) AS sum FROM posts", TABLE[0], TABLE[1]]).expect_success();
     let expected =
         "+----------+-----+\n| count(*) | sum |\n+----------+-----+\n| 3        | 30  |\n+----------+-----+\n";
     assert_eq!(printed, expected);
 }
 
 #[test]
-fn rows_are_written_in_every_format_and_read_back_as_they_were() {
+fn rows_round_trip_through_every_format() {
     let home = Home::new();
-    assert_eq!(home.sql(&[ALL, TABLE[0], TABLE[1], "--output", "csv"]).good(), POSTS);
+    assert_eq!(home.sql(&[ALL, TABLE[0], TABLE[1], "--output", "csv"]).expect_success(), POSTS);
     let json = "{\"Id\":1,\"score\":10,\"body\":\"<p>one,\\ntwo</p>\"}\n\
                 {\"Id\":2,\"score\":20,\"body\":\"a \\\"quoted\\\" word\\n\\n\"}\n\
                 {\"Id\":3,\"score\":null,\"body\":\"plain\"}\n";
-    assert_eq!(home.sql(&[ALL, TABLE[0], TABLE[1], "--output", "json"]).good(), json);
+    assert_eq!(home.sql(&[ALL, TABLE[0], TABLE[1], "--output", "json"]).expect_success(), json);
     for name in ["rows.csv", "rows.json", "rows.parquet"] {
-        let printed = home.sql(&[ALL, TABLE[0], TABLE[1], "--output-file", name, "--quiet"]).good();
+        let printed = home.sql(&[ALL, TABLE[0], TABLE[1], "--output-file", name, "--quiet"]).expect_success();
         assert_eq!(printed, "");
-        let back = home.sql(&[ALL, "--table", &format!("posts={name}"), "--output", "csv"]).good();
+        let back = home.sql(&[ALL, "--table", &format!("posts={name}"), "--output", "csv"]).expect_success();
         assert_eq!(back, POSTS, "{name}");
     }
     assert_eq!(home.files(), ["posts.csv", "rows.csv", "rows.json", "rows.parquet"]);
 }
 
 #[test]
-fn a_separator_that_a_name_does_not_say_is_told_and_can_be_given() {
+fn a_delimiter_not_implied_by_the_extension_is_reported_and_can_be_set() {
     let home = Home::new();
     fs::write(home.path("posts.tsv"), POSTS).unwrap();
     let query = ["SELECT sum(score) AS s FROM posts", "--table", "posts=posts.tsv", "--output", "csv"];
-    let told = home.sql(&query).bad(1);
+    let told = home.sql(&query).expect_failure(1);
     assert!(told.contains("posts.tsv has one column") && told.contains("option delimiter=','"), "{told}");
-    assert_eq!(home.sql(&[&query[..], &["--option", "delimiter=,"]].concat()).good(), "s\n30\n");
+    assert_eq!(home.sql(&[&query[..], &["--option", "delimiter=,"]].concat()).expect_success(), "s\n30\n");
 }
 
 #[test]
-fn statements_come_from_a_file_or_standard_input_and_the_timing_is_told_apart_from_rows() {
+fn statements_come_from_a_file_or_stdin_and_timing_is_separate_from_rows() {
     let home = Home::new();
     let statements = "-- two; of them\nCREATE VIEW v AS SELECT score FROM posts;\nSELECT max(score) AS m FROM v;\n";
     fs::write(home.path("queries.sql"), statements).unwrap();
     let args = [TABLE[0], TABLE[1], "--output", "csv", "--timing"];
     let piped = home.sql_with(&args, statements);
     assert!(piped.stderr.contains("done in ") && piped.stderr.contains("1 row in "), "{}", piped.stderr);
-    assert_eq!(piped.good(), "m\n20\n");
-    assert_eq!(home.sql(&[&args[..], &["--file", "queries.sql"]].concat()).good(), "m\n20\n");
+    assert_eq!(piped.expect_success(), "m\n20\n");
+    assert_eq!(home.sql(&[&args[..], &["--file", "queries.sql"]].concat()).expect_success(), "m\n20\n");
     let quiet = home.sql(&[&args[..], &["--file", "queries.sql", "--quiet"]].concat());
     assert_eq!((quiet.stderr.as_str(), quiet.stdout.as_str()), ("", "m\n20\n"));
-    assert!(home.sql_with(&args, " -- nothing\n").bad(2).contains("there is no statement in standard input"));
+    assert!(
+        home.sql_with(&args, " -- nothing\n").expect_failure(2).contains("there is no statement in standard input")
+    );
 }
 
 #[test]
-fn long_tables_are_cut_where_the_limit_says() {
+fn long_tables_are_truncated_at_the_limit() {
     let home = Home::new();
-    let printed = home.sql(&["SELECT score FROM posts ORDER BY 1", TABLE[0], TABLE[1], "--limit-shown", "1"]).good();
+    let printed =
+        home.sql(&["SELECT score FROM posts ORDER BY 1", TABLE[0], TABLE[1], "--limit-shown", "1"]).expect_success();
     assert!(printed.ends_with("| 10    |\n+-------+\n1 of 3 rows are shown; --limit-shown 0 shows all\n"), "{printed}");
 }
 
 #[test]
-fn a_wrong_statement_is_shown_with_its_place_and_a_hint_and_those_before_it_have_run() {
+fn an_invalid_statement_shows_its_position_and_a_hint_after_earlier_statements_ran() {
     let home = Home::new();
     let ran = home.sql(&["SELECT 1 AS one;\nSELECT id\nFROM posts", TABLE[0], TABLE[1], "--output", "csv"]);
     assert_eq!((ran.code, ran.stdout.as_str()), (Some(1), "one\n1\n"), "{}", ran.stderr);
     let expected = " --> line 2, column 8\n  |\n2 | SELECT id\n  |        ^^\n  = hint: write \"Id\": names with upper case \
                     letters are found only in double quotes\n";
     assert!(ran.stderr.starts_with("error: ") && ran.stderr.ends_with(expected), "{}", ran.stderr);
-    let syntax = home.sql(&["SELECT FROM WHERE"]).bad(1);
+    let syntax = home.sql(&["SELECT FROM WHERE"]).expect_failure(1);
     assert!(syntax.contains("--> line 1, column "), "{syntax}");
-    let table = home.sql(&["SELECT * FROM post", TABLE[0], TABLE[1]]).bad(1);
+    let table = home.sql(&["SELECT * FROM post", TABLE[0], TABLE[1]]).expect_failure(1);
     assert!(table.contains("| SELECT * FROM post\n  |               ^^^^\n  = hint: did you mean posts?"), "{table}");
 }
 
 #[test]
-fn a_wrong_use_says_what_to_do() {
+fn usage_errors_include_a_hint() {
     let home = Home::new();
-    let wrong = |args: &[&str]| home.sql(&[&["SELECT 1"], args].concat()).bad(2);
+    let wrong = |args: &[&str]| home.sql(&[&["SELECT 1"], args].concat()).expect_failure(2);
     assert!(wrong(&["--table", "posts.csv"]).contains("write it as --table posts=posts.csv"));
     assert!(wrong(&["--table", "a=posts.csv,a=posts.csv"]).contains("--table names a twice"));
     assert!(wrong(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
@@ -178,25 +181,25 @@ fn a_wrong_use_says_what_to_do() {
     assert!(wrong(&["--workers", "0"]).contains("give at least 1"));
     assert!(
         home.sql(&["SELECT 1; SELECT 2", "--output-file", "x.csv"])
-            .bad(2)
+            .expect_failure(2)
             .contains("2 of these statements return rows")
     );
 }
 
 #[test]
-fn a_query_that_fails_leaves_the_file_as_it_was() {
+fn a_failed_query_leaves_the_output_file_unchanged() {
     let home = Home::new();
     fs::write(home.path("rows.csv"), "old").unwrap();
     fs::write(home.path("numbers.csv"), "n\n1\n0\n").unwrap();
     let failing = "SELECT 1 / n FROM numbers";
-    let error = home.sql(&[failing, "--table", "numbers=numbers.csv", "--output-file", "rows.csv"]).bad(1);
+    let error = home.sql(&[failing, "--table", "numbers=numbers.csv", "--output-file", "rows.csv"]).expect_failure(1);
     assert!(error.to_lowercase().contains("divide by zero"), "{error}");
     assert_eq!(fs::read_to_string(home.path("rows.csv")).unwrap(), "old");
     assert_eq!(home.files(), ["numbers.csv", "posts.csv", "rows.csv"]);
 }
 
 #[test]
-fn a_reader_that_has_enough_is_no_error() {
+fn a_closed_pipe_is_not_an_error() {
     let home = Home::new();
     let query = "SELECT value FROM generate_series(1, 1000000)";
     let mut command = home.command(env!("CARGO_BIN_EXE_node"));
@@ -213,7 +216,7 @@ fn known_posts_are_counted() {
     let home = Home::new();
     let count = |folder: &str| {
         let query = "SELECT \"PostTypeId\", count(*) AS n, sum(\"Score\") AS score FROM posts GROUP BY 1 ORDER BY 1";
-        home.sql(&[query, "--table", &format!("posts={folder}/posts.csv"), "--output", "csv"]).good()
+        home.sql(&[query, "--table", &format!("posts={folder}/posts.csv"), "--output", "csv"]).expect_success()
     };
     let made_up = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts");
     assert_eq!(count(made_up), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
@@ -226,7 +229,7 @@ fn known_posts_are_counted() {
 }
 
 #[test]
-fn the_files_that_a_table_leaves_out_of_its_directory_are_named() {
+fn skipped_files_in_a_table_directory_are_reported() {
     let home = Home::new();
     fs::create_dir(home.path("logs")).unwrap();
     for name in ["a.json", "b.JSONL", "notes.txt", "_SUCCESS"] {
@@ -235,11 +238,11 @@ fn the_files_that_a_table_leaves_out_of_its_directory_are_named() {
     let query = "CREATE EXTERNAL TABLE t STORED AS JSON LOCATION 'logs'; SELECT sum(n) AS n FROM t";
     let ran = home.sql(&[query, "--output", "csv"]);
     assert!(ran.stderr.contains("which are skipped: notes.txt\n"), "{}", ran.stderr);
-    assert_eq!(ran.good(), "n\n2\n");
+    assert_eq!(ran.expect_success(), "n\n2\n");
 }
 
 #[test]
-fn a_running_cluster_answers_too() {
+fn queries_run_on_a_joined_cluster() {
     let home = Home::new();
     let mut command = home.command(env!("CARGO_BIN_EXE_node"));
     command.args(["--role", "scheduler", "--listen", "/ip4/127.0.0.1/tcp/0"]);
@@ -259,7 +262,7 @@ fn a_running_cluster_answers_too() {
         "--output",
         "csv",
     ]);
-    assert_eq!(printed.good(), "s\n30\n");
+    assert_eq!(printed.expect_success(), "s\n30\n");
 }
 
 /// A process that runs until this value is dropped, with its output.
@@ -287,25 +290,25 @@ impl Running {
         Running { child, said }
     }
 
-    /// Waits until the output contains `text`, and gives the output of that time.
+    /// Waits until the output contains `text`, and returns the output so far.
     fn wait_for(&self, text: &str) -> String {
-        self.wait_doing(text, || {})
+        self.retry_until(text, || {})
     }
 
-    /// Waits until the output contains `text` and then the next prompt, since the shell drops what is typed before it.
-    /// Gives the output of that time.
-    fn answers(&self, text: &str) -> String {
-        const ASKS: &str = "\x1b[?2004h";
+    /// Waits for `text` and then for the next prompt, since the shell discards input typed before the prompt. Returns
+    /// the output so far.
+    fn wait_for_prompt_after(&self, text: &str) -> String {
+        const PROMPT_ESCAPE: &str = "\x1b[?2004h";
         let mut seen = self.wait_for(text);
-        if !seen.split(text).last().unwrap().contains(ASKS) {
-            seen += &self.wait_for(ASKS);
+        if !seen.split(text).last().unwrap().contains(PROMPT_ESCAPE) {
+            seen += &self.wait_for(PROMPT_ESCAPE);
         }
         seen
     }
 
     /// Like `wait_for`, but repeats an action until the text comes.
-    fn wait_doing(&self, text: &str, mut again: impl FnMut()) -> String {
-        let deadline = Instant::now() + PATIENCE;
+    fn retry_until(&self, text: &str, mut again: impl FnMut()) -> String {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let mut seen = String::new();
         let mut done = Instant::now();
         while !seen.contains(text) {
@@ -349,31 +352,31 @@ fn the_shell_answers_completes_survives_errors_and_ctrl_c_and_keeps_a_private_hi
     let mut keys = shell.child.stdin.take().unwrap();
     let mut press = |text: &str| keys.write_all(text.as_bytes()).unwrap();
 
-    shell.answers("end statements with ;");
+    shell.wait_for_prompt_after("end statements with ;");
     press("SELECT count(*) AS n\rFROM po	;\r");
-    let rows = shell.answers("1 row in ");
+    let rows = shell.wait_for_prompt_after("1 row in ");
     assert!(rows.contains("| n |") && rows.contains("| 3 |"), "{rows}");
     press("SELECT x FROM posts;\r");
-    shell.answers("column 8");
+    shell.wait_for_prompt_after("column 8");
     press("\\d posts\r");
-    shell.answers("rows in ");
+    shell.wait_for_prompt_after("rows in ");
     press("\\o json\r");
-    shell.answers("\\o json");
+    shell.wait_for_prompt_after("\\o json");
     press("\\timing\r");
-    shell.answers("timing is off");
+    shell.wait_for_prompt_after("timing is off");
     // The first statement's result shows that the second statement runs next.
     press("SELECT 'now' || 'here' AS w; SELECT sum(value) FROM generate_series(1, 900000000000);\r");
     shell.wait_for("{\"w\":\"nowhere\"}");
-    shell.wait_doing("interrupted: the query was cancelled", || press("\x03"));
+    shell.retry_until("interrupted: the query was cancelled", || press("\x03"));
     // An extra Ctrl-C may discard the typed line.
-    shell.wait_doing("{\"answer\":42}", || press("SELECT 40 + 2 AS answer;\r"));
-    let deadline = Instant::now() + PATIENCE;
+    shell.retry_until("{\"answer\":42}", || press("SELECT 40 + 2 AS answer;\r"));
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let status = loop {
         if let Some(status) = shell.child.try_wait().unwrap() {
             break status;
         }
         assert!(Instant::now() < deadline, "the shell does not end");
-        // The shell may end before it reads this.
+        // The shell may exit before it reads this.
         let _ = keys.write_all(b"\\q\r");
         let _ = shell.said.recv_timeout(Duration::from_millis(300));
     };

@@ -22,7 +22,7 @@
 //! # }
 //! ```
 //!
-//! A task may submit tasks to the cluster that it runs on. While it waits for them it gives up its slot, so that
+//! A task may submit tasks to the cluster that it runs on. While it waits for them it releases its slot, so that
 //! recursion needs no more slots than the worker has:
 //!
 //! ```no_run
@@ -71,7 +71,7 @@ pub use actix;
 /// ```
 #[cfg(feature = "mimalloc")]
 pub use mimalloc::MiMalloc;
-/// The crate whose arrays go into an [`Array`] and come out of it. Use this one, so that the types match.
+/// The `ndarray` version that [`Array`] converts from and to. Use this re-export, so that the types match.
 #[cfg(feature = "array")]
 pub use ndarray;
 /// N-dimensional arrays in blocks, spread over the cluster.
@@ -116,8 +116,8 @@ pub use starling_arrays::{Array, ArrayError};
 pub use starling_bag as bag;
 pub use starling_bag::{Bag, BagError, csv_files as csv, stackexchange};
 pub use starling_cli as cli;
-/// The released modules of the scheduler's and the worker's inside. Later ones are not exported, so that their types can
-/// grow.
+/// The scheduler and worker internals that earlier releases exported. Newer modules are not exported, so that their
+/// types can change.
 pub mod core {
     pub use starling_core::{
         coordination, directory, election, explain, failure, fixed, graph, ids, label, ledger, order, query, record,

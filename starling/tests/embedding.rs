@@ -1,4 +1,4 @@
-//! Several nodes and clusters in one process: they leave nothing behind, and do not see each other.
+//! Several nodes and clusters in one process: they leak no threads or file descriptors, and are isolated.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use starling::mesh::parse_addr;
 use starling::{Cluster, ClusterSecret, Node, NodeConfig, NodeRole};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[starling::task]
 fn double(x: u64) -> u64 {
     2 * x
 }
 
-/// The numbers of threads and open files of this process; `None` where the system does not tell them.
+/// The numbers of threads and open files of this process; `None` where the OS does not report them.
 fn threads_and_files() -> Option<(usize, usize)> {
     let count = |folder: &str| Some(std::fs::read_dir(folder).ok()?.count());
     Some((count("/proc/self/task")?, count("/proc/self/fd")?))
@@ -38,7 +38,7 @@ async fn cycle(number: u64) {
     node.shutdown().await;
 }
 
-/// Runs the cycles on runtimes of their own, so that leftover threads of these count, too.
+/// Runs the cycles on separate runtimes, so that threads leaked by a runtime count, too.
 fn cycles(numbers: std::ops::Range<u64>) {
     for number in numbers {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -47,18 +47,18 @@ fn cycles(numbers: std::ops::Range<u64>) {
 }
 
 #[test]
-fn a_node_that_has_stopped_leaves_no_thread_and_no_socket_behind() {
+fn a_stopped_node_leaks_no_threads_or_sockets() {
     cycles(0..3);
     let Some((threads, files)) = threads_and_files() else {
         starling_testing::skip("procfs", "this system does not say which threads and files a process has");
         return;
     };
     cycles(3..18);
-    // Threads may take a moment to end.
-    let deadline = Instant::now() + PATIENCE;
+    // Threads may take a moment to exit.
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let (threads_now, files_now) = threads_and_files().unwrap();
-        // The allowance is far less than 15 rounds with two clusters each would leave.
+        // The tolerance is far less than a leak in 15 rounds of two clusters would add.
         if threads_now <= threads + 8 && files_now <= files + 8 {
             return;
         }
@@ -71,7 +71,7 @@ fn a_node_that_has_stopped_leaves_no_thread_and_no_socket_behind() {
 }
 
 #[tokio::test]
-async fn two_clusters_of_one_process_do_not_see_each_other() {
+async fn two_clusters_in_one_process_are_isolated() {
     let (one, other) = (Cluster::local(1).await.unwrap(), Cluster::local(2).await.unwrap());
     assert_eq!((one.workers(), other.workers()), (1, 2));
     assert_eq!((one.mesh().members().len(), other.mesh().members().len()), (3, 4));

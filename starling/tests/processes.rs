@@ -13,7 +13,7 @@ fn own_process() -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_worker_is_a_process_of_its_own_and_ends_with_the_cluster() {
+async fn each_worker_is_a_separate_process_and_exits_with_the_cluster() {
     let cluster = Cluster::local_processes(2).await.unwrap();
     let told = cluster.run(own_process::task()).await.unwrap();
     let processes: BTreeSet<u32> = told.into_values().map(Result::unwrap).collect();

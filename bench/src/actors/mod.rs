@@ -1,8 +1,8 @@
-//! `bench actors`: asks and tells of 64 bytes, between two processes and between two threads.
+//! `bench actors`: request-reply (ask) latency and one-way (tell) throughput for 64-byte actor messages.
 //!
-//! The time between two processes depends more on the cores that the kernel chooses than on the software. So each end
-//! has one thread, which is pinned to a core of its own. The ping-pong of a raw socket is measured in the same way,
-//! before and after. In the local case the actor is on a second thread of the asking process, pinned to the other core.
+//! Latency between two processes depends more on the kernel's choice of cores than on the software. So each side has
+//! one thread, pinned to its own core. A raw TCP ping-pong is measured the same way, before and after, as a baseline.
+//! In the local case the actor runs on a second thread of the sender's process, pinned to the other core.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::Context;
 use starling::ClusterSecret;
 
-use crate::measure::{BenchPlan, Measured, Repeat, median};
+use crate::measure::{BenchPlan, Measurements, Repeat, median};
 use crate::peers::{self, PeerCase, PeerSystem};
-use crate::processes::{OwnedProcess, end_with_starter, own_program};
+use crate::processes::{OwnedProcess, exit_with_parent, own_program};
 use crate::raw_tcp::{Cores, RAW_TCP, RawTcp, available_cores, listening_on, pin};
 use crate::report::{BenchReport, ResultLine, SIZE, STARLING, eprint_line};
 
@@ -25,7 +25,7 @@ const BENCH: &str = "actors";
 /// The environment variable that holds the secret of the two nodes.
 const SECRET_ENV: &str = "STARLING_SECRET";
 /// The timeout for the other process to start.
-const PATIENCE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 const ASKS: u32 = 20_000;
 const ASKS_QUICK: u32 = 5_000;
 const TELLS: u64 = 2_000_000;
@@ -80,7 +80,7 @@ impl ActorCase {
         most.min(self.messages(plan))
     }
 
-    /// The note of Starling's line.
+    /// The note on Starling's result line.
     fn note(self) -> &'static str {
         match self {
             ActorCase::Ask => "a run is the median ask; encrypted, one core for each process",
@@ -90,9 +90,9 @@ impl ActorCase {
     }
 }
 
-/// Runs the other process. It prints its address to standard error, as the one of the raw sockets does.
+/// Runs the host process. It prints its address to standard error, like the raw TCP server.
 pub(crate) fn host(core: Option<usize>) -> anyhow::Result<()> {
-    end_with_starter();
+    exit_with_parent();
     if let Some(core) = core {
         pin(core)?;
     }
@@ -100,7 +100,7 @@ pub(crate) fn host(core: Option<usize>) -> anyhow::Result<()> {
     parts::host(secret, |address| eprint_line(format_args!("listening on {address}")))
 }
 
-/// Starts the other process, and returns it with its address.
+/// Starts the host process, and returns it with its address.
 fn start_host(secret: &ClusterSecret, core: Option<usize>) -> anyhow::Result<(OwnedProcess, String)> {
     let mut command = Command::new(own_program()?);
     command.arg("actor-host").env(SECRET_ENV, secret.to_text()).stdout(Stdio::null());
@@ -108,17 +108,17 @@ fn start_host(secret: &ClusterSecret, core: Option<usize>) -> anyhow::Result<(Ow
         command.args(["--core", &core.to_string()]);
     }
     let process = OwnedProcess::spawn("actor-host", command, listening_on)?;
-    let address = process.wait_for_match(PATIENCE)?;
+    let address = process.wait_for_match(START_TIMEOUT)?;
     Ok((process, address))
 }
 
-/// The cores of this end and of the other. `None` if there is only one core.
+/// The cores for the sender and the host. `None` if there is only one core.
 fn two_cores() -> anyhow::Result<Option<(usize, usize)>> {
     let cores = available_cores()?;
     Ok(cores.first().copied().zip(cores.get(1).copied()))
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let cases: Vec<ActorCase> = ActorCase::ALL.into_iter().filter(|case| plan.wants(case.name())).collect();
     let cores = two_cores()?;
@@ -140,12 +140,18 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     eprint_line(format_args!("{BENCH}: {STARLING}"));
     let measured = measure(&cases, size, cores);
     let after = raw.as_ref().map(|raw| ping_pongs(&half, raw)).transpose();
-    let raw = before.and_then(|before| Ok(before.zip(after?).map(|(before, after)| together(before, after))));
+    let raw = before.and_then(|before| Ok(before.zip(after?).map(|(before, after)| merge_measurements(before, after))));
     let unpinned = if has_ask && cores.is_some() { Some(unpinned_ask(size)) } else { None };
     match measured {
         Ok(measured) => {
             for (case, measured) in measured {
-                report.push(line(case, plan, measured, raw.as_ref().ok().and_then(Option::as_ref), unpinned.as_ref()));
+                report.push(result_line(
+                    case,
+                    plan,
+                    measured,
+                    raw.as_ref().ok().and_then(Option::as_ref),
+                    unpinned.as_ref(),
+                ));
             }
         }
         Err(error) => {
@@ -174,12 +180,12 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     Ok(())
 }
 
-/// Measures Starling: the other end in a process of its own, this end on a thread of its own.
+/// Measures Starling, with the host in a child process and the sender on a dedicated thread.
 fn measure(
     cases: &[ActorCase],
     size: ActorLoad,
     cores: Option<(usize, usize)>,
-) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measured>)>> {
+) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
     let (own, other) = cores.unzip();
     let secret = ClusterSecret::generate();
     let (_host, address) = start_host(&secret, other)?;
@@ -195,7 +201,7 @@ fn unpinned_ask(size: ActorLoad) -> anyhow::Result<f64> {
 }
 
 /// The median times of raw ping-pongs in microseconds.
-fn ping_pongs(plan: &BenchPlan, raw: &RawTcp) -> anyhow::Result<Measured> {
+fn ping_pongs(plan: &BenchPlan, raw: &RawTcp) -> anyhow::Result<Measurements> {
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     while repeat.wants_more() {
         let trips = ActorCase::Ask.messages(plan) as u32;
@@ -205,19 +211,19 @@ fn ping_pongs(plan: &BenchPlan, raw: &RawTcp) -> anyhow::Result<Measured> {
 }
 
 /// Merges two measurements of the same thing.
-fn together(mut one: Measured, other: Measured) -> Measured {
+fn merge_measurements(mut one: Measurements, other: Measurements) -> Measurements {
     one.values.extend(other.values);
     one.used.cpu_s += other.used.cpu_s;
     one.used.peak_rss_mb = one.used.peak_rss_mb.max(other.used.peak_rss_mb);
     one
 }
 
-/// The line of a case for Starling.
-fn line(
+/// Starling's result line for a case.
+fn result_line(
     case: ActorCase,
     plan: &BenchPlan,
-    measured: anyhow::Result<Measured>,
-    raw: Option<&Measured>,
+    measured: anyhow::Result<Measurements>,
+    raw: Option<&Measurements>,
     unpinned: Option<&anyhow::Result<f64>>,
 ) -> ResultLine {
     let mut measured = match measured {
@@ -250,7 +256,7 @@ fn peer_cases(peer: PeerSystem, cases: &[ActorCase], plan: &BenchPlan) -> Vec<Pe
         let n = case.messages_of(peer, plan);
         let figure = move |seconds: f64| if case == ActorCase::Ask { seconds * 1e6 } else { n as f64 / seconds / 1e3 };
         let mut peer_case = PeerCase::new(case.name(), case.unit(), case.driver_case(), n, figure);
-        peer_case.tell_size = true;
+        peer_case.reports_size = true;
         let own = case.messages(plan);
         peer_case.note = match case {
             ActorCase::Ask | ActorCase::TellRemote => "one thread and one core for each process".to_owned(),
@@ -291,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_comes_back_and_what_is_told_is_counted() {
+    fn asks_are_echoed_and_tells_are_counted() {
         let secret = ClusterSecret::generate();
         let address = host_of(&secret);
         let (budget, timeout) = (Duration::ZERO, Duration::from_secs(60));
@@ -306,15 +312,15 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_in_the_units_of_its_case_and_tells_how_far_from_the_socket_it_is() {
-        let measured = |value: f64| Measured { values: vec![value], ..Measured::default() };
+    fn a_result_has_the_unit_of_its_case_and_the_overhead_over_raw_tcp() {
+        let measured = |value: f64| Measurements { values: vec![value], ..Measurements::default() };
         let raw = measured(40.0);
-        let ask = line(ActorCase::Ask, &plan(false), Ok(measured(50e-6)), Some(&raw), Some(&Ok(30e-6)));
+        let ask = result_line(ActorCase::Ask, &plan(false), Ok(measured(50e-6)), Some(&raw), Some(&Ok(30e-6)));
         let ask = serde_json::to_value(ask).unwrap();
         assert_eq!((&ask["median"], &ask["unit"], &ask["of_raw_tcp"]), (&50.0.into(), &"us".into(), &1.25.into()));
         assert_eq!((&ask["unpinned_us"], &ask["n"]), (&30.0.into(), &20_000.into()));
-        let tell =
-            serde_json::to_value(line(ActorCase::TellLocal, &plan(true), Ok(measured(3e6)), None, None)).unwrap();
+        let tell = serde_json::to_value(result_line(ActorCase::TellLocal, &plan(true), Ok(measured(3e6)), None, None))
+            .unwrap();
         assert_eq!(
             (&tell["median"], &tell["unit"], &tell["n"]),
             (&3000.0.into(), &"thousand/s".into(), &500_000.into())
@@ -322,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_peer_is_asked_less_and_its_line_says_so() {
+    fn a_slow_peer_gets_fewer_messages_and_a_note() {
         let peer_cases = peer_cases(PeerSystem::Kameo, &ActorCase::ALL, &plan(false));
         let sizes: Vec<u64> = peer_cases.iter().map(|peer_case| peer_case.n).collect();
         assert_eq!(sizes, [2_000, 20_000, 2_000_000]);
@@ -334,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_where_it_is_measured_is_an_error() {
+    fn a_panic_in_the_measuring_thread_is_an_error() {
         let error = parts::on_thread::<()>(None, || panic!("for the test")).unwrap_err();
         assert_eq!(error.to_string(), "the measuring thread panicked");
     }

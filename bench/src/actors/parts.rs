@@ -1,4 +1,4 @@
-//! The measured actor, the process that hosts it, and the measurements.
+//! The benchmark actor, its host process, and the timing loops.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, Node, NodeConfig, NodeRole, RemoteAddr, RemoteMessage};
 
-use crate::measure::{Measured, Repeat, median};
+use crate::measure::{Measurements, Repeat, median};
 use crate::raw_tcp::pin;
 
 use super::ActorCase;
@@ -51,7 +51,7 @@ pub(super) struct Ping([u8; 32], [u8; 32]);
 #[remote(EchoCounter)]
 pub(super) struct CountedBlock([u8; 32], [u8; 32]);
 
-/// Asks for the number of counted messages and the sum of their first bytes, and resets both.
+/// Requests the number of counted messages and the sum of their first bytes, and resets both.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "(u64, u64)")]
 #[remote(EchoCounter)]
@@ -102,8 +102,8 @@ async fn node(join: Option<&str>, secret: ClusterSecret) -> anyhow::Result<Node>
     Ok(Node::start(config).await?)
 }
 
-/// Runs the other process: a node with the actor on one thread, until the program that started it ends. `ready` gets
-/// the node's address.
+/// Runs the host process: a single-threaded node with the actor, until the parent process exits. `ready` receives the
+/// node's address.
 pub(super) fn host(secret: ClusterSecret, ready: impl FnOnce(String)) -> anyhow::Result<()> {
     actix::System::new().block_on(async {
         let node = node(None, secret).await?;
@@ -135,17 +135,17 @@ pub(super) fn measure(
     cases: &[ActorCase],
     size: ActorLoad,
     core: Option<usize>,
-) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measured>)>> {
+) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
     actix::System::new().block_on(async {
         let node = node(Some(addr), secret).await?;
         let mut all = Vec::new();
         for &case in cases {
             let counter = match case {
-                ActorCase::TellLocal => local(&node, core).await,
+                ActorCase::TellLocal => start_local_actor(&node, core).await,
                 ActorCase::Ask | ActorCase::TellRemote => Ok(node.lookup::<EchoCounter>(NAME).await?),
             };
             let measured = match counter {
-                Ok(counter) => repeated(case, &counter, size).await,
+                Ok(counter) => repeat_case(case, &counter, size).await,
                 Err(error) => Err(error),
             };
             all.push((case, measured));
@@ -156,7 +156,7 @@ pub(super) fn measure(
 }
 
 /// Starts the actor on another thread of this process.
-async fn local(node: &Node, core: Option<usize>) -> anyhow::Result<RemoteAddr<EchoCounter>> {
+async fn start_local_actor(node: &Node, core: Option<usize>) -> anyhow::Result<RemoteAddr<EchoCounter>> {
     let arbiter = Arbiter::new();
     if let Some(core) = core {
         let (pinned, done) = tokio::sync::oneshot::channel();
@@ -168,7 +168,11 @@ async fn local(node: &Node, core: Option<usize>) -> anyhow::Result<RemoteAddr<Ec
     Ok(node.register("here", counter).await?)
 }
 
-async fn repeated(case: ActorCase, counter: &RemoteAddr<EchoCounter>, size: ActorLoad) -> anyhow::Result<Measured> {
+async fn repeat_case(
+    case: ActorCase,
+    counter: &RemoteAddr<EchoCounter>,
+    size: ActorLoad,
+) -> anyhow::Result<Measurements> {
     let mut repeat = Repeat::start(size.runs, size.budget);
     while repeat.wants_more() {
         let run = async {
@@ -185,7 +189,7 @@ async fn repeated(case: ActorCase, counter: &RemoteAddr<EchoCounter>, size: Acto
 
 async fn median_ask(counter: &RemoteAddr<EchoCounter>, asks: u32) -> anyhow::Result<f64> {
     let mut seconds = Vec::with_capacity(asks as usize);
-    // The first tenth does not count: it opens the link and fills the caches.
+    // The first tenth is a warm-up: it opens the link and fills the caches.
     for number in 0..asks + asks / 10 {
         let ping = Ping([number as u8; 32], [7; 32]);
         let started = Instant::now();

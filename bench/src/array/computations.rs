@@ -1,4 +1,4 @@
-//! The cases as a user of Starling's arrays writes them.
+//! The benchmark cases, written with the public array API.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use starling::array::{compute_all, random};
 use starling::prelude::*;
 use tempfile::TempDir;
 
-use super::numbers::{FIRST, PERIOD, SECOND, SWEEPS, Steps, places};
+use super::numbers::{FIRST, PERIOD, SECOND, SWEEPS, Steps, sample_positions};
 use super::{ArrayCase, SMALL_BLOCK, TALL_COLUMNS};
 
 /// A case on a cluster.
@@ -26,14 +26,14 @@ pub(super) struct Computation {
 }
 
 /// The result of a run.
-pub(super) enum Computed {
+pub(super) enum RunOutput {
     Values(Vec<f64>),
     /// An array whose blocks are on the workers, or in files.
-    Kept(Array<f64>),
+    Persisted(Array<f64>),
 }
 
-/// Computes an array, and leaves it on the workers.
-async fn kept(array: &Array<f64>) -> anyhow::Result<Array<f64>> {
+/// Persists an array on the workers, and waits for it.
+async fn persist_and_wait(array: &Array<f64>) -> anyhow::Result<Array<f64>> {
     let array = array.persist().await?;
     let blocks = array.to_futures().await?;
     try_join_all(blocks.iter().map(|block| block.wait())).await?;
@@ -43,13 +43,13 @@ async fn kept(array: &Array<f64>) -> anyhow::Result<Array<f64>> {
 /// A matrix with the elements of `numbers`.
 async fn matrix(cluster: &Cluster, shape: [usize; 2], steps: Steps, blocks: Blocks) -> anyhow::Result<Array<f64>> {
     let [rows, columns] = shape.map(|len| Array::arange(cluster, 0_i64, len as i64, 1, Blocks::Auto));
-    let places = rows.expand_dims(-1) * steps.0 as i64 + columns * steps.1 as i64;
-    let numbers = (places % PERIOD as i64).astype::<f64>() / PERIOD as f64;
-    kept(&numbers.rechunk(blocks)).await
+    let indices = rows.expand_dims(-1) * steps.0 as i64 + columns * steps.1 as i64;
+    let numbers = (indices % PERIOD as i64).astype::<f64>() / PERIOD as f64;
+    persist_and_wait(&numbers.rechunk(blocks)).await
 }
 
 impl Computation {
-    /// Makes the inputs. What the case writes lies in `folder`, and is removed in the end.
+    /// Creates the inputs. The case writes its files into `folder`; they are removed afterwards.
     pub(super) async fn new(
         cluster: &Cluster,
         case: ArrayCase,
@@ -89,7 +89,7 @@ impl Computation {
     }
 
     /// Runs the case once.
-    pub(super) async fn run(&self) -> anyhow::Result<Computed> {
+    pub(super) async fn run(&self) -> anyhow::Result<RunOutput> {
         let (cluster, size) = (&self.cluster, self.size);
         let values = match (self.case, self.inputs.as_slice()) {
             (ArrayCase::ChainSum, [x, ..]) => vec![((x * 2.0 + 1.0) * x - 0.5).sum(All).value().await?],
@@ -97,8 +97,8 @@ impl Computation {
             (ArrayCase::TransposeMean, [x, ..]) => vec![(x + x.t()).mean(All).value().await?],
             (ArrayCase::MeanStd, [x, ..]) => {
                 let both = compute_all([&x.mean(0), &x.std(0)]).await?;
-                let places = [1, size - 1].into_iter();
-                places.flat_map(|column| both.iter().map(move |values| values[[column]])).collect()
+                let indices = [1, size - 1].into_iter();
+                indices.flat_map(|column| both.iter().map(move |values| values[[column]])).collect()
             }
             (ArrayCase::Stencil, [x, ..]) => {
                 let mut x = x.clone();
@@ -106,23 +106,23 @@ impl Computation {
                     let around = x.roll(1, 0) + x.roll(-1, 0) + x.roll(1, 1) + x.roll(-1, 1);
                     x = x * 0.5 + around * 0.125;
                 }
-                return Ok(Computed::Kept(kept(&x).await?));
+                return Ok(RunOutput::Persisted(persist_and_wait(&x).await?));
             }
-            (ArrayCase::Matmul, [x, y, ..]) => return Ok(Computed::Kept(kept(&x.matmul(y)).await?)),
+            (ArrayCase::Matmul, [x, y, ..]) => return Ok(RunOutput::Persisted(persist_and_wait(&x.matmul(y)).await?)),
             #[cfg(feature = "linalg")]
-            (ArrayCase::Qr, [x, ..]) => return Ok(Computed::Kept(kept(&x.qr().0).await?)),
+            (ArrayCase::Qr, [x, ..]) => return Ok(RunOutput::Persisted(persist_and_wait(&x.qr().0).await?)),
             #[cfg(feature = "linalg")]
-            (ArrayCase::Svd, [x, ..]) => return Ok(Computed::Kept(kept(&x.svd().0).await?)),
+            (ArrayCase::Svd, [x, ..]) => return Ok(RunOutput::Persisted(persist_and_wait(&x.svd().0).await?)),
             #[cfg(feature = "linalg")]
             (ArrayCase::SvdCompressed, [x, ..]) => {
                 vec![x.svd_compressed(super::COMPRESSED_RANK, 1).1.compute().await?[[0]]]
             }
             (ArrayCase::Rechunk, [x, ..]) => {
-                return Ok(Computed::Kept(kept(&x.rechunk(Blocks::Whole(vec![0]))).await?));
+                return Ok(RunOutput::Persisted(persist_and_wait(&x.rechunk(Blocks::Whole(vec![0]))).await?));
             }
             (ArrayCase::ZarrWrite, [x, ..]) => {
                 self.write_zarr(x).await?;
-                return Ok(Computed::Kept(Array::from_zarr(cluster, &self.zarr_path()).await?));
+                return Ok(RunOutput::Persisted(Array::from_zarr(cluster, &self.zarr_path()).await?));
             }
             (ArrayCase::ZarrRead, _) => {
                 vec![Array::<f64>::from_zarr(cluster, &self.zarr_path()).await?.sum(All).value().await?]
@@ -139,7 +139,7 @@ impl Computation {
             }
             _ => bail!("decompositions need a bench that was built with --features linalg"),
         };
-        Ok(Computed::Values(values))
+        Ok(RunOutput::Values(values))
     }
 
     /// The expression of the case with small blocks.
@@ -148,17 +148,17 @@ impl Computation {
         Array::arange(&self.cluster, 0.0, count, 1.0, [SMALL_BLOCK]).sum(All)
     }
 
-    /// The answer of a run. Of an array only some elements are looked at.
-    pub(super) async fn answer(&self, computed: Computed) -> anyhow::Result<Vec<f64>> {
+    /// The answer of a run. For an array result, only a few elements are sampled.
+    pub(super) async fn answer(&self, computed: RunOutput) -> anyhow::Result<Vec<f64>> {
         let array = match computed {
-            Computed::Values(values) => return Ok(values),
-            Computed::Kept(array) => array,
+            RunOutput::Values(values) => return Ok(values),
+            RunOutput::Persisted(array) => array,
         };
         if matches!(self.case, ArrayCase::Qr | ArrayCase::Svd) {
             return Ok(vec![array.square().sum(All).value().await?]);
         }
         let mut values = Vec::new();
-        for [row, column] in places(self.size) {
+        for [row, column] in sample_positions(self.size) {
             values.push(array.at(0, row as isize).at(0, column as isize).value().await?);
         }
         Ok(values)

@@ -1,8 +1,7 @@
-//! `bench array`: computations over large arrays, written as a user of arrays would write them, on a cluster of
-//! processes.
+//! `bench array`: computations over large arrays through the public API, on a multi-process cluster.
 //!
-//! Loops over the memory of one process do some of the computations, too ([`floors`]). Their times show the speed that
-//! is possible at most. Inputs are on the workers before a time begins, and every answer is checked.
+//! Some cases also have single-process [`baselines`], which give a lower bound on the time. Inputs are on the
+//! workers before timing starts, and every answer is checked.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -16,8 +15,8 @@ use crate::processes::NodeProcesses;
 use crate::report::{BenchReport, ResultLine, SIZE, STARLING, eprint_line};
 use crate::usage::peak_bytes;
 
+mod baselines;
 mod computations;
-mod floors;
 mod numbers;
 
 use computations::Computation;
@@ -44,21 +43,21 @@ enum ArrayCase {
     TransposeMean,
     /// The means and standard deviations of columns.
     MeanStd,
-    /// Ten sweeps in which each element is mixed with its four neighbours. The edges are neighbours of each other.
+    /// Ten sweeps of a five-point stencil with periodic boundaries.
     Stencil,
     /// The mean of random numbers.
     NormalMean,
     /// The product of two matrices.
     Matmul,
-    /// The orthonormal factor of a matrix with few columns.
+    /// The Q factor of a tall-and-skinny matrix.
     Qr,
-    /// The left singular vectors of a matrix with few columns.
+    /// The left singular vectors of a tall-and-skinny matrix.
     Svd,
     /// The largest singular values of a square matrix, approximately.
     SvdCompressed,
-    /// Blocks of whole rows become blocks of whole columns.
+    /// A rechunk from row blocks to column blocks.
     Rechunk,
-    /// A matrix is written as Zarr without compression, in place of the one before.
+    /// Writes a matrix as uncompressed Zarr, overwriting the previous one.
     ZarrWrite,
     /// The sum of a matrix that is read from Zarr without compression.
     ZarrRead,
@@ -107,7 +106,7 @@ impl ArrayCase {
         }
     }
 
-    /// The number of rows, which is also that of columns, but for tall matrices; or the number of small blocks.
+    /// The number of rows (matrices are square unless tall), or the number of small blocks.
     fn size(self, is_quick: bool) -> usize {
         let (size, quick) = match self {
             ArrayCase::Stencil | ArrayCase::Matmul => (8192, 2048),
@@ -125,19 +124,19 @@ impl ArrayCase {
         if self == ArrayCase::SmallBlocks { "us/block" } else { "s" }
     }
 
-    /// The figure of a run over an array of this size.
+    /// The reported value for a run over an array of this size.
     fn figure(self, size: usize, seconds: f64) -> f64 {
         if self == ArrayCase::SmallBlocks { seconds * 1e6 / size as f64 } else { seconds }
     }
 
-    /// The plan, with a limit for the workers' memory if the case is about that.
+    /// The plan, with a worker memory limit for the out-of-core case.
     fn plan(self, plan: &BenchPlan) -> BenchPlan {
         let nbytes = self.size(plan.quick).pow(2) * size_of::<f64>();
         let limit = nbytes as u64 / 2 / u64::from(plan.workers);
         BenchPlan { worker_memory: (self == ArrayCase::BeyondMemory).then_some(limit), ..plan.clone() }
     }
 
-    /// Says what the sizes mean.
+    /// Describes the input size.
     fn note(self, size: usize) -> String {
         match self {
             ArrayCase::Qr | ArrayCase::Svd => format!("{size} x {TALL_COLUMNS} float64"),
@@ -148,7 +147,7 @@ impl ArrayCase {
     }
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let cases: Vec<ArrayCase> = ArrayCase::ALL.into_iter().filter(|case| plan.wants(case.name())).collect();
     let file = match cases.contains(&ArrayCase::BeyondMemory) {
@@ -162,7 +161,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         report.push(line.unwrap_or_else(|error| {
             ResultLine::failed(BENCH, case.name(), STARLING, case.unit(), format!("{error:#}"))
         }));
-        floors::measure(plan, *case, report)?;
+        baselines::measure(plan, *case, report)?;
     }
     for &peer in peers {
         if !matches!(peer, PeerSystem::Dask | PeerSystem::Numpy) {
@@ -181,7 +180,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     Ok(())
 }
 
-/// The folder for files that are made once, and for those that cases write.
+/// The directory for cached inputs and for files that cases write.
 fn folder() -> anyhow::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(BENCH);
     std::fs::create_dir_all(&folder)?;
@@ -201,10 +200,10 @@ async fn measure_on(
     nodes: &NodeProcesses,
 ) -> anyhow::Result<ResultLine> {
     let (cluster, size) = (nodes.connect().await?, case.size(plan.quick));
-    let truth = numbers::truth(case, size);
+    let expected = numbers::expected(case, size);
     let computation = Computation::new(&cluster, case, size, file, &folder()?).await.context("the input")?;
     let late = || format!("no answer within {} s", plan.timeout().as_secs());
-    // The first run does not count: memory that is touched for the first time is slow.
+    // The first run is a warm-up: first-touch page faults are slow.
     drop(tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(late)??);
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut is_wrong = false;
@@ -212,19 +211,19 @@ async fn measure_on(
         let started = Instant::now();
         let result = tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(late)??;
         repeat.add(case.figure(size, started.elapsed().as_secs_f64()));
-        is_wrong |= !truth.allows(&computation.answer(result).await?);
+        is_wrong |= !expected.allows(&computation.answer(result).await?);
     }
     let line = ResultLine::new(BENCH, case.name(), STARLING, case.unit(), &repeat.finish())
         .with(SIZE, size)
         .wrong(is_wrong)
         .note(if is_wrong { "the answer is wrong" } else { "" })
         .note(case.note(size));
-    if case == ArrayCase::SmallBlocks { with_client_figures(line, &computation).await } else { Ok(line) }
+    if case == ArrayCase::SmallBlocks { with_client_metrics(line, &computation).await } else { Ok(line) }
 }
 
 /// Adds the cost of small blocks to the client: the time until all tasks are submitted, and the peak memory of this
 /// whole process since the runs began. Memory that earlier cases have left counts, too.
-async fn with_client_figures(line: ResultLine, computation: &Computation) -> anyhow::Result<ResultLine> {
+async fn with_client_metrics(line: ResultLine, computation: &Computation) -> anyhow::Result<ResultLine> {
     let started = Instant::now();
     let sum = computation.sum_of_small_blocks().persist().await?;
     let submitted_ms = started.elapsed().as_secs_f64() * 1e3;
@@ -253,13 +252,13 @@ fn peer_cases(peer: PeerSystem, cases: &[ArrayCase], plan: &BenchPlan, file: &Pa
         peer_case.request = Map::from_iter([
             ("path".to_owned(), json!(path)),
             ("folder".to_owned(), json!(folder()?.display().to_string())),
-            ("places".to_owned(), json!(numbers::places(size))),
+            ("places".to_owned(), json!(numbers::sample_positions(size))),
         ]);
-        let truth = numbers::truth(case, size);
+        let expected = numbers::expected(case, size);
         peer_case.check = Box::new(move |answer: &Value| {
-            serde_json::from_value::<Vec<f64>>(answer.clone()).is_ok_and(|answer| truth.allows(&answer))
+            serde_json::from_value::<Vec<f64>>(answer.clone()).is_ok_and(|answer| expected.allows(&answer))
         });
-        peer_case.tell_size = true;
+        peer_case.reports_size = true;
         peer_case.note = case.note(size);
         peer_cases.push(peer_case);
     }
@@ -273,7 +272,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_case_has_the_right_answer_on_a_cluster_and_from_one_process() {
+    async fn every_case_is_correct_on_a_cluster_and_in_the_baselines() {
         let folder = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for case in ArrayCase::ALL {
@@ -283,14 +282,14 @@ mod tests {
             }
             let size = if is_tall { 5000 } else { 300 };
             let file = numbers::file(folder.path(), size).unwrap();
-            let truth = numbers::truth(case, size);
+            let expected = numbers::expected(case, size);
             let computation = Computation::new(&cluster, case, size, &file, folder.path()).await.unwrap();
             let answer = computation.answer(computation.run().await.unwrap()).await.unwrap();
-            assert!(truth.allows(&answer), "{case:?}: {answer:?} instead of {truth:?}");
-            for floor in floors::floors(case) {
-                let answer = floors::Loops::new(case, size, 3).unwrap().run(*floor).unwrap();
-                let truth = floor.truth(case, size);
-                assert!(truth.allows(&answer), "{case:?} by {floor:?}: {answer:?} instead of {truth:?}");
+            assert!(expected.allows(&answer), "{case:?}: {answer:?} instead of {expected:?}");
+            for baseline in baselines::baselines(case) {
+                let answer = baselines::BaselineInput::new(case, size, 3).unwrap().run(*baseline).unwrap();
+                let expected = baseline.expected(case, size);
+                assert!(expected.allows(&answer), "{case:?} by {baseline:?}: {answer:?} instead of {expected:?}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The elements of the arrays that are measured, which are the same for every system, and the right answers.
+//! Deterministic input matrices, identical for every system, and the expected answers.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -12,58 +12,58 @@ use crate::report::eprint_line;
 /// The number of different elements: a prime, so that rows and columns have no pattern in common.
 pub(super) const PERIOD: usize = 1009;
 
-/// The steps from one row and from one column to the next, in the order of the elements.
+/// The row and column strides through the periodic sequence of elements.
 pub(super) type Steps = (usize, usize);
 
-/// The steps of the first input.
+/// The strides of the first input.
 pub(super) const FIRST: Steps = (31, 17);
-/// The steps of the second input.
+/// The strides of the second input.
 pub(super) const SECOND: Steps = (7, 23);
 
-/// The difference that another order of additions may make.
+/// The tolerance for a different order of summation.
 pub(super) const ROUNDING: f64 = 1e-9;
 
 /// The sweeps of the stencil.
 pub(super) const SWEEPS: usize = 10;
 
-/// The element at a place.
+/// The element at a position.
 pub(super) fn element(row: usize, column: usize, steps: Steps) -> f64 {
     ((row * steps.0 + column * steps.1) % PERIOD) as f64 / PERIOD as f64
 }
 
-/// The places that are looked at in a matrix of this size.
-pub(super) fn places(size: usize) -> [[usize; 2]; 3] {
+/// The positions that are sampled in a matrix of this size.
+pub(super) fn sample_positions(size: usize) -> [[usize; 2]; 3] {
     [[0, 0], [5, size.saturating_sub(7)], [size / 2, size / 3]]
 }
 
-/// A right answer, and how far another one may be off.
+/// An expected answer and its tolerance.
 #[derive(Clone, Debug)]
-pub(super) struct Truth {
+pub(super) struct ExpectedAnswer {
     pub(super) values: Vec<f64>,
     /// Relative to the value, or to 1 if that is more.
     pub(super) difference: f64,
 }
 
-impl Truth {
-    /// True if an answer is right.
+impl ExpectedAnswer {
+    /// True if an answer is within the tolerance.
     pub(super) fn allows(&self, answer: &[f64]) -> bool {
         let is_near = |(found, right): (&f64, &f64)| (found - right).abs() <= self.difference * right.abs().max(1.0);
         answer.len() == self.values.len() && answer.iter().zip(&self.values).all(is_near)
     }
 }
 
-/// The right answer of a case.
-pub(super) fn truth(case: ArrayCase, size: usize) -> Truth {
+/// The expected answer of a case.
+pub(super) fn expected(case: ArrayCase, size: usize) -> ExpectedAnswer {
     let elements = (size * size) as f64;
     let at_places = |function: &dyn Fn(usize, usize) -> f64| -> Vec<f64> {
-        places(size).iter().map(|[row, column]| function(*row, *column)).collect()
+        sample_positions(size).iter().map(|[row, column]| function(*row, *column)).collect()
     };
     let values = match case {
         ArrayCase::ChainSum => vec![sum(size, |x| (x * 2.0 + 1.0) * x - 0.5)],
         ArrayCase::SinCos => vec![elements],
         ArrayCase::TransposeMean => vec![2.0 * sum(size, |x| x) / elements],
         ArrayCase::MeanStd => [1, size - 1].into_iter().flat_map(|column| mean_and_std(size, column)).collect(),
-        ArrayCase::Stencil => at_places(&|row, column| swept(size, row, column)),
+        ArrayCase::Stencil => at_places(&|row, column| stencil_element(size, row, column)),
         ArrayCase::NormalMean => vec![0.0],
         ArrayCase::Matmul => at_places(&|row, column| {
             (0..size).map(|inner| element(row, inner, FIRST) * element(inner, column, SECOND)).sum()
@@ -85,10 +85,10 @@ pub(super) fn truth(case: ArrayCase, size: usize) -> Truth {
         }
     };
     // The mean of random numbers has a standard deviation of 1 / size.
-    Truth { values, difference: if case == ArrayCase::NormalMean { 6.0 / size as f64 } else { ROUNDING } }
+    ExpectedAnswer { values, difference: if case == ArrayCase::NormalMean { 6.0 / size as f64 } else { ROUNDING } }
 }
 
-/// The sum of a function of all elements. There are few different ones, so only these are counted.
+/// The sum of a function over all elements, computed from the counts of the few distinct values.
 pub(super) fn sum(size: usize, function: impl Fn(f64) -> f64) -> f64 {
     let (rows, columns) = (counts(size, FIRST.0), counts(size, FIRST.1));
     let mut all = vec![0_usize; PERIOD];
@@ -103,7 +103,7 @@ pub(super) fn sum(size: usize, function: impl Fn(f64) -> f64) -> f64 {
 /// The number of rows or columns of each kind. Those that begin with the same element are equal.
 fn counts(size: usize, step: usize) -> Vec<usize> {
     let mut counts = vec![0; PERIOD];
-    (0..size).for_each(|place| counts[place * step % PERIOD] += 1);
+    (0..size).for_each(|index| counts[index * step % PERIOD] += 1);
     counts
 }
 
@@ -131,27 +131,27 @@ fn mean_and_std(size: usize, column: usize) -> [f64; 2] {
     [mean, (squares / size as f64).sqrt()]
 }
 
-/// The element at a place after all sweeps, which depends on as many neighbours in each direction.
-fn swept(size: usize, row: usize, column: usize) -> f64 {
+/// The element at a position after all sweeps. It depends on `SWEEPS` neighbours in each direction.
+fn stencil_element(size: usize, row: usize, column: usize) -> f64 {
     let side = 2 * SWEEPS + 1;
-    // Beyond an edge, the matrix goes on at the other one.
-    let place = |center: usize, offset: usize| (center + offset + SWEEPS * size - SWEEPS) % size;
+    // The boundaries are periodic.
+    let index = |center: usize, offset: usize| (center + offset + SWEEPS * size - SWEEPS) % size;
     let mut patch: Vec<Vec<f64>> = (0..side)
-        .map(|down| (0..side).map(|right| element(place(row, down), place(column, right), FIRST)).collect())
+        .map(|down| (0..side).map(|right| element(index(row, down), index(column, right), FIRST)).collect())
         .collect();
     while patch.len() > 1 {
         let inner = 1..patch.len() - 1;
-        let mixed = |down: usize, right: usize| {
+        let mix_bits = |down: usize, right: usize| {
             let around =
                 patch[down - 1][right] + patch[down + 1][right] + patch[down][right - 1] + patch[down][right + 1];
             patch[down][right] / 2.0 + around / 8.0
         };
-        patch = inner.clone().map(|down| inner.clone().map(|right| mixed(down, right)).collect()).collect();
+        patch = inner.clone().map(|down| inner.clone().map(|right| mix_bits(down, right)).collect()).collect();
     }
     patch[0][0]
 }
 
-/// An `.npy` file with a matrix of this size. It is made unless it is there.
+/// An `.npy` file with a matrix of this size, created if missing.
 pub(super) fn file(folder: &Path, size: usize) -> anyhow::Result<PathBuf> {
     let path = folder.join(format!("numbers-{size}.npy"));
     if !path.is_file() {
@@ -181,9 +181,9 @@ fn write_matrix(file: &mut impl Write, size: usize) -> io::Result<()> {
     })
 }
 
-/// Calls `take` with each row of the first input. This is faster than to compute every element.
+/// Calls `take` with each row of the first input. This is faster than computing every element.
 pub(super) fn for_each_row<E>(size: usize, mut take: impl FnMut(&[f64]) -> Result<(), E>) -> Result<(), E> {
-    // Each row is a part of one sequence, from the place on that has the row's first element.
+    // Each row is a slice of one shared sequence, starting at the row's first element.
     let sequence: Vec<f64> = (0..size + PERIOD).map(|column| element(0, column, FIRST)).collect();
     let mut starts = vec![0; PERIOD];
     (0..PERIOD).for_each(|column| starts[column * FIRST.1 % PERIOD] = column);
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_each_element_at_its_place() {
+    fn a_file_has_each_element_at_its_position() {
         let folder = tempfile::tempdir().unwrap();
         let bytes = fs::read(file(folder.path(), 1500).unwrap()).unwrap();
         assert_eq!(bytes.len(), 128 + 1500 * 1500 * 8);
@@ -210,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn counted_sums_are_those_of_all_elements() {
-        let all: f64 = (0..1200 * 1200).map(|place| element(place / 1200, place % 1200, FIRST).powi(2)).sum();
+    fn sums_from_counts_equal_direct_sums() {
+        let all: f64 = (0..1200 * 1200).map(|index| element(index / 1200, index % 1200, FIRST).powi(2)).sum();
         assert!((sum(1200, |x| x * x) - all).abs() < 1e-6);
     }
 }

@@ -1,4 +1,4 @@
-//! The files that the cases read. Each is created once, from a fixed seed, together with the right answer.
+//! Input files for `bench bag`. Each is generated once from a fixed seed, together with the expected answer.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -30,11 +30,11 @@ const NAMES: [&str; 40] = [
     "Karen", "Luis", "Marion", "Noël",
 ];
 
-/// A file, and the right answer of the job that reads it.
+/// An input file, and the expected answer of the job that reads it.
 pub(super) struct BagInput {
     pub(super) path: PathBuf,
     pub(super) nbytes: u64,
-    pub(super) truth: Value,
+    pub(super) expected: Value,
 }
 
 impl BagInput {
@@ -47,26 +47,25 @@ impl BagInput {
 
     pub(super) fn in_folder(folder: &Path, case: BagCase, size: u64) -> anyhow::Result<BagInput> {
         let path = folder.join(format!("{}-{size}.{}", case.file(), case.extension()));
-        let truths = path.with_extension("truth.json");
-        if !path.is_file() || !truths.is_file() {
+        let expected_path = path.with_extension("truth.json");
+        if !path.is_file() || !expected_path.is_file() {
             eprint_line(format_args!("{BENCH}: making {}", path.display()));
             let new = NewFile::create(&path)?;
             let mut file = BufWriter::with_capacity(1 << 20, new.file());
-            let truth = match case {
+            let expected = match case {
                 BagCase::WordCount => write_words(&mut file, size)?,
                 BagCase::Accounts => write_accounts(&mut file, size)?,
             };
             file.flush()?;
             drop(file);
-            // The right answer is written first. A file is used only with the answer that was found when it was
-            // created.
-            fs::write(&truths, truth.to_string())?;
+            // The expected answer is written first, so that a file is only ever used with the answer generated with it.
+            fs::write(&expected_path, expected.to_string())?;
             new.put_in_place()?;
         }
-        let truth = serde_json::from_str(&fs::read_to_string(&truths)?)
-            .with_context(|| format!("{} holds no truths: remove it", truths.display()))?;
+        let expected = serde_json::from_str(&fs::read_to_string(&expected_path)?)
+            .with_context(|| format!("{} holds no expected answers: remove it", expected_path.display()))?;
         let nbytes = fs::metadata(&path)?.len();
-        Ok(BagInput { path, nbytes, truth })
+        Ok(BagInput { path, nbytes, expected })
     }
 
     pub(super) fn path_text(&self) -> anyhow::Result<&str> {
@@ -122,7 +121,7 @@ fn vocabulary(random: &mut ChaCha8Rng) -> Vec<String> {
         if random.random_range(0..100) == 0 {
             word.push('é');
         }
-        // A word that exists already gets another letter. So there are enough short words.
+        // A duplicate word gets another letter, which yields enough short words.
         while !seen.insert(word.clone()) {
             word.push(char::from(CONSONANTS[random.random_range(0..CONSONANTS.len())]));
         }
@@ -133,7 +132,7 @@ fn vocabulary(random: &mut ChaCha8Rng) -> Vec<String> {
 
 /// Draws ranks by Zipf's law, with Walker's alias method.
 struct Zipf {
-    /// For each rank the share of its column that is its own, in parts of 2^32, and the rank that has the rest.
+    /// The alias table: for each rank, its acceptance threshold out of 2^32, and its alias.
     columns: Vec<(u32, u32)>,
 }
 

@@ -1,7 +1,7 @@
-//! The same jobs written by hand for one machine, without Starling. They show the speed that is possible at most.
+//! Single-machine baselines: the same jobs without Starling, which give a lower bound on the time.
 //!
-//! Each thread takes ranges of the file that end at line ends, reads them in large blocks and counts in a table of its
-//! own. The tables are merged at the end.
+//! Each thread claims line-aligned ranges of the file, reads them in large blocks and counts in its own hash table.
+//! The tables are merged at the end.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -16,9 +16,8 @@ use serde::Deserialize;
 
 use super::{CountAndSum, is_wanted};
 
-/// The number of ranges for each thread. With many small ranges, a thread that is delayed leaves its share to the
-/// others.
-const RANGES_A_THREAD: usize = 16;
+/// The number of ranges per thread. Many small ranges balance the load when a thread is delayed.
+const RANGES_PER_THREAD: usize = 16;
 const READ_BYTES: usize = 1 << 20;
 
 /// Counts each word.
@@ -32,7 +31,7 @@ pub(super) fn word_count(path: &Path, threads: usize) -> anyhow::Result<Vec<(Str
         }
         Ok(())
     })?;
-    let all = merged(tables, |count, other| *count += other);
+    let all = merge_tables(tables, |count, other| *count += other);
     Ok(all.into_iter().map(|(word, count)| (word.into_string(), count)).collect())
 }
 
@@ -65,7 +64,7 @@ pub(super) fn accounts(path: &Path, threads: usize) -> anyhow::Result<Vec<(Strin
         }
         Ok(())
     })?;
-    let all = merged(tables, |sums, other| *sums = plus(*sums, other));
+    let all = merge_tables(tables, |sums, other| *sums = plus(*sums, other));
     Ok(all.into_iter().map(|(name, sums)| (name.into_string(), sums)).collect())
 }
 
@@ -73,7 +72,7 @@ fn plus(one: CountAndSum, other: CountAndSum) -> CountAndSum {
     (one.0 + other.0, one.1 + other.1)
 }
 
-fn merged<V>(tables: Vec<HashMap<Box<str>, V>>, add: impl Fn(&mut V, V)) -> HashMap<Box<str>, V> {
+fn merge_tables<V>(tables: Vec<HashMap<Box<str>, V>>, add: impl Fn(&mut V, V)) -> HashMap<Box<str>, V> {
     let mut tables = tables.into_iter();
     let mut all = tables.next().unwrap_or_default();
     for (key, value) in tables.flatten() {
@@ -92,7 +91,7 @@ fn in_threads<T: Default + Send>(
     threads: usize,
     take: impl Fn(&mut T, &str) -> anyhow::Result<()> + Sync,
 ) -> anyhow::Result<Vec<T>> {
-    let ranges = ranges(path, threads * RANGES_A_THREAD)?;
+    let ranges = split_at_lines(path, threads * RANGES_PER_THREAD)?;
     let next = AtomicUsize::new(0);
     let work = || {
         let mut made = T::default();
@@ -110,7 +109,7 @@ fn in_threads<T: Default + Send>(
 }
 
 /// Splits the file into `number` ranges of about the same length, which begin and end at line ends.
-fn ranges(path: &Path, number: usize) -> anyhow::Result<Vec<Range<u64>>> {
+fn split_at_lines(path: &Path, number: usize) -> anyhow::Result<Vec<Range<u64>>> {
     let mut file = File::open(path)?;
     let len = file.metadata()?.len();
     let mut ends = vec![0];

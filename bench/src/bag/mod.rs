@@ -1,8 +1,7 @@
-//! `bench bag`: two jobs over a gigabyte of text, written as a user of bags would write them, on a cluster of
-//! processes.
+//! `bench bag`: two jobs over a gigabyte of text through the public bag API, on a multi-process cluster.
 //!
-//! A program written by hand does the same with as many threads as the cluster has (`handwritten`). The two take turns,
-//! so that other work of the machine affects both. Every answer is checked.
+//! A single-machine baseline (`handwritten`) does the same with as many threads as the cluster. Their runs alternate,
+//! so that background load affects both. Every answer is checked.
 
 use std::path::Path;
 use std::time::Instant;
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use starling::prelude::{Bag, BagError, Cluster, task};
 
-use crate::measure::{BenchPlan, Measured};
+use crate::measure::{BenchPlan, Measurements};
 use crate::peers::{self, PeerCase, PeerSystem};
 use crate::processes::NodeProcesses;
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
@@ -81,14 +80,14 @@ impl BagSystem {
     }
 }
 
-/// The result of a job. It is compared with the right answer after the time is measured.
+/// The result of a job. It is compared with the expected answer outside the timed section.
 enum BagOutput {
     Words(Vec<(String, u64)>),
     Accounts(Vec<(String, CountAndSum)>),
 }
 
 impl BagOutput {
-    /// Converts the result to the form of the file's right answer, which drivers use too.
+    /// Converts the result to the JSON form of the expected answer, which drivers use too.
     fn answer(self) -> Value {
         match self {
             BagOutput::Words(counts) => words_answer(counts),
@@ -163,7 +162,7 @@ impl BagCase {
     }
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let size = if plan.quick { NBYTES_QUICK } else { NBYTES };
     let mut inputs = Vec::new();
@@ -203,14 +202,14 @@ async fn measure_all(plan: &BenchPlan, inputs: &[(BagCase, BagInput)], report: &
 }
 
 /// The runs of one system.
-struct Runs {
+struct SystemRuns {
     system: BagSystem,
-    measured: Measured,
+    measured: Measurements,
     wrong: bool,
 }
 
-impl Runs {
-    async fn once(
+impl SystemRuns {
+    async fn run_once(
         &mut self,
         plan: &BenchPlan,
         cluster: &Cluster,
@@ -234,7 +233,7 @@ impl Runs {
         let used = meter.stop();
         self.measured.used.cpu_s += used.cpu_s;
         self.measured.used.peak_rss_mb = self.measured.used.peak_rss_mb.max(used.peak_rss_mb);
-        self.wrong |= output.answer() != input.truth;
+        self.wrong |= output.answer() != input.expected;
         Ok(())
     }
 
@@ -254,10 +253,10 @@ async fn measure(
     case: BagCase,
     input: &BagInput,
 ) -> anyhow::Result<Vec<ResultLine>> {
-    let runs = |system| Runs { system, measured: Measured::default(), wrong: false };
-    // The first run of each does not count: memory that is touched for the first time is slow.
+    let runs = |system| SystemRuns { system, measured: Measurements::default(), wrong: false };
+    // The first run of each is a warm-up: first-touch page faults are slow.
     for system in BagSystem::ALL {
-        runs(system).once(plan, cluster, case, input).await?;
+        runs(system).run_once(plan, cluster, case, input).await?;
     }
     let mut all = BagSystem::ALL.map(runs);
     let (began, budget) = (Instant::now(), plan.budget() * BagSystem::ALL.len() as u32);
@@ -267,7 +266,7 @@ async fn measure(
             break;
         }
         for runs in &mut all {
-            runs.once(plan, cluster, case, input).await?;
+            runs.run_once(plan, cluster, case, input).await?;
         }
     }
     Ok(all.map(|runs| runs.line(case, input)).into())
@@ -278,8 +277,8 @@ fn peer_cases(inputs: &[(BagCase, BagInput)]) -> anyhow::Result<Vec<PeerCase>> {
     for (case, input) in inputs {
         let mut peer_case = PeerCase::new(case.name(), UNIT, case.file(), input.nbytes, |s| s);
         peer_case.request = Map::from_iter([("path".to_owned(), json!(input.path_text()?))]);
-        let truth = input.truth.clone();
-        peer_case.check = Box::new(move |answer| *answer == truth);
+        let expected = input.expected.clone();
+        peer_case.check = Box::new(move |answer| *answer == expected);
         peer_case.note = format!("{} MB in the page cache", input.nbytes / 1_000_000);
         peer_cases.push(peer_case);
     }
@@ -291,14 +290,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn both_jobs_are_right_on_a_cluster_and_by_hand() {
+    async fn both_jobs_are_correct_on_a_cluster_and_in_the_baseline() {
         let folder = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for case in BagCase::ALL {
             let input = BagInput::in_folder(folder.path(), case, 2_000_000).unwrap();
             let path = input.path_text().unwrap();
-            assert_eq!(case.on_starling(&cluster, path).await.unwrap().answer(), input.truth, "{case:?}");
-            assert_eq!(case.by_hand(&input.path, 3).unwrap().answer(), input.truth, "{case:?} by hand");
+            assert_eq!(case.on_starling(&cluster, path).await.unwrap().answer(), input.expected, "{case:?}");
+            assert_eq!(case.by_hand(&input.path, 3).unwrap().answer(), input.expected, "{case:?} by hand");
         }
     }
 }

@@ -50,23 +50,23 @@ fn write_groups(folder: &Path, rows: u64) -> anyhow::Result<()> {
         ("v2", DataType::Int64),
         ("v3", DataType::Float64),
     ]);
-    let mut random = random_of("x");
+    let mut random = rng_for_table("x");
     let many = (rows / GROUPS).max(1);
-    let batches = lengths(rows).map(|length| {
+    let batches = batch_lengths(rows).map(|length| {
         let mut below = |most: u64| (0..length).map(|_| 1 + random.random_range(0..most) as i64).collect::<Vec<_>>();
         let texts: [ArrayRef; 3] = [
-            texts(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
-            texts(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
-            texts(below(many).iter().map(|key| format!("id{key:010}"))),
+            string_array(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
+            string_array(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
+            string_array(below(many).iter().map(|key| format!("id{key:010}"))),
         ];
-        let numbers = [GROUPS, GROUPS, many, 5, 15].map(|most| numbers(below(most).into_iter()));
-        let columns = texts.into_iter().chain(numbers).chain([hundredths(&mut random, length)]);
+        let numbers = [GROUPS, GROUPS, many, 5, 15].map(|most| int_array(below(most).into_iter()));
+        let columns = texts.into_iter().chain(numbers).chain([random_floats(&mut random, length)]);
         RecordBatch::try_new(Arc::clone(&schema), columns.collect())
     });
     parquet::write(folder, "x", Arc::clone(&schema), batches)
 }
 
-/// The keys of the two sides of a join. Some are in both.
+/// The keys of the two sides of a join, which partly overlap.
 struct JoinKeys {
     left: Vec<i64>,
     right: Vec<i64>,
@@ -93,7 +93,7 @@ fn sample_all(keys: &[i64], rows: u64, random: &mut ChaCha8Rng) -> Vec<i64> {
 }
 
 fn write_joins(folder: &Path, rows: u64) -> anyhow::Result<()> {
-    let mut random = random_of("keys");
+    let mut random = rng_for_table("keys");
     let sizes = [(rows / 1_000_000).max(10), (rows / 1_000).max(10), rows];
     let keys = sizes.map(|size| JoinKeys::split(size, &mut random));
     let left = keys.each_ref().map(|keys| keys.left.as_slice());
@@ -105,9 +105,9 @@ fn write_joins(folder: &Path, rows: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a table with a column of numbers and one of strings for each of these keys, and a value.
+/// Writes a table with an integer column and a string column for each of these keys, and a value column.
 fn write_join(folder: &Path, name: &str, rows: u64, keys: &[&[i64]], value: &str) -> anyhow::Result<()> {
-    let mut random = random_of(name);
+    let mut random = rng_for_table(name);
     let numbered = (1..=keys.len()).map(|number| (format!("id{number}"), DataType::Int64));
     let texted = (4..4 + keys.len()).map(|number| (format!("id{number}"), DataType::Utf8));
     let fields: Vec<(String, DataType)> =
@@ -115,40 +115,40 @@ fn write_join(folder: &Path, name: &str, rows: u64, keys: &[&[i64]], value: &str
     let schema = schema(&fields.iter().map(|(name, kind)| (name.as_str(), kind.clone())).collect::<Vec<_>>());
     let samples: Vec<Vec<i64>> = keys.iter().map(|keys| sample_all(keys, rows, &mut random)).collect();
     let mut begin = 0;
-    let batches = lengths(rows).map(|length| {
+    let batches = batch_lengths(rows).map(|length| {
         let parts: Vec<&[i64]> = samples.iter().map(|sample| &sample[begin..begin + length]).collect();
         begin += length;
-        let columns = parts.iter().map(|part| numbers(part.iter().copied()));
-        let columns = columns.chain(parts.iter().map(|part| texts(part.iter().map(|key| format!("id{key}")))));
-        let columns = columns.chain([hundredths(&mut random, length)]).collect();
+        let columns = parts.iter().map(|part| int_array(part.iter().copied()));
+        let columns = columns.chain(parts.iter().map(|part| string_array(part.iter().map(|key| format!("id{key}")))));
+        let columns = columns.chain([random_floats(&mut random, length)]).collect();
         RecordBatch::try_new(Arc::clone(&schema), columns)
     });
     parquet::write(folder, name, Arc::clone(&schema), batches)
 }
 
 /// Each table has its own stream of random numbers, so that it does not depend on the others.
-fn random_of(table: &str) -> ChaCha8Rng {
+fn rng_for_table(table: &str) -> ChaCha8Rng {
     let mut random = ChaCha8Rng::seed_from_u64(SEED);
     random.set_stream(table.bytes().fold(0, |stream, byte| stream * 256 + u64::from(byte)));
     random
 }
 
 /// The lengths of the batches for this number of rows.
-fn lengths(rows: u64) -> impl Iterator<Item = usize> {
+fn batch_lengths(rows: u64) -> impl Iterator<Item = usize> {
     let rows = rows as usize;
     (0..rows).step_by(BATCH_ROWS).map(move |begin| BATCH_ROWS.min(rows - begin))
 }
 
-fn numbers(numbers: impl Iterator<Item = i64>) -> ArrayRef {
+fn int_array(numbers: impl Iterator<Item = i64>) -> ArrayRef {
     Arc::new(Int64Array::from_iter_values(numbers))
 }
 
-fn texts(texts: impl Iterator<Item = String>) -> ArrayRef {
+fn string_array(texts: impl Iterator<Item = String>) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(texts))
 }
 
-/// Values below 100 with six digits after the point.
-fn hundredths(random: &mut ChaCha8Rng, length: usize) -> ArrayRef {
+/// Values below 100 with six decimal places.
+fn random_floats(random: &mut ChaCha8Rng, length: usize) -> ArrayRef {
     Arc::new(Float64Array::from_iter_values((0..length).map(|_| random.random_range(0..100_000_000) as f64 / 1e6)))
 }
 
@@ -166,7 +166,7 @@ mod tests {
     use crate::queries::QueryAnswer;
 
     #[test]
-    fn the_tables_are_the_same_each_time() {
+    fn the_tables_are_deterministic() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for folder in [&one, &other] {
             write(folder.path(), 20_000).unwrap();
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn each_side_of_a_join_lacks_a_tenth_of_the_others_keys() {
-        let keys = JoinKeys::split(1_000, &mut random_of("test"));
+        let keys = JoinKeys::split(1_000, &mut rng_for_table("test"));
         let left: BTreeSet<i64> = keys.left.iter().copied().collect();
         let right: BTreeSet<i64> = keys.right.iter().copied().collect();
         assert_eq!((left.len(), right.len()), (1_000, 1_000));
@@ -190,16 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_has_every_key_and_as_many_rows_as_are_wanted() {
-        let sample = sample_all(&[3, 5, 7], 100, &mut random_of("test"));
+    fn a_sample_has_every_key_and_the_requested_length() {
+        let sample = sample_all(&[3, 5, 7], 100, &mut rng_for_table("test"));
         assert_eq!(sample.len(), 100);
         assert_eq!(sample.into_iter().collect::<BTreeSet<_>>(), BTreeSet::from([3, 5, 7]));
     }
 
     #[test]
     fn the_batches_have_all_rows() {
-        assert_eq!(lengths(2 * BATCH_ROWS as u64 + 1).collect::<Vec<_>>(), [BATCH_ROWS, BATCH_ROWS, 1]);
-        assert_eq!(lengths(1).collect::<Vec<_>>(), [1]);
-        assert_eq!(lengths(0).count(), 0);
+        assert_eq!(batch_lengths(2 * BATCH_ROWS as u64 + 1).collect::<Vec<_>>(), [BATCH_ROWS, BATCH_ROWS, 1]);
+        assert_eq!(batch_lengths(1).collect::<Vec<_>>(), [1]);
+        assert_eq!(batch_lengths(0).count(), 0);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::measure::BenchPlan;
 use crate::peers::PeerSystem;
-use crate::queries::{self, ByHand, Suite, SuiteQuery, check};
+use crate::queries::{self, PortedQueries, Suite, SuiteQuery, check};
 use crate::report::BenchReport;
 
 mod data;
@@ -66,7 +66,7 @@ const JOIN: [(&str, &str); 5] = [
 const DASK: &[&str] =
     &["q01", "q02", "q03", "q04", "q05", "q06", "q07", "q09", "q10", "join01", "join02", "join03", "join04", "join05"];
 
-/// Measures the cases that the plan wants on tables of this size, or with `check` only checks the answers.
+/// Measures the selected cases on tables of this size, or with `check` only checks the answers.
 pub(crate) fn run(
     plan: &BenchPlan,
     rows: Option<u64>,
@@ -93,9 +93,13 @@ pub(crate) fn run(
     if let Some(sizes) = check {
         return check::run(&suite, plan, sizes, report);
     }
-    let by_hand =
-        ByHand { peer: PeerSystem::Dask, cases: DASK, tables: suite.tables.clone(), note: "questions written by hand" };
-    queries::run(&suite, &[by_hand], plan, peers, report)
+    let ported = PortedQueries {
+        peer: PeerSystem::Dask,
+        cases: DASK,
+        tables: suite.tables.clone(),
+        note: "questions written by hand",
+    };
+    queries::run(&suite, &[ported], plan, peers, report)
 }
 
 fn questions() -> Vec<SuiteQuery> {
@@ -110,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_question_has_the_answer_that_the_benchmark_says_in_number() {
+    async fn answers_have_the_row_counts_of_the_benchmark() {
         let folder = tempfile::tempdir().unwrap();
         data::write(folder.path(), 10_000).unwrap();
         let context = queries::plain_datafusion(2);

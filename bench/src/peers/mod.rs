@@ -1,9 +1,9 @@
-//! The systems that are measured beside Starling: their Python environment, their processes, and the drivers that run
-//! their cases.
+//! Peers, the systems that Starling is compared with: their Python environment, their processes, and the drivers that
+//! run their cases.
 //!
-//! The program creates a Python environment of its own under `.bench/` in the repository, with pinned versions. A
-//! driver is a script in `bench/peers/`, and `protocol.py` there describes its protocol. Answers of drivers are
-//! checked; a wrong one gives a line that says so. A peer that fails never ends the run.
+//! The program creates its own virtual environment under `.bench/` in the repository, with pinned versions. A driver
+//! is a script in `bench/peers/`, and `protocol.py` there describes its protocol. Drivers' answers are checked, and a
+//! wrong one is marked in the result line. A failing peer never aborts the run.
 
 use std::fmt;
 use std::fs;
@@ -22,14 +22,14 @@ use tempfile::TempDir;
 #[cfg(feature = "queries")]
 use datafusion::DATAFUSION_VERSION;
 
-use crate::measure::{BenchPlan, Measured, median};
+use crate::measure::{BenchPlan, Measurements, median};
 use crate::processes::OwnedProcess;
 use crate::report::{BenchReport, ResultLine, SIZE, eprint_line};
 use crate::usage::{Meter, resident_bytes};
 
 mod programs;
 
-/// A system that is measured beside Starling.
+/// A system that Starling is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PeerSystem {
     Dask,
@@ -174,16 +174,16 @@ pub(crate) struct PeerCase {
     pub(crate) n: u64,
     /// Further fields of the request.
     pub(crate) request: Map<String, Value>,
-    /// Converts the seconds of a run to a figure in `unit`.
+    /// Converts the seconds of a run to a value in `unit`.
     pub(crate) figure: Box<dyn Fn(f64) -> f64>,
     /// Returns true if the driver's `answer` is right.
     pub(crate) check: Box<dyn Fn(&Value) -> bool>,
-    /// The seconds that a run would take if the system itself cost nothing.
+    /// The duration of a run with zero system overhead, in seconds.
     pub(crate) ideal_s: Option<f64>,
-    /// True if the figure is the growth of the scheduler's memory for each of the `n` tasks.
+    /// True if the value is the scheduler's memory growth per task.
     pub(crate) scheduler_memory: bool,
-    /// True if systems run the case in different sizes. The line then has the size.
-    pub(crate) tell_size: bool,
+    /// True if systems run the case at different sizes. The result line then includes the size.
+    pub(crate) reports_size: bool,
     /// A note for the line.
     pub(crate) note: String,
 }
@@ -207,7 +207,7 @@ impl PeerCase {
             check: Box::new(|_| true),
             ideal_s: None,
             scheduler_memory: false,
-            tell_size: false,
+            reports_size: false,
             note: String::new(),
         }
     }
@@ -243,7 +243,8 @@ impl DriverAnswer {
 /// fails when it is started, with the reason in each of its lines.
 pub(crate) fn install(bench: &str, peers: &[PeerSystem]) {
     for &peer in peers.iter().filter(|peer| !peer.is_own_program(bench)) {
-        let program = if peer.is_actor_library() { programs::build(peer) } else { Venv::in_repository().with(peer) };
+        let program =
+            if peer.is_actor_library() { programs::build(peer) } else { Venv::in_repository().ensure_installed(peer) };
         if let Err(error) = program {
             eprint_line(format_args!("{peer} cannot be installed: {error:#}"));
         }
@@ -276,8 +277,8 @@ pub(crate) fn measure(
             match PeerSession::start(peer, bench, plan) {
                 Ok(mut started) => {
                     if warm_up {
-                        // The first run loads what the driver loads late. A failure is reported by the next run.
-                        let _ = started.ask(&case, plan, 1);
+                        // The warm-up run triggers the driver's lazy imports. A failure is reported by the next run.
+                        let _ = started.request_runs(&case, plan, 1);
                     }
                     session = (!started.is_lost).then_some(started);
                 }
@@ -290,7 +291,7 @@ pub(crate) fn measure(
             continue;
         };
         eprint_line(format_args!("{bench}: {} on {peer}", case.name));
-        match running.ask(&case, plan, plan.runs) {
+        match running.request_runs(&case, plan, plan.runs) {
             Ok((answer, measured)) => report.push(line(peer, bench, &case, answer, &measured)),
             Err(error) => {
                 report.push(failed(&format!("{error:#}")));
@@ -308,7 +309,7 @@ fn line(
     bench: &'static str,
     case: &PeerCase,
     answer: DriverAnswer,
-    measured: &Measured,
+    measured: &Measurements,
 ) -> ResultLine {
     let wrong = !answer.ok || !(case.check)(&answer.answer);
     let mut line = ResultLine::new(bench, case.name.clone(), peer.name(), case.unit, measured)
@@ -317,7 +318,7 @@ fn line(
         .note(&case.note)
         .note(&answer.note)
         .note(peer.version(bench));
-    if case.tell_size {
+    if case.reports_size {
         line = line.with(SIZE, case.n);
     }
     if let (Some(ideal), Some(median)) = (case.ideal_s, median(&answer.seconds)) {
@@ -331,13 +332,13 @@ fn line(
 
 /// A running peer and its driver.
 struct PeerSession {
-    // Fields are dropped in this order: the driver disconnects first, then the workers end, then the scheduler.
+    // Fields are dropped in this order: the driver disconnects first, then the workers exit, then the scheduler.
     driver: OwnedProcess,
     answers: Receiver<String>,
     _workers: Vec<OwnedProcess>,
     scheduler: Option<OwnedProcess>,
     _directory: TempDir,
-    /// True once the driver has ended or has not answered in time.
+    /// True once the driver has exited or timed out.
     is_lost: bool,
 }
 
@@ -345,7 +346,7 @@ impl PeerSession {
     fn start(peer: PeerSystem, bench: &str, plan: &BenchPlan) -> anyhow::Result<PeerSession> {
         let own_program = peer.is_own_program(bench);
         let is_script = !own_program && !peer.is_actor_library();
-        let python = if is_script { Venv::in_repository().with(peer)? } else { PathBuf::new() };
+        let python = if is_script { Venv::in_repository().ensure_installed(peer)? } else { PathBuf::new() };
         let directory = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
         let scripts = directory.path().join("peers");
         fs::create_dir(&scripts)?;
@@ -399,19 +400,19 @@ impl PeerSession {
         let answers = read_lines(&mut driver)?;
         let mut session =
             PeerSession { driver, answers, _workers: workers, scheduler, _directory: directory, is_lost: false };
-        let ready = session.answer(START_TIMEOUT)?;
+        let ready = session.read_answer(START_TIMEOUT)?;
         if !ready.ready {
             bail!("the driver did not start with the answer that it is ready");
         }
         Ok(session)
     }
 
-    fn answer(&mut self, patience: Duration) -> anyhow::Result<DriverAnswer> {
-        match self.answers.recv_timeout(patience) {
+    fn read_answer(&mut self, timeout: Duration) -> anyhow::Result<DriverAnswer> {
+        match self.answers.recv_timeout(timeout) {
             Ok(line) => DriverAnswer::parse(&line),
             Err(RecvTimeoutError::Timeout) => {
                 self.is_lost = true;
-                bail!("no answer within {} s", patience.as_secs())
+                bail!("no answer within {} s", timeout.as_secs())
             }
             Err(RecvTimeoutError::Disconnected) => {
                 self.is_lost = true;
@@ -420,7 +421,12 @@ impl PeerSession {
         }
     }
 
-    fn ask(&mut self, case: &PeerCase, plan: &BenchPlan, runs: u32) -> anyhow::Result<(DriverAnswer, Measured)> {
+    fn request_runs(
+        &mut self,
+        case: &PeerCase,
+        plan: &BenchPlan,
+        runs: u32,
+    ) -> anyhow::Result<(DriverAnswer, Measurements)> {
         let mut request = case.request.clone();
         request.insert("case".into(), json!(case.driver_case));
         request.insert("n".into(), json!(case.n));
@@ -430,7 +436,7 @@ impl PeerSession {
         let before = scheduler.and_then(resident_bytes);
         let meter = Meter::start();
         self.driver.write(&format!("{}\n", Value::Object(request)))?;
-        let answer = self.answer(plan.timeout() + plan.peer_budget())?;
+        let answer = self.read_answer(plan.timeout() + plan.peer_budget())?;
         let used = meter.stop();
         let values = if case.scheduler_memory {
             let after = scheduler.and_then(resident_bytes);
@@ -439,7 +445,7 @@ impl PeerSession {
         } else {
             answer.seconds.iter().map(|seconds| (case.figure)(*seconds)).collect()
         };
-        Ok((answer, Measured { values, used }))
+        Ok((answer, Measurements { values, used }))
     }
 }
 
@@ -474,7 +480,7 @@ impl Venv {
     }
 
     /// Installs the peer if it is missing, and returns the path of the environment's Python.
-    fn with(&self, peer: PeerSystem) -> anyhow::Result<PathBuf> {
+    fn ensure_installed(&self, peer: PeerSystem) -> anyhow::Result<PathBuf> {
         if peer == PeerSystem::Ballista {
             bail!("not measured: {} is published as source only, and is not built here", peer.packages()[0]);
         }
@@ -498,7 +504,7 @@ impl Venv {
     }
 }
 
-/// Runs a command to its end. An error has the last line of its output.
+/// Runs a command to completion. An error includes the last line of its output.
 fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{name} cannot be run"))?;
@@ -525,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_and_nonsense_are_errors_and_not_figures() {
+    fn driver_errors_and_malformed_answers_are_errors() {
         let error = DriverAnswer::parse(r#"{"error": "ParserError: EOF inside string"}"#).unwrap_err();
         assert_eq!(error.to_string(), "ParserError: EOF inside string");
         for line in ["", "Traceback", "[]", "{}", r#"{"seconds": []}"#, r#"{"seconds": [-1.0]}"#, r#"{"second": 1}"#] {
@@ -534,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn dask_tells_its_address() {
+    fn the_address_is_parsed_from_dask_output() {
         let line = "2026-11-22 16:07:29 - distributed.scheduler - INFO -   Scheduler at:     tcp://127.0.0.1:43157";
         assert_eq!(dask_address(line).as_deref(), Some("tcp://127.0.0.1:43157"));
         assert_eq!(dask_address("Scheduler at: nowhere"), None);

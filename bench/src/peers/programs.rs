@@ -1,5 +1,5 @@
-//! The peers that are Rust programs. They are built from `bench/peers/NAME`, each with a lock file of its own, into
-//! `.bench/` in the repository, and answer as the scripts do.
+//! Peer drivers written in Rust. They are built from `bench/peers/NAME`, each with its own lock file, into `.bench/`
+//! in the repository, and use the same protocol as the scripts.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_versions_that_are_told_are_those_that_are_built() {
+    fn reported_versions_match_the_built_versions() {
         let manifests = [
             (PeerSystem::Kameo, include_str!("../../peers/kameo/Cargo.toml")),
             (PeerSystem::Ractor, include_str!("../../peers/ractor/Cargo.toml")),

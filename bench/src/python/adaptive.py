@@ -1,7 +1,7 @@
-"""Sleeping tasks on a local cluster that adapts, with the default settings of Starling or of Dask.
+"""Benchmarks adaptive scaling with sleeping tasks on a local cluster, with Starling's or Dask's default settings.
 
-Prints a JSON line for each load. Worker-seconds count from a worker's joining to its leaving, until the cluster is
-empty again. A reversal is a change from growing to shrinking, or back.
+Prints a JSON line for each load. Worker-seconds are counted from a worker's start to its exit, until the cluster is
+empty again. A reversal is a change from scaling up to scaling down, or back.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def bursty(client: Any, log: Path) -> list[Any]:
 
 
 def steady(client: Any, log: Path) -> list[Any]:
-    """Tasks of 1 s that come at random, three a second on average."""
+    """Tasks of 1 s with random arrival times, three a second on average."""
     futures, rng, due = [], random.Random(0), time.monotonic()
     for number in range(270):
         due += rng.expovariate(3)

@@ -1,6 +1,6 @@
-"""Runs the workloads of Dask's users on several systems by turns, and compares their times and answers.
+"""Runs typical Dask workloads on several systems in turn, and compares their times and answers.
 
-Each result is a line of JSON on standard output, and a line for people on standard error. The exit code is 1 if two
+Each result is a JSON line on standard output, and a readable line on standard error. The exit code is 1 if two
 answers differ, or if Starling gave none. PYTHONPATH and STARLING_PROGRAM choose the Starling that is measured.
 """
 
@@ -24,7 +24,7 @@ from harness.session import Session
 from workloads import GROUPS, Group
 from workloads.data import make_data
 
-# The package of each system, in the order of their turns. The first answer is the one that the others must give.
+# The package of each system, in run order. The first system's answer is the reference for the others.
 PACKAGES = {
     "dask": "distributed",
     "baseline": "starling",
@@ -63,7 +63,7 @@ def main() -> int:
 
 
 class Comparison:
-    """The turns of the systems at one group of workloads."""
+    """Runs one group of workloads on each system in turn."""
 
     def __init__(self, group: Group, options: argparse.Namespace) -> None:
         self.results: list[Result] = []

@@ -45,7 +45,7 @@ def take_block(block: np.ndarray) -> tuple[int, float]:
 
 
 def pass_block(n: int, maker: list[str] | None, taker: list[str] | None) -> tuple[bool, float]:
-    """A block that one task makes and the next one takes. Only the second one counts."""
+    """A block that one task produces and another consumes. Only the consumer is timed."""
     made = client.submit(make_block, n, pure=False, workers=maker)
     made.exception()
     started = time.perf_counter()
@@ -64,7 +64,7 @@ def moved_block(n: int) -> tuple[bool, float]:
 
 
 def start(_: int) -> tuple[bool, float]:
-    """A cluster of its own that computes one task. Its end does not count."""
+    """Starts a new cluster and computes one task. Shutdown is not timed."""
     started = time.perf_counter()
     with type(client)(n_workers=1, threads_per_worker=1, set_as_default=False) as own:
         right = own.submit(noop, 1).result() == 1
@@ -78,14 +78,14 @@ def blocks(n: int) -> bool:
 
 
 def make_part(number: int, rows: int, keys: int) -> pd.DataFrame:
-    """A partition of `rows` rows in all. `x` has each number below `rows` once, spread over all partitions."""
+    """One partition of a frame of `rows` rows. `x` is a permutation of `range(rows)`, spread over all partitions."""
     # A prime that does not divide the number of rows.
     x = np.arange(number * rows // PARTITIONS, (number + 1) * rows // PARTITIONS) * 1_000_003 % rows
     return pd.DataFrame({"id": x % keys, "x": x})
 
 
 def frame(rows: int, keys: int) -> dd.DataFrame:
-    """A frame that the workers make, so that the client sends no data."""
+    """A frame generated on the workers, so that the client sends no data."""
     meta = pd.DataFrame({"id": [0], "x": [0]}).iloc[:0]
     return dd.from_map(make_part, range(PARTITIONS), rows=rows, keys=keys, meta=meta)
 
@@ -111,7 +111,7 @@ def set_index(rows: int) -> bool:
 
 
 def columns(elements: int) -> da.Array:
-    """A square of random numbers in blocks of columns. Blocks of equal numbers would take no memory."""
+    """A random square matrix, chunked by columns. Constant blocks would take no memory."""
     side = math.isqrt(elements)
     return da.random.default_rng(1).random((side, side), chunks=(side, side // PARTITIONS))
 

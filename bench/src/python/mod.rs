@@ -1,8 +1,8 @@
 //! `bench python`: Python functions and Dask's collections on a cluster.
 //!
-//! One script, `python/driver.py`, runs the same cases on Starling and on Dask's distributed. Both have their scheduler
-//! and their workers in processes of their own. On both, each case gets a new cluster, so that its memory has nothing of
-//! other cases, and runs once before it counts. With `--quick` all cases share a cluster, and only the first runs twice.
+//! One script, `python/driver.py`, runs the same cases on Starling and on Dask's distributed. Both run the scheduler
+//! and the workers in separate processes. Each case gets a new cluster, so that earlier cases do not affect its memory,
+//! and one warm-up run. With `--quick` all cases share a cluster, and only the first is warmed up.
 //!
 //! The larger workloads of [`user_workloads`] follow these cases.
 
@@ -18,7 +18,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::measure::{BenchPlan, Measured};
+use crate::measure::{BenchPlan, Measurements};
 use crate::peers::{self, PeerCase, PeerSystem};
 use crate::processes::{OwnedProcess, directory_with_secret, node, own_program};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
@@ -30,7 +30,7 @@ mod user_workloads;
 const BENCH: &str = "python";
 /// The timeout for a process to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time that the driver has to end its companion.
+/// The grace period for the driver to stop its companion process.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// A case of the driver.
@@ -52,7 +52,7 @@ const fn collection(name: &'static str, function: &'static str, n: u64) -> Pytho
     PythonCase { name, unit: "s", function, n, n_quick: n / 100, figure: |seconds, _| seconds }
 }
 
-/// An array of 100 MB that one task makes and another one takes.
+/// An array of 100 MB that one task produces and another consumes.
 const fn block(name: &'static str, function: &'static str) -> PythonCase {
     const NBYTES: u64 = 100_000_000;
     PythonCase { name, unit: "ms", function, n: NBYTES, n_quick: NBYTES, figure: |seconds, _| seconds * 1e3 }
@@ -75,7 +75,7 @@ const CASES: [PythonCase; 11] = [
         n_quick: 50,
         figure: |seconds, _| seconds * 1e6,
     },
-    // A new cluster on this machine, from nothing to its first result.
+    // The time from starting a local cluster to its first result.
     PythonCase { name: "start", unit: "ms", function: "start", n: 1, n_quick: 1, figure: |seconds, _| seconds * 1e3 },
     block("block-100m", "block"),
     block("block-100m-moved", "moved_block"),
@@ -112,7 +112,7 @@ impl PythonCase {
     }
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     // Starling's side computes Dask's collections, too.
     peers::install(BENCH, &[PeerSystem::Dask]);
@@ -153,17 +153,17 @@ fn measure(driver: &mut Option<PythonDriver>, plan: &BenchPlan, case: PythonCase
         None => {
             let started = driver.insert(PythonDriver::start(plan)?);
             // The first run starts the workers' interpreters and loads the case's modules.
-            started.ask(plan, case, 1)?;
+            started.request_runs(plan, case, 1)?;
             started
         }
     };
     let meter = Meter::start();
-    let answer = driver.ask(plan, case, plan.runs)?;
+    let answer = driver.request_runs(plan, case, plan.runs)?;
     let used = meter.stop();
     let seconds = answer["seconds"].as_array().context("the driver's answer holds no times")?;
     let values = seconds.iter().filter_map(Value::as_f64).map(|seconds| (case.figure)(seconds, case.size(plan)));
     let wrong = answer["ok"] != true;
-    Ok(ResultLine::new(BENCH, case.name, STARLING, case.unit, &Measured { values: values.collect(), used })
+    Ok(ResultLine::new(BENCH, case.name, STARLING, case.unit, &Measurements { values: values.collect(), used })
         .wrong(wrong)
         .note(if wrong { "the answer is wrong" } else { "" })
         .note(case.note(plan)))
@@ -171,7 +171,7 @@ fn measure(driver: &mut Option<PythonDriver>, plan: &BenchPlan, case: PythonCase
 
 /// A cluster that hosts Python, and the script that uses it.
 struct PythonDriver {
-    // Fields are dropped in this order: the driver disconnects first, then the workers end, then the scheduler.
+    // Fields are dropped in this order: the driver disconnects first, then the workers exit, then the scheduler.
     driver: OwnedProcess,
     answers: Receiver<String>,
     _workers: Vec<OwnedProcess>,
@@ -206,21 +206,21 @@ impl PythonDriver {
         });
         let mut driver =
             PythonDriver { driver, answers, _workers: workers, _scheduler: scheduler, _directory: directory };
-        driver.answer(START_TIMEOUT)?;
+        driver.read_answer(START_TIMEOUT)?;
         Ok(driver)
     }
 
-    fn ask(&mut self, plan: &BenchPlan, case: PythonCase, runs: u32) -> anyhow::Result<Value> {
+    fn request_runs(&mut self, plan: &BenchPlan, case: PythonCase, runs: u32) -> anyhow::Result<Value> {
         let budget = plan.budget().as_secs_f64();
         let request = json!({"case": case.function, "n": case.size(plan), "runs": runs, "budget_s": budget});
         self.driver.write(&format!("{request}\n"))?;
-        self.answer(plan.timeout() + plan.budget())
+        self.read_answer(plan.timeout() + plan.budget())
     }
 
-    fn answer(&mut self, patience: Duration) -> anyhow::Result<Value> {
-        let answer = self.answers.recv_timeout(patience);
-        let answer = answer
-            .with_context(|| format!("no answer within {} s{}", patience.as_secs(), self.driver.last_output()))?;
+    fn read_answer(&mut self, timeout: Duration) -> anyhow::Result<Value> {
+        let answer = self.answers.recv_timeout(timeout);
+        let answer =
+            answer.with_context(|| format!("no answer within {} s{}", timeout.as_secs(), self.driver.last_output()))?;
         let answer: Value = serde_json::from_str(&answer).context("the driver's answer is not understood")?;
         if let Some(error) = answer["error"].as_str() {
             bail!("{error}");
@@ -241,7 +241,8 @@ fn interpreter(directory: &Path) -> anyhow::Result<PathBuf> {
     Ok(script)
 }
 
-/// The program that connects the driver to the cluster. This one cannot, since it ends with its standard input.
+/// The companion binary that connects the driver to the cluster. `bench` cannot serve, since it exits when its
+/// standard input closes.
 fn companion() -> anyhow::Result<PathBuf> {
     let program = own_program()?.with_file_name("node");
     ensure!(program.exists(), "{} is missing: build it with `cargo build --release -p node`", program.display());

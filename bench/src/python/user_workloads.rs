@@ -1,4 +1,4 @@
-//! The workloads of Dask's users. `compare.py` measures them on all systems, and this module reports its lines.
+//! Typical Dask user workloads. `compare.py` measures them on all systems, and this module reports its results.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -8,21 +8,21 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 
 use super::{BENCH, companion, interpreter};
-use crate::measure::{BenchPlan, Measured};
+use crate::measure::{BenchPlan, Measurements};
 use crate::peers::PeerSystem;
 use crate::report::{BenchReport, ResultLine, STARLING};
-use crate::usage::Used;
+use crate::usage::ResourceUsage;
 
-/// The script's figures that become further fields of a line.
+/// The script's metrics that become extra fields of a result line.
 const EXTRA_FIELDS: [&str; 6] = ["kernel_s", "nodes_s", "client_s", "others_s", "base_mb", "written_mb"];
 
-/// Measures the workloads that the plan wants. Fails if answers differ, or if Starling gave none.
+/// Measures the selected workloads. Fails if answers differ, or if Starling gave none.
 pub(super) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let mut systems = vec![STARLING, "starling-off"];
     let known = [PeerSystem::Dask, PeerSystem::Frisky];
     systems.extend(known.into_iter().filter(|peer| peers.contains(peer)).map(PeerSystem::name));
     let directory = tempfile::tempdir()?;
-    // It is not an `OwnedProcess`, whose standard error is hidden. Without a reader the script ends at its next line.
+    // `OwnedProcess` would hide its standard error. If this process dies, the script exits at its next write.
     let mut script = Command::new(interpreter(directory.path())?)
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/python/compare.py"))
         .arg(format!("--systems={}", systems.join(",")))
@@ -62,8 +62,9 @@ impl ScriptResult {
     fn into_line(self) -> ResultLine {
         let ScriptResult { case, system, seconds, usage, wrong, note } = self;
         let figure = |name: &str| usage.get(name).copied().unwrap_or(0.0);
-        let used = Used { cpu_s: figure("cpu_s") * seconds.len() as f64, peak_rss_mb: figure("peak_mb") as u64 };
-        let line = ResultLine::new(BENCH, case, system, "s", &Measured { values: seconds, used });
+        let used =
+            ResourceUsage { cpu_s: figure("cpu_s") * seconds.len() as f64, peak_rss_mb: figure("peak_mb") as u64 };
+        let line = ResultLine::new(BENCH, case, system, "s", &Measurements { values: seconds, used });
         let fields = EXTRA_FIELDS.into_iter().filter(|name| usage.contains_key(*name));
         fields.fold(line.wrong(wrong).note(note), |line, name| line.with_figure(name, figure(name)))
     }

@@ -1,4 +1,4 @@
-//! Plain DataFusion in a process of its own, the peer that the cluster is compared with first.
+//! Single-process DataFusion as a peer: the main baseline for the cluster.
 //!
 //! It answers requests as the scripts of `bench/peers/` do (`protocol.py` there). It has as many threads and
 //! `target_partitions` as the cluster has threads, and DataFusion's defaults otherwise.
@@ -28,19 +28,19 @@ struct QueryRequest {
 pub(crate) fn serve(threads: usize) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let context = plain_datafusion(threads);
-    say(&json!({ "ready": true }))?;
+    print_answer(&json!({ "ready": true }))?;
     for line in std::io::stdin().lock().lines() {
         let answered = serde_json::from_str::<QueryRequest>(&line?).map_err(anyhow::Error::from).and_then(|request| {
             let context = context.clone();
             // The query runs on the runtime's threads, not on this one.
-            runtime.block_on(runtime.spawn(async move { answer(&context, &request).await }))?
+            runtime.block_on(runtime.spawn(async move { run_query(&context, &request).await }))?
         });
-        say(&answered.unwrap_or_else(|error| json!({ "error": format!("{error:#}") })))?;
+        print_answer(&answered.unwrap_or_else(|error| json!({ "error": format!("{error:#}") })))?;
     }
     Ok(())
 }
 
-async fn answer(context: &SessionContext, request: &QueryRequest) -> anyhow::Result<Value> {
+async fn run_query(context: &SessionContext, request: &QueryRequest) -> anyhow::Result<Value> {
     let tables = request.tables.iter().map(|(name, path)| {
         let path = path.as_str().context("a table's path is not UTF-8")?;
         Ok(ParquetTable { name: name.clone(), path: Path::new(path).to_owned() })
@@ -66,7 +66,7 @@ async fn answer(context: &SessionContext, request: &QueryRequest) -> anyhow::Res
     Ok(json!({ "seconds": seconds, "ok": true, "note": "", "answer": null }))
 }
 
-fn say(answer: &Value) -> anyhow::Result<()> {
+fn print_answer(answer: &Value) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{answer}")?;
     Ok(stdout.flush()?)

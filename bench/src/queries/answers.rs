@@ -1,4 +1,4 @@
-//! Compares answers to queries.
+//! Comparison of query results, with tolerances for row order and floating point.
 //!
 //! The order of rows does not matter, except that the columns that the query orders by must agree row by row. Floats
 //! agree within a relative 1e-6, since their sums depend on the order of addition. All other values, decimals included,
@@ -24,10 +24,9 @@ use starling_runtime::whole_file::NewFile;
 
 /// The largest difference between floats, relative to the larger one.
 const TOLERANCE: f64 = 1e-6;
-/// The absolute difference that is always allowed. Terms that cancel leave such a rest, as in the correlation of
-/// constant columns.
-const CANCELLED: f64 = 1e-12;
-/// The number of rows above which answers are compared by sums over all rows.
+/// The absolute tolerance. Cancellation leaves residues of this size, as in the correlation of constant columns.
+const ABSOLUTE_TOLERANCE: f64 = 1e-12;
+/// The number of rows above which answers are compared by checksums.
 const ROWS_MAX: usize = 1_000_000;
 
 /// A system's answer to a query.
@@ -94,7 +93,7 @@ impl QueryAnswer {
         Ok(texts)
     }
 
-    /// Compares this answer with the right one. `ordered_by` has the indices of the columns that the query orders by.
+    /// Compares this answer with the expected one. `ordered_by` has the indices of the sort columns.
     ///
     /// # Errors
     /// The error describes the first difference.
@@ -202,14 +201,14 @@ fn kind(data_type: &DataType) -> Option<ColumnComparison> {
     }
 }
 
-/// The columns of a batch in a form that can be compared: all exact ones together as sortable rows, the floats apart.
+/// A batch prepared for comparison: the exact columns as sortable rows, and the float columns separately.
 struct ComparableColumns {
     rows: Option<Rows>,
-    floats: Vec<Floats>,
+    floats: Vec<FloatColumn>,
 }
 
-/// A column of floats, and the difference that is allowed beside the tolerance.
-struct Floats {
+/// A float column, and the absolute difference allowed in addition to the relative tolerance.
+struct FloatColumn {
     values: Float64Array,
     unit: f64,
 }
@@ -221,7 +220,7 @@ impl ComparableColumns {
             match kind {
                 ColumnComparison::Exact(data_type) => exact.push(cast(column, data_type)?),
                 ColumnComparison::Float { unit } => {
-                    floats.push(Floats { values: as_floats(column, nan_is_null)?, unit: *unit });
+                    floats.push(FloatColumn { values: as_floats(column, nan_is_null)?, unit: *unit });
                 }
             }
         }
@@ -259,7 +258,7 @@ impl SortedAnswer {
         let columns = ComparableColumns::of(&batch, kinds, nan_is_null)?;
         let mut sorted: Vec<usize> = (0..batch.num_rows()).collect();
         let by_floats = |a: usize, b: usize| {
-            let orders = columns.floats.iter().map(|floats| order(floats.at(a), floats.at(b)));
+            let orders = columns.floats.iter().map(|floats| compare_floats(floats.at(a), floats.at(b)));
             orders.fold(Ordering::Equal, Ordering::then)
         };
         match &columns.rows {
@@ -304,7 +303,7 @@ impl SortedAnswer {
     fn run_agrees(&self, right: &SortedAnswer, begin: usize, end: usize) -> anyhow::Result<()> {
         let mut left: Vec<usize> = right.sorted[begin..end].to_vec();
         for &row in &self.sorted[begin..end] {
-            // The first one left nearly always matches. Only floats that are nearly equal may be in another order.
+            // The first remaining row almost always matches. Only nearly equal floats may sort differently.
             let found = left.iter().position(|expected| self.row_agrees(row, right, *expected));
             let Some(found) = found else {
                 bail!("{}", Difference { got: self, got_row: row, right, right_row: left[0] });
@@ -346,36 +345,36 @@ impl fmt::Display for Difference<'_> {
     }
 }
 
-impl Floats {
+impl FloatColumn {
     fn at(&self, row: usize) -> Option<f64> {
         self.values.is_valid(row).then(|| self.values.value(row))
     }
 
-    fn agrees(&self, row: usize, right: &Floats, right_row: usize) -> bool {
+    fn agrees(&self, row: usize, right: &FloatColumn, right_row: usize) -> bool {
         let (got, expected) = (self.at(row), right.at(right_row));
         let within = got.zip(expected).is_some_and(|(got, expected)| (got - expected).abs() <= self.unit);
-        within || close(got, expected)
+        within || is_close(got, expected)
     }
 }
 
-fn order(a: Option<f64>, b: Option<f64>) -> Ordering {
+fn compare_floats(a: Option<f64>, b: Option<f64>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a.total_cmp(&b),
         (a, b) => a.is_some().cmp(&b.is_some()),
     }
 }
 
-fn close(a: Option<f64>, b: Option<f64>) -> bool {
+fn is_close(a: Option<f64>, b: Option<f64>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) if a.is_finite() && b.is_finite() => {
-            (a - b).abs() <= CANCELLED.max(TOLERANCE * a.abs().max(b.abs()))
+            (a - b).abs() <= ABSOLUTE_TOLERANCE.max(TOLERANCE * a.abs().max(b.abs()))
         }
         (Some(a), Some(b)) => a == b || (a.is_nan() && b.is_nan()),
         (a, b) => a.is_none() && b.is_none(),
     }
 }
 
-/// Sums over an answer of many rows. They change if a row is lost, doubled or changed.
+/// Checksums of a large answer. They change if a row is lost, duplicated or modified.
 #[derive(Debug, PartialEq)]
 struct RowSums {
     /// The sum of the hashes of each row's exact columns.
@@ -414,7 +413,7 @@ impl RowSums {
         ensure!(self.hashes == right.hashes, "other rows, by the sum of their hashes");
         for (column, (got, right)) in self.floats.iter().zip(&right.floats).enumerate() {
             ensure!(got.1 == right.1, "other NULLs in the float column {column}");
-            let same = close(Some(got.0), Some(right.0));
+            let same = is_close(Some(got.0), Some(right.0));
             ensure!(same, "the weighted sum of the float column {column} is {} instead of {}", got.0, right.0);
         }
         Ok(())
@@ -459,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_too_many_a_row_twice_and_another_value_differ() {
+    fn extra_duplicated_and_changed_rows_are_detected() {
         let right = pairs(&[(1, 1.0), (2, 2.0)]);
         for got in [&[(1, 1.0)][..], &[(1, 1.0), (1, 1.0)], &[(1, 1.0), (2, 2.1)], &[(1, 1.0), (3, 2.0)]] {
             assert!(!agree(&pairs(got), &right), "{got:?}");
@@ -480,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_stranger_may_take_nan_for_null() {
+    fn only_another_system_may_return_nan_for_null() {
         let nan = answer(vec![("v", Arc::new(Float64Array::from(vec![f64::NAN])))]);
         let null = answer(vec![("v", Arc::new(Float64Array::from(vec![None])))]);
         assert!(!agree(&nan, &null));
@@ -488,8 +487,8 @@ mod tests {
     }
 
     #[test]
-    fn the_columns_that_are_ordered_by_agree_row_by_row() {
-        // The second and third rows are equal in the column of the order.
+    fn sort_columns_must_agree_row_by_row() {
+        // The second and third rows tie in the sort column.
         let right = pairs(&[(1, 2.0), (3, 1.0), (2, 1.0)]);
         let tie = pairs(&[(1, 2.0), (2, 1.0), (3, 1.0)]);
         assert!(tie.agrees_with(&right, &[1], AnswerSource::DataFusion).is_ok());
@@ -499,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_agree_to_the_last_digit_but_a_stranger_may_give_a_float() {
+    fn decimals_agree_to_the_last_digit_but_another_system_may_return_a_float() {
         let decimals = |value: i128| {
             let array = Decimal128Array::from(vec![value]).with_precision_and_scale(20, 2).unwrap();
             answer(vec![("d", Arc::new(array))])
@@ -516,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_its_own_integers_texts_and_dates() {
+    fn another_system_may_use_other_integer_string_and_date_types() {
         let right = answer(vec![
             ("n", Arc::new(Int32Array::from(vec![7]))),
             ("t", Arc::new(StringViewArray::from(vec!["a"]))),
@@ -535,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_rows_agrees_with_its_like() {
+    fn empty_answers_agree() {
         let none = pairs(&[]);
         assert!(agree(&none, &none));
         assert!(agree(&QueryAnswer::new(&none.schema, Vec::new()).unwrap(), &none));
@@ -543,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_find_a_doubled_row_a_changed_float_and_floats_that_changed_places() {
+    fn checksums_detect_a_duplicated_row_a_changed_float_and_swapped_floats() {
         let kinds = [ColumnComparison::Exact(DataType::Int64), FLOAT];
         let sums = |rows: &[(i64, f64)]| RowSums::of(&pairs(rows), &kinds, false).unwrap();
         let right = sums(&[(1, 1.0), (2, 2.0), (3, 3.0)]);
@@ -559,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_comes_back_from_a_file_as_it_was() {
+    fn an_answer_round_trips_through_a_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("answer.parquet");
         let right = pairs(&[(1, 1.0), (2, f64::MAX)]);

@@ -1,8 +1,8 @@
 //! `--check`, which compares the answers of clusters of several sizes with those of plain DataFusion, undisturbed and
 //! while a worker is killed.
 //!
-//! A worker is killed with SIGKILL after about a third of the undisturbed query's time, another worker each time. A new
-//! one is started at once, so that their number stays the same.
+//! A worker is killed with SIGKILL after about a third of the undisturbed query's time, a different one each time. A
+//! replacement is started immediately, so that the cluster keeps its size.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,20 +12,20 @@ use starling::Cluster;
 use starling::frame::{FrameExt, Frames};
 
 use super::{AnswerSource, Suite, SuiteQuery, answer_of};
-use crate::measure::{BenchPlan, Measured};
+use crate::measure::{BenchPlan, Measurements};
 use crate::processes::NodeProcesses;
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
 /// The share of a query's time after which a worker is killed.
 const KILLED_AFTER: f64 = 0.35;
-/// The largest number of failures in a line's note.
-const TOLD: usize = 5;
+/// The maximum number of failures listed in a result line's note.
+const FAILURES_SHOWN_MAX: usize = 5;
 
 /// Checks a cluster of each of these sizes, with one line for each.
 pub(crate) fn run(suite: &Suite, plan: &BenchPlan, sizes: &[u32], report: &mut BenchReport) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let wanted: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.wants(&query.case)).collect();
-    runtime.block_on(suite.find_right_answers(&wanted))?;
+    runtime.block_on(suite.compute_expected_answers(&wanted))?;
     for &workers in sizes {
         let plan = BenchPlan { workers, ..plan.clone() };
         let case = format!("check-{workers}-workers");
@@ -45,7 +45,7 @@ struct CheckCounts {
     plain: u32,
     killed: u32,
     /// The number of queries that were still running when the worker was killed.
-    in_the_middle: u32,
+    interrupted: u32,
     failures: Vec<String>,
 }
 
@@ -65,18 +65,18 @@ impl CheckCounts {
 
     fn line(&self, suite: &Suite, case: String) -> ResultLine {
         let right = f64::from(self.plain + self.killed);
-        let measured = Measured { values: vec![right], ..Measured::default() };
-        let more = self.failures.len().saturating_sub(TOLD);
+        let measured = Measurements { values: vec![right], ..Measurements::default() };
+        let more = self.failures.len().saturating_sub(FAILURES_SHOWN_MAX);
         let more = if more > 0 { format!("and {more} more failures") } else { String::new() };
         let line = ResultLine::new(suite.bench, case, STARLING, "queries", &measured)
             .without_usage()
             .wrong(!self.failures.is_empty())
             .with("pass", self.plain)
             .with("pass_killed", self.killed)
-            .with("killed_in_the_middle", self.in_the_middle)
+            .with("killed_in_the_middle", self.interrupted)
             .with("fail", self.failures.len())
             .note(&suite.note);
-        self.failures.iter().take(TOLD).fold(line, |line, failure| line.note(failure)).note(more)
+        self.failures.iter().take(FAILURES_SHOWN_MAX).fold(line, |line, failure| line.note(failure)).note(more)
     }
 }
 
@@ -93,11 +93,11 @@ async fn check(
     for (turn, query) in wanted.iter().enumerate() {
         eprint_line(format_args!("{}: {} on {} workers", suite.bench, query.case, plan.workers));
         let started = Instant::now();
-        let outcome = ask_and_compare(suite, query, &frames, plan).await;
+        let outcome = run_and_compare(suite, query, &frames, plan).await;
         let took = started.elapsed();
         counts.add(query, outcome, false);
 
-        let asked = ask_and_compare(suite, query, &frames, plan);
+        let asked = run_and_compare(suite, query, &frames, plan);
         let killed = kill_after(took.mul_f64(KILLED_AFTER), &mut nodes, turn);
         tokio::pin!(asked);
         let outcome = tokio::select! {
@@ -105,20 +105,20 @@ async fn check(
             outcome = &mut asked => outcome,
             killed = killed => {
                 killed?;
-                counts.in_the_middle += 1;
+                counts.interrupted += 1;
                 asked.await
             }
         };
         counts.add(query, outcome, true);
-        settled(&cluster, &nodes, plan).await?;
+        wait_for_membership(&cluster, &nodes, plan).await?;
     }
     Ok(())
 }
 
-async fn ask_and_compare(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &BenchPlan) -> anyhow::Result<()> {
+async fn run_and_compare(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &BenchPlan) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(plan.timeout(), answer_of(frames, query));
     let answer = answer.await.context("the query did not end in time")??;
-    answer.agrees_with(&suite.right_answer(query)?, query.ordered_by, AnswerSource::DataFusion)
+    answer.agrees_with(&suite.expected_answer(query)?, query.ordered_by, AnswerSource::DataFusion)
 }
 
 async fn kill_after(delay: Duration, nodes: &mut NodeProcesses, turn: usize) -> anyhow::Result<()> {
@@ -127,7 +127,7 @@ async fn kill_after(delay: Duration, nodes: &mut NodeProcesses, turn: usize) -> 
 }
 
 /// Waits until the client knows exactly the running workers: without the killed one, and with the new one.
-async fn settled(cluster: &Cluster, nodes: &NodeProcesses, plan: &BenchPlan) -> anyhow::Result<()> {
+async fn wait_for_membership(cluster: &Cluster, nodes: &NodeProcesses, plan: &BenchPlan) -> anyhow::Result<()> {
     nodes.wait_until_listening()?;
     let running: BTreeSet<String> = nodes.worker_names().into_iter().collect();
     let joined = async {
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_counted_and_told_and_makes_the_line_wrong() {
+    fn a_failure_is_counted_and_reported_and_marks_the_result_wrong() {
         let query = SuiteQuery { case: "q01".into(), sql: String::new(), ordered_by: &[] };
         let suite = Suite {
             bench: "tpch",

@@ -1,7 +1,7 @@
-//! Queries over tables in Parquet files, on the cluster and on its peers. `tpch`, `h2o` and `scans` share this.
+//! The query benchmark runner shared by `tpch`, `h2o` and `scans`: SQL over Parquet tables, on the cluster and peers.
 //!
-//! Every answer of every system is compared with that of plain DataFusion, which is computed once and stored beside the
-//! data. The time of a run is that from the query's text to the last row at the client.
+//! Every answer is compared with plain DataFusion's, which is computed once and cached next to the data. A run is timed
+//! from the SQL text to the last row at the client.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ pub(crate) struct Suite {
     pub(crate) bench: &'static str,
     pub(crate) tables: Vec<ParquetTable>,
     pub(crate) queries: Vec<SuiteQuery>,
-    /// The directory of the right answers.
+    /// The directory of the expected answers.
     pub(crate) answers: PathBuf,
     /// A further check of plain DataFusion's answers.
     pub(crate) agrees: fn(&SuiteQuery, &QueryAnswer) -> anyhow::Result<()>,
@@ -60,8 +60,8 @@ pub(crate) struct SuiteQuery {
     pub(crate) ordered_by: &'static [usize],
 }
 
-/// The queries of a peer that does not take SQL.
-pub(crate) struct ByHand {
+/// The queries of a peer without SQL support, ported to its own API.
+pub(crate) struct PortedQueries {
     pub(crate) peer: PeerSystem,
     /// The cases that have been written for the peer.
     pub(crate) cases: &'static [&'static str],
@@ -70,10 +70,10 @@ pub(crate) struct ByHand {
     pub(crate) note: &'static str,
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(
     suite: &Suite,
-    by_hand: &[ByHand],
+    ported: &[PortedQueries],
     plan: &BenchPlan,
     peers: &[PeerSystem],
     report: &mut BenchReport,
@@ -81,23 +81,23 @@ pub(crate) fn run(
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     suite.warm()?;
     let wanted: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.wants(&query.case)).collect();
-    runtime.block_on(suite.find_right_answers(&wanted))?;
+    runtime.block_on(suite.compute_expected_answers(&wanted))?;
     if let Err(error) = runtime.block_on(measure_all(suite, &wanted, plan, report)) {
         report.push(ResultLine::failed(suite.bench, "cluster", STARLING, UNIT, format!("{error:#}")));
     }
     let cases: Vec<&str> = wanted.iter().map(|query| query.case.as_str()).collect();
     total(suite, plan, STARLING, &cases, report);
     for &peer in peers {
-        let by_hand = by_hand.iter().find(|by_hand| by_hand.peer == peer);
+        let ported = ported.iter().find(|ported| ported.peer == peer);
         let speaks_sql =
             matches!(peer, PeerSystem::Datafusion | PeerSystem::Ballista | PeerSystem::Polars | PeerSystem::Duckdb);
-        if by_hand.is_none() && !speaks_sql {
+        if ported.is_none() && !speaks_sql {
             eprint_line(format_args!("{}: {peer} is not asked", suite.bench));
             continue;
         }
         let folder = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
-        let asked: Vec<&SuiteQuery> = match by_hand {
-            Some(by_hand) => wanted.iter().copied().filter(|query| by_hand.cases.contains(&&*query.case)).collect(),
+        let asked: Vec<&SuiteQuery> = match ported {
+            Some(ported) => wanted.iter().copied().filter(|query| ported.cases.contains(&&*query.case)).collect(),
             None => wanted.clone(),
         };
         let cases: Vec<&str> = asked.iter().map(|query| query.case.as_str()).collect();
@@ -109,7 +109,7 @@ pub(crate) fn run(
                 wanted.len()
             ));
         }
-        peers::measure(peer, suite.bench, suite.peer_cases(&asked, by_hand, &folder)?, true, plan, report);
+        peers::measure(peer, suite.bench, suite.peer_cases(&asked, ported, &folder)?, true, plan, report);
         total(suite, plan, peer.name(), &cases, report);
     }
     Ok(())
@@ -156,7 +156,7 @@ async fn measure(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &Benc
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut last = None::<QueryAnswer>;
     while repeat.wants_more() {
-        // The answer of the run before is dropped, so that this run's memory does not include it.
+        // The previous run's answer is dropped, so that this run's memory does not include it.
         drop(last.take());
         let started = Instant::now();
         let asked = tokio::time::timeout(plan.timeout(), answer_of(frames, query));
@@ -166,7 +166,7 @@ async fn measure(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &Benc
     }
     let measured = repeat.finish();
     let agrees = last.context("no run was made")?.agrees_with(
-        &suite.right_answer(query)?,
+        &suite.expected_answer(query)?,
         query.ordered_by,
         AnswerSource::DataFusion,
     );
@@ -222,13 +222,13 @@ impl Suite {
         self.answers.join(format!("{}.parquet", query.case))
     }
 
-    /// The right answer, which is that of plain DataFusion.
-    pub(crate) fn right_answer(&self, query: &SuiteQuery) -> anyhow::Result<QueryAnswer> {
+    /// The expected answer, which is plain DataFusion's.
+    pub(crate) fn expected_answer(&self, query: &SuiteQuery) -> anyhow::Result<QueryAnswer> {
         QueryAnswer::read(&self.answer_path(query))
     }
 
     /// Runs the queries on plain DataFusion that have no stored answer yet.
-    pub(crate) async fn find_right_answers(&self, queries: &[&SuiteQuery]) -> anyhow::Result<()> {
+    pub(crate) async fn compute_expected_answers(&self, queries: &[&SuiteQuery]) -> anyhow::Result<()> {
         fs::create_dir_all(&self.answers)?;
         let context = plain_datafusion(std::thread::available_parallelism().map_or(2, std::num::NonZero::get));
         self.register(&context).await?;
@@ -258,10 +258,10 @@ impl Suite {
     fn peer_cases(
         &self,
         queries: &[&SuiteQuery],
-        by_hand: Option<&ByHand>,
+        ported: Option<&PortedQueries>,
         folder: &TempDir,
     ) -> anyhow::Result<Vec<PeerCase>> {
-        let tables = by_hand.map_or(&self.tables, |by_hand| &by_hand.tables);
+        let tables = ported.map_or(&self.tables, |ported| &ported.tables);
         let paths = tables.iter().map(|table| {
             let path = table.path.to_str().context("the cache's path is not UTF-8")?;
             Ok((table.name.clone(), json!(path)))
@@ -269,8 +269,8 @@ impl Suite {
         let paths: Map<String, Value> = paths.collect::<anyhow::Result<_>>()?;
         let peer_cases = queries.iter().map(|query| {
             let answer = folder.path().join(format!("{}.parquet", query.case));
-            // A driver with queries of its own finds them by name. A driver that takes SQL has one case.
-            let driver_case = if by_hand.is_some() { query.case.clone() } else { "sql".to_owned() };
+            // A driver with ported queries finds them by name. A driver that accepts SQL has one case.
+            let driver_case = if ported.is_some() { query.case.clone() } else { "sql".to_owned() };
             let mut peer_case = PeerCase::new(query.case.as_str(), UNIT, driver_case, 1, |s| s);
             peer_case.request = Map::from_iter([
                 ("sql".to_owned(), json!(query.sql)),
@@ -285,7 +285,7 @@ impl Suite {
                     false
                 }
             });
-            peer_case.note = by_hand.map_or(String::new(), |by_hand| by_hand.note.to_owned());
+            peer_case.note = ported.map_or(String::new(), |ported| ported.note.to_owned());
             Ok(peer_case)
         });
         peer_cases.collect()

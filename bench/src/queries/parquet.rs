@@ -1,7 +1,7 @@
-//! Tables in Parquet files, which are created once. A directory of them appears once it is complete.
+//! A cache of generated Parquet tables. Each directory of tables is created once, atomically.
 //!
 //! The files are written as `tpchgen-cli` does by default: with snappy, and in row groups of at most 131,072 rows, so
-//! that a scan can be split. They have no schema of Arrow, so that every system chooses its own types.
+//! that a scan can be split. They have no embedded Arrow schema, so that every system chooses its own types.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub(crate) fn cached(
         eprint_line(format_args!("{bench}: making {}", folder.display()));
         let partial = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(&parent)?;
         fill(partial.path())?;
-        // A whole directory is renamed at once. `whole_file` does this for single files.
+        // The directory is renamed atomically. `whole_file` does this for single files.
         fs::rename(partial.keep(), &folder)?;
     }
     Ok(folder)

@@ -1,5 +1,5 @@
-//! A table of page views with 50 columns, from a fixed seed. Small numbers, and the strings made of them, are much more
-//! frequent than large ones, as visitors and pages are.
+//! A generated table of page views with 50 columns, from a fixed seed. Values are skewed, as real visitors and pages
+//! are: small numbers, and the strings derived from them, are much more frequent than large ones.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `bench scans`: questions to one wide table of page views, of the kinds that ClickBench asks.
+//! `bench scans`: ClickBench-style queries on one wide table of page views.
 
 use crate::measure::BenchPlan;
 use crate::peers::PeerSystem;
@@ -13,8 +13,8 @@ const ROWS: u64 = 5_000_000;
 const ROWS_QUICK: u64 = 500_000;
 const ROWS_CHECK: u64 = 100_000;
 
-/// The name and the text of each question, and the indices of the columns that it orders by.
-const QUESTIONS: [(&str, &str, &[usize]); 10] = [
+/// The name and SQL of each query, and the indices of the columns that it orders by.
+const QUERIES: [(&str, &str, &[usize]); 10] = [
     ("sums", "select sum(n00) as a, count(*) as b, avg(n07) as c from views", &[]),
     ("rare", "select engine, count(*) as n from views where engine <> 0 group by engine order by engine", &[0]),
     ("visitor", "select id, page from views where visitor = (select max(visitor) from views) order by id", &[0]),
@@ -40,7 +40,7 @@ const QUESTIONS: [(&str, &str, &[usize]); 10] = [
     ),
 ];
 
-/// Measures the cases that the plan wants on a table of this size, or with `check` only checks the answers.
+/// Measures the selected cases on a table of this size, or with `check` only checks the answers.
 pub(crate) fn run(
     plan: &BenchPlan,
     rows: Option<u64>,
@@ -52,7 +52,7 @@ pub(crate) fn run(
     let rows = rows.unwrap_or(if check.is_some() { ROWS_CHECK } else { usual });
     let folder = data::cached(rows)?;
     let questions =
-        QUESTIONS.map(|(case, sql, ordered_by)| SuiteQuery { case: case.to_owned(), sql: sql.to_owned(), ordered_by });
+        QUERIES.map(|(case, sql, ordered_by)| SuiteQuery { case: case.to_owned(), sql: sql.to_owned(), ordered_by });
     let suite = Suite {
         bench: BENCH,
         tables: vec![data::table(&folder)],
@@ -72,12 +72,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_question_finds_rows() {
+    async fn every_query_returns_rows() {
         let folder = tempfile::tempdir().unwrap();
         data::write(folder.path(), 10_000).unwrap();
         let context = queries::plain_datafusion(2);
         queries::register(&context, &[data::table(folder.path())]).await.unwrap();
-        for (case, sql, _) in QUESTIONS {
+        for (case, sql, _) in QUERIES {
             assert!(queries::collect(context.sql(sql).await.unwrap()).await.unwrap().rows() > 0, "{case}");
         }
     }

@@ -1,4 +1,4 @@
-//! The database for the runner of sqllogictest: a session of DataFusion, plain or on the cluster.
+//! The sqllogictest database adapter: a DataFusion session, local or on the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use starling::frame::{ExistingFiles, FrameError, Frames};
 use super::render;
 
 /// The timeout of a record.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A column's type, which the files write as one letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,22 +74,22 @@ impl ColumnKind {
 /// The error of a record. The files contain these strings.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EngineError {
-    #[error("DataFusion error: {}", told(.0))]
+    #[error("DataFusion error: {}", error_message(.0))]
     DataFusion(#[from] DataFusionError),
     #[error("Arrow error: {0}")]
     Arrow(#[from] datafusion::arrow::error::ArrowError),
-    #[error("no answer within {} s", PATIENCE.as_secs())]
+    #[error("no answer within {} s", RECORD_TIMEOUT.as_secs())]
     Timeout,
     #[error("the query panicked")]
     Panic,
 }
 
-fn told(error: &DataFusionError) -> String {
-    without_place(&error.strip_backtrace())
+fn error_message(error: &DataFusionError) -> String {
+    strip_task_suffix(&error.strip_backtrace())
 }
 
 /// Removes the task and node from the end of an error that a worker has reported.
-pub(super) fn without_place(error: &str) -> String {
+pub(super) fn strip_task_suffix(error: &str) -> String {
     let Some((before, rest)) = error.rsplit_once(" (task ") else { return error.to_owned() };
     let Some((_, after)) = rest.split_once(')') else { return error.to_owned() };
     format!("{before}{after}")
@@ -145,7 +145,7 @@ impl AsyncDB for Engine {
         let (session, sql) = (self.session.clone(), sql.to_owned());
         // The query runs in a task of its own, so that a panic fails only its record.
         let mut query = tokio::spawn(async move { execute(&session, &sql).await });
-        let answered = match tokio::time::timeout(PATIENCE, &mut query).await {
+        let answered = match tokio::time::timeout(RECORD_TIMEOUT, &mut query).await {
             Ok(joined) => joined.map_err(|_| EngineError::Panic)?,
             Err(_) => {
                 query.abort();

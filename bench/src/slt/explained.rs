@@ -1,7 +1,7 @@
-//! The records whose answers on the cluster may differ, each with its reason, from `explained.txt`.
+//! The allowlist of records whose results may differ on the cluster, each with its reason, from `explained.txt`.
 //!
-//! A line has the name of a file and a part of a statement in it. Spaces and line breaks need not match. Lines that
-//! begin with `#` give the reason for all lines up to the next such line.
+//! A line has a file name and a fragment of a statement in that file. Whitespace need not match. A line that begins
+//! with `#` gives the reason for all entries up to the next such line.
 
 use std::path::Path;
 
@@ -22,12 +22,12 @@ impl ExplainedRecords {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let lines = list.lines().filter(|line| !line.starts_with('#'));
         let pieces = lines.filter_map(|line| line.split_once(char::is_whitespace)).filter(|(file, _)| *file == name);
-        ExplainedRecords { pieces: pieces.map(|(_, piece)| on_one_line(piece)).collect() }
+        ExplainedRecords { pieces: pieces.map(|(_, piece)| normalize_whitespace(piece)).collect() }
     }
 
-    /// The indices of the pieces that this statement contains.
+    /// The indices of the fragments that this statement contains.
     pub(super) fn matching(&self, sql: &str) -> Vec<usize> {
-        let sql = on_one_line(sql);
+        let sql = normalize_whitespace(sql);
         let pieces = self.pieces.iter().enumerate();
         pieces.filter(|(_, piece)| sql.contains(piece.as_str())).map(|(number, _)| number).collect()
     }
@@ -37,6 +37,6 @@ impl ExplainedRecords {
     }
 }
 
-fn on_one_line(text: &str) -> String {
+fn normalize_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

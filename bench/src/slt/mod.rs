@@ -1,4 +1,4 @@
-//! `bench slt`: runs files of sqllogictest on an embedded cluster, and compares each record with plain DataFusion.
+//! `bench slt`: runs sqllogictest files on an embedded cluster, and compares each record with plain DataFusion.
 //!
 //! A record that plain DataFusion passes under this runner must pass on the cluster too. A record that plain DataFusion
 //! fails counts as unsupported, since it says nothing of the cluster: a function, a file or a setting is missing. So
@@ -17,7 +17,7 @@ use sqllogictest::{Record, RecordOutput, Runner, parse_file, strict_column_valid
 use starling::Cluster;
 use starling::frame::Frames;
 
-use crate::measure::Measured;
+use crate::measure::Measurements;
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
 mod engine;
@@ -144,7 +144,7 @@ async fn run_records(
             Ok(RecordOutput::Nothing) => RecordOutcome::Nothing,
             Ok(_) if !is_counted => RecordOutcome::Nothing,
             Ok(_) => RecordOutcome::Pass,
-            Err(error) => RecordOutcome::Fail(shortened(&error.to_string())),
+            Err(error) => RecordOutcome::Fail(truncate_line(&error.to_string())),
         });
     }
     runner.shutdown_async().await;
@@ -182,7 +182,7 @@ fn sql_of(record: &Record<ColumnKind>) -> &str {
 }
 
 /// The text on one line, cut off at the limit.
-fn shortened(text: &str) -> String {
+fn truncate_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(FAILURE_CHARS) {
         Some((end, _)) => format!("{} ...", &line[..end]),
@@ -243,7 +243,7 @@ impl RecordCounts {
     }
 
     fn line(&self, case: String, system: &str) -> ResultLine {
-        let measured = Measured { values: vec![f64::from(self.pass)], ..Measured::default() };
+        let measured = Measurements { values: vec![f64::from(self.pass)], ..Measurements::default() };
         ResultLine::new(BENCH, case, system, UNIT, &measured)
             .without_usage()
             .wrong(self.fail > 0)

@@ -1,8 +1,8 @@
-//! Formats answers as DataFusion's files of sqllogictest have them, and compares rows.
+//! Result formatting and row comparison, following DataFusion's sqllogictest conventions.
 //!
-//! NULL is `NULL`, and an empty text is `(empty)`. Floats have up to twelve digits after the point, and decimals as
-//! many as they need. If the last column has a string of several lines, the lines follow in rows of their own,
-//! numbered, with dashes for leading spaces. Everything else is displayed as Arrow does.
+//! NULL is `NULL`, and an empty string is `(empty)`. Floats have up to twelve decimal places, and decimals as many as
+//! they need. A multi-line string in the last column is expanded into numbered rows, with dashes for leading spaces.
+//! Everything else uses Arrow's display format.
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Float16Type, Float32Type, Float64Type};
@@ -22,7 +22,7 @@ pub(super) fn rows(batches: &[RecordBatch], root: Option<&str>) -> Result<Vec<Ve
         for row in 0..batch.num_rows() {
             let cells = batch.columns().iter().map(|column| cell(column, row));
             let cells = cells.collect::<Result<Vec<_>, _>>()?;
-            let lines = with_lines_apart(cells).into_iter();
+            let lines = expand_multiline_cell(cells).into_iter();
             rows.extend(lines.map(|line| match root {
                 Some(root) => line.into_iter().map(|cell| cell.replace(root, "WORKSPACE_ROOT")).collect(),
                 None => line,
@@ -40,7 +40,7 @@ fn cell(column: &ArrayRef, row: usize) -> Result<String, ArrowError> {
         DataType::Float16 => Ok(float(column.as_primitive::<Float16Type>().value(row).to_f32().to_string())),
         DataType::Float32 => Ok(float(column.as_primitive::<Float32Type>().value(row).to_string())),
         DataType::Float64 => Ok(float(column.as_primitive::<Float64Type>().value(row).to_string())),
-        data_type if data_type.is_decimal() => Ok(rounded(&displayed(column, row)?, usize::MAX)),
+        data_type if data_type.is_decimal() => Ok(round_half_even(&displayed(column, row)?, usize::MAX)),
         DataType::Utf8 => Ok(text(column.as_string::<i32>().value(row))),
         DataType::LargeUtf8 => Ok(text(column.as_string::<i64>().value(row))),
         DataType::Utf8View => Ok(text(column.as_string_view().value(row))),
@@ -69,12 +69,12 @@ fn float(displayed: String) -> String {
         "-inf" => "-Infinity".to_owned(),
         // The sign of a NaN depends on the machine.
         "NaN" | "-NaN" => "NaN".to_owned(),
-        number => rounded(number, FLOAT_DIGITS),
+        number => round_half_even(number, FLOAT_DIGITS),
     }
 }
 
 /// Rounds a decimal number half to even, to at most `digits` digits after the point. Zeros at the end are removed.
-fn rounded(number: &str, digits: usize) -> String {
+fn round_half_even(number: &str, digits: usize) -> String {
     let (negative, number) = match number.strip_prefix('-') {
         Some(number) => (true, number),
         None => (false, number),
@@ -91,9 +91,9 @@ fn rounded(number: &str, digits: usize) -> String {
     };
     if up {
         match all.iter().rposition(|digit| *digit != b'9') {
-            Some(place) => {
-                all[place] += 1;
-                all[place + 1..].fill(b'0');
+            Some(position) => {
+                all[position] += 1;
+                all[position + 1..].fill(b'0');
             }
             None => {
                 all.fill(b'0');
@@ -115,7 +115,7 @@ fn rounded(number: &str, digits: usize) -> String {
 }
 
 /// Splits a last cell of several lines into rows of their own. The first row keeps the other cells.
-fn with_lines_apart(mut row: Vec<String>) -> Vec<Vec<String>> {
+fn expand_multiline_cell(mut row: Vec<String>) -> Vec<Vec<String>> {
     match row.pop() {
         None => vec![row],
         Some(last) if !last.contains('\n') => {
@@ -151,7 +151,7 @@ pub(super) fn same_rows(normalizer: Normalizer, actual: &[Vec<String>], expected
     for (number, fragment) in expected.split(IGNORED).enumerate() {
         match left.find(fragment) {
             // The first fragment must be at the start.
-            Some(place) if number > 0 || place == 0 => left = &left[place + fragment.len()..],
+            Some(position) if number > 0 || position == 0 => left = &left[position + fragment.len()..],
             _ => return false,
         }
     }

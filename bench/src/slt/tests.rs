@@ -17,7 +17,7 @@ fn rendered(column: impl datafusion::arrow::array::Array + 'static) -> Vec<Strin
 }
 
 #[test]
-fn values_look_as_in_datafusions_files() {
+fn values_are_formatted_as_in_datafusion() {
     assert_eq!(rendered(Int32Array::from(vec![Some(-7), None])), ["-7", "NULL"]);
     assert_eq!(rendered(StringViewArray::from(vec!["", " a ", "b\n"])), ["(empty)", " a ", "b"]);
     let floats = [0.1 + 0.2, 1e15, 1e-13, -1e-13, 2.5e-12, f64::NAN, f64::NEG_INFINITY, 1.999_999_999_999_9, -0.0];
@@ -34,19 +34,19 @@ fn values_look_as_in_datafusions_files() {
 }
 
 #[test]
-fn a_last_cell_of_several_lines_goes_on_in_numbered_rows() {
+fn a_multiline_last_cell_expands_to_numbered_rows() {
     assert_eq!(rendered(StringArray::from(vec!["A\n  B"])), ["", "01)A", "02)--B"]);
 }
 
 #[test]
-fn the_folder_is_told_as_the_workspaces_root() {
+fn the_workspace_root_is_replaced_by_a_placeholder() {
     let column: ArrayRef = Arc::new(StringArray::from(vec!["files: [home/x/a.csv]"]));
     let batch = RecordBatch::try_from_iter([("c", column)]).unwrap();
     assert_eq!(render::rows(&[batch], Some("home/x")).unwrap(), [["files: [WORKSPACE_ROOT/a.csv]"]]);
 }
 
 #[test]
-fn an_ignored_part_may_be_anything_but_not_what_stands_around_it() {
+fn an_ignore_marker_matches_anything_but_the_surrounding_text_must_match() {
     let same = |actual: &[&str], expected: &[&str]| {
         let actual: Vec<Vec<String>> = actual.iter().map(|line| vec![(*line).to_owned()]).collect();
         let expected: Vec<String> = expected.iter().map(|line| (*line).to_owned()).collect();
@@ -83,10 +83,10 @@ fn only_what_plain_datafusion_passes_can_fail() {
 }
 
 #[test]
-fn the_place_behind_an_error_is_not_its_text() {
+fn the_task_and_node_suffix_is_stripped_from_errors() {
     let place = "Execution error: no (row) (task 1:2 on node 12D3)";
-    assert_eq!(engine::without_place(place), "Execution error: no (row)");
-    assert_eq!(engine::without_place("no (row)"), "no (row)");
+    assert_eq!(engine::strip_task_suffix(place), "Execution error: no (row)");
+    assert_eq!(engine::strip_task_suffix("no (row)"), "no (row)");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,6 +130,6 @@ select 1
 }
 
 #[test]
-fn a_path_that_is_not_there_is_an_error() {
+fn a_missing_path_is_an_error() {
     assert!(files(&[PathBuf::from("no/such/file.slt")]).is_err());
 }

@@ -1,4 +1,4 @@
-//! The graph of a pattern on a cluster, and its right answer.
+//! Submission of a Task Bench graph to a cluster, and its expected answer.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use starling::{Cluster, Future};
 
 use super::kernel::Kernel;
-use super::pattern::{Grid, mixed};
+use super::pattern::{Grid, mix_bits};
 
 /// The work of each task of a graph.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -17,15 +17,14 @@ pub(super) struct KernelWork {
     pub(super) units: u64,
 }
 
-/// A task of the grid. Its output depends on `seed`, which has its place and the pattern, and on the outputs that it
-/// takes.
+/// A task of the grid. Its output depends on its inputs and on `seed`, which encodes its position and the pattern.
 #[starling::task]
 fn cell(work: KernelWork, seed: u64, turn: u64, inputs: &[u64]) -> u64 {
     work.kernel.run(work.units, turn);
     output(seed, inputs)
 }
 
-/// Measures the units of the kernel that a thread of a worker does per microsecond.
+/// Measures a worker thread's kernel rate, in units per microsecond.
 #[starling::task]
 fn rate(kernel: Kernel, millis: u64) -> f64 {
     kernel.rate(Duration::from_millis(millis))
@@ -33,35 +32,35 @@ fn rate(kernel: Kernel, millis: u64) -> f64 {
 
 /// The output of a task. It depends on the order of the inputs.
 fn output(seed: u64, inputs: &[u64]) -> u64 {
-    inputs.iter().fold(seed, |folded, input| mixed(folded ^ input.rotate_left(1)))
+    inputs.iter().fold(seed, |folded, input| mix_bits(folded ^ input.rotate_left(1)))
 }
 
 struct GridTask {
-    /// The columns of the row before whose outputs the task takes.
+    /// The columns of the previous row that the task depends on.
     inputs: Vec<u32>,
     seed: u64,
-    /// True if no task takes the output. The client then checks it.
+    /// True if the task has no dependents. The client then checks its output.
     is_last: bool,
 }
 
-/// A graph with everything that is computed before a run, so that no run's time includes it.
-pub(super) struct Prepared {
+/// A precomputed graph, so that no run's time includes building it.
+pub(super) struct PreparedGraph {
     rows: Vec<Vec<GridTask>>,
     tasks: u64,
-    /// The right outputs of the last tasks, row by row. Every output influences one of them.
+    /// The expected outputs of the tasks without dependents, row by row. Every output influences one of them.
     expected: Vec<u64>,
 }
 
-impl Prepared {
+impl PreparedGraph {
     /// Computes the tasks of the grid and their outputs.
-    pub(super) fn new(grid: Grid) -> Prepared {
+    pub(super) fn new(grid: Grid) -> PreparedGraph {
         let mut rows = Vec::new();
         let mut expected = Vec::new();
         let mut before: Vec<u64> = Vec::new();
         for step in 0..grid.steps {
             let cells = (0..grid.width_at(step)).map(|column| GridTask {
                 inputs: grid.inputs(step, column),
-                seed: mixed(u64::from(step) << 32 | u64::from(column) << 8 | grid.pattern as u64),
+                seed: mix_bits(u64::from(step) << 32 | u64::from(column) << 8 | grid.pattern as u64),
                 is_last: !grid.is_used(step, column),
             });
             let row: Vec<GridTask> = cells.collect();
@@ -72,7 +71,7 @@ impl Prepared {
             rows.push(row);
         }
         let tasks = rows.iter().map(|row| row.len() as u64).sum();
-        Prepared { rows, tasks, expected }
+        PreparedGraph { rows, tasks, expected }
     }
 
     /// The number of tasks.
@@ -122,7 +121,7 @@ impl Prepared {
     }
 }
 
-/// The units per microsecond of each thread while all of them work: the mean of their measurements.
+/// The mean rate of the threads while all are busy, in units per microsecond.
 pub(super) async fn rate_of_threads(
     cluster: &Cluster,
     kernel: Kernel,
@@ -140,12 +139,12 @@ mod tests {
     use super::*;
     use crate::taskbench::pattern::Pattern;
 
-    fn prepared(pattern: Pattern, width: u32, steps: u32) -> Prepared {
-        Prepared::new(Grid { pattern, width, steps })
+    fn prepared(pattern: Pattern, width: u32, steps: u32) -> PreparedGraph {
+        PreparedGraph::new(Grid { pattern, width, steps })
     }
 
     #[test]
-    fn an_answer_follows_from_every_task_of_the_graph() {
+    fn the_answer_depends_on_every_task() {
         // In a trivial graph every output is checked, in a chain only the last.
         assert_eq!(prepared(Pattern::Trivial, 4, 3).expected.len(), 12);
         let chains = prepared(Pattern::NoComm, 4, 3);
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_or_a_missing_output_is_no_answer() {
+    fn a_wrong_or_missing_output_is_rejected() {
         let graph = prepared(Pattern::Fft, 4, 3);
         assert!(graph.check(&graph.expected).is_ok());
         let mut outputs = graph.expected.clone();
@@ -187,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_told_seeds_inputs_and_which_outputs_are_looked_at() {
+    fn a_peer_receives_seeds_inputs_and_which_outputs_are_checked() {
         let graph = prepared(Pattern::NoComm, 1, 2);
         let seed = |step: usize| graph.rows[step][0].seed;
         assert_eq!(graph.to_json(), json!([[[seed(0), [], false]], [[seed(1), [0], true]]]));
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_pattern_gives_its_answer_with_both_kernels_on_a_cluster_in_this_process() {
+    async fn every_pattern_is_correct_with_both_kernels_on_an_embedded_cluster() {
         let cluster = Cluster::local(2).await.unwrap();
         for pattern in Pattern::ALL {
             for kernel in Kernel::ALL {

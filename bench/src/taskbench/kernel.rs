@@ -1,4 +1,4 @@
-//! The work inside a task, in units whose rate is measured on the workers' threads.
+//! Task Bench's compute and memory kernels, in work units calibrated on the workers' threads.
 
 use std::cell::RefCell;
 use std::hint::black_box;
@@ -24,8 +24,8 @@ const BLOCK_WORDS: usize = 512;
 /// The blocks of the working set, which is 64 MiB per thread. It keeps its size when the kernel shrinks; a task then
 /// covers a part of it.
 const BLOCKS: usize = 16_384;
-/// The time of one measurement of a rate. The median counts, which excludes disturbances, and moments in which other
-/// threads left the whole memory bandwidth to this one.
+/// The duration of one rate sample. The median is used, which excludes interference and moments in which this thread
+/// had the full memory bandwidth.
 const SLICE: Duration = Duration::from_millis(4);
 
 thread_local! {
@@ -44,7 +44,7 @@ impl Kernel {
         }
     }
 
-    /// Does `units` units of work. `turn` differs between tasks, so that they start at different places of the working
+    /// Does `units` units of work. `turn` differs between tasks, so that they start at different offsets in the working
     /// set.
     pub(super) fn run(self, units: u64, turn: u64) {
         match self {
@@ -53,8 +53,8 @@ impl Kernel {
         }
     }
 
-    /// Measures for `patience` how many units this thread does per microsecond.
-    pub(super) fn rate(self, patience: Duration) -> f64 {
+    /// Measures this thread's rate for `duration`, in units per microsecond.
+    pub(super) fn rate(self, duration: Duration) -> f64 {
         if self == Kernel::Memory {
             // The first run touches the memory, and does not count.
             self.run(BLOCKS as u64, 1);
@@ -62,7 +62,7 @@ impl Kernel {
         let mut units = 1;
         let mut rates = Vec::new();
         let begun = Instant::now();
-        while begun.elapsed() < patience || rates.is_empty() {
+        while begun.elapsed() < duration || rates.is_empty() {
             let started = Instant::now();
             self.run(units, units);
             let took = started.elapsed();
@@ -75,7 +75,7 @@ impl Kernel {
         median(&rates).unwrap_or_default()
     }
 
-    /// Converts a rate to GFLOPS or GB/s. Returns the name of the output field, and the figure.
+    /// Converts a rate to GFLOPS or GB/s. Returns the name of the output field, and the value.
     pub(super) fn peak(self, units_per_us: f64) -> (&'static str, f64) {
         match self {
             Kernel::Compute => ("peak_gflops", units_per_us * (2 * LANES) as f64 / 1e3),
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_touches_so_many_blocks_from_its_turn_on_and_goes_around() {
+    fn a_sweep_starts_at_its_offset_and_wraps_around() {
         let mut words = Vec::new();
         sweep(&mut words, 3, 2);
         let changed = |words: &[u64]| -> Vec<usize> {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_told_in_operations_and_in_bytes() {
+    fn a_rate_converts_to_operations_and_bytes() {
         assert_eq!(Kernel::Compute.peak(1_000.0), ("peak_gflops", 32.0));
         assert_eq!(Kernel::Memory.peak(2.0), ("peak_gb_s", 16.384));
     }

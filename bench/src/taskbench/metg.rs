@@ -1,5 +1,4 @@
-//! The minimum effective task granularity (METG): the size of tasks below which a system spends more time on them than
-//! in them.
+//! The minimum effective task granularity (METG): the task size below which overhead exceeds useful work.
 //!
 //! The method is that of the paper. A graph is run with smaller and smaller kernels. The granularity of a run is its
 //! wall time times the number of threads, divided by the number of tasks. Its efficiency is the work that it did,
@@ -8,8 +7,8 @@
 
 /// The efficiency that counts as effective.
 pub(super) const GOAL: f64 = 0.5;
-/// A sweep ends below this efficiency, so that one disturbed run above the crossing does not end it.
-const ENOUGH: f64 = 0.4;
+/// A sweep stops below this efficiency, so that one noisy run above the crossing does not stop it.
+const STOP_EFFICIENCY: f64 = 0.4;
 /// The first kernel of a sweep, in microseconds.
 const FIRST_US: f64 = 256.0;
 /// The largest kernel in microseconds. Larger ones are tried only if the first is too small.
@@ -57,7 +56,7 @@ impl Sweep {
             return (self.largest_us < LARGEST_US).then_some(self.largest_us * 2.0);
         }
         // If the sweep went up, the crossing lies between two points already.
-        (smallest.efficiency >= ENOUGH && self.smallest_us > self.unit_us).then_some(self.smallest_us / 2.0)
+        (smallest.efficiency >= STOP_EFFICIENCY && self.smallest_us > self.unit_us).then_some(self.smallest_us / 2.0)
     }
 
     /// Adds the run of the kernel that [`Sweep::next`] has returned.
@@ -111,8 +110,8 @@ mod tests {
         Point { granularity_us, efficiency }
     }
 
-    /// The sweep of a system that needs `overhead_us` microseconds for a task beside the kernel.
-    fn swept(overhead_us: f64, unit_us: f64) -> (Vec<f64>, Sweep) {
+    /// The sweep of a system with `overhead_us` microseconds of overhead per task.
+    fn simulate_sweep(overhead_us: f64, unit_us: f64) -> (Vec<f64>, Sweep) {
         let mut sweep = Sweep::new(unit_us);
         let mut kernels = Vec::new();
         while let Some(kernel_us) = sweep.next() {
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_tasks_half_of_whose_time_is_kernel_is_half_efficient() {
+    fn equal_kernel_time_and_overhead_give_half_efficiency() {
         // 1,000 tasks on 2 threads in 10 ms are 20 us a task.
         assert_eq!(Point::new(10.0, 1_000, 2, 0.01), point(20.0, 0.5));
     }
@@ -155,8 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_goes_down_until_the_goal_is_well_behind() {
-        let (kernels, sweep) = swept(10.0, 0.01);
+    fn a_sweep_descends_until_efficiency_is_well_below_the_goal() {
+        let (kernels, sweep) = simulate_sweep(10.0, 0.01);
         assert_eq!(kernels, [256.0, 128.0, 64.0, 32.0, 16.0, 8.0, 4.0]);
         // The efficiency is one half at 10 us of kernel and 10 us of overhead.
         let found = sweep.metg().unwrap();
@@ -166,14 +165,14 @@ mod tests {
 
     #[test]
     fn a_sweep_goes_up_where_the_first_kernel_is_too_small() {
-        let (kernels, sweep) = swept(1_000.0, 0.01);
+        let (kernels, sweep) = simulate_sweep(1_000.0, 0.01);
         assert_eq!(kernels, [256.0, 512.0, 1024.0]);
         let found = sweep.metg().unwrap();
         assert!((1_900.0..2_100.0).contains(&found), "{found}");
     }
 
     #[test]
-    fn threads_that_do_more_than_they_had_measured_are_measured_by_what_they_did() {
+    fn efficiency_above_one_rescales_the_curve() {
         let mut sweep = Sweep::new(0.01);
         for (kernel_us, efficiency) in [(256.0, 1.5), (128.0, 1.2), (64.0, 0.75), (32.0, 0.63)] {
             assert_eq!(sweep.next(), Some(kernel_us));
@@ -189,10 +188,10 @@ mod tests {
 
     #[test]
     fn a_sweep_ends_at_the_smallest_and_at_the_largest_kernel() {
-        let (kernels, sweep) = swept(0.0, 100.0);
+        let (kernels, sweep) = simulate_sweep(0.0, 100.0);
         assert_eq!(kernels, [256.0, 128.0, 64.0]);
         assert_eq!(sweep.metg(), Some(64.0));
-        let (kernels, sweep) = swept(1e6, 1.0);
+        let (kernels, sweep) = simulate_sweep(1e6, 1.0);
         assert_eq!(kernels.last(), Some(&LARGEST_US));
         assert_eq!(sweep.metg(), None);
     }

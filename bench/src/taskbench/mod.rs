@@ -18,7 +18,7 @@ mod kernel;
 mod metg;
 mod pattern;
 
-use graph::{KernelWork, Prepared};
+use graph::{KernelWork, PreparedGraph};
 use kernel::Kernel;
 use metg::{Point, Sweep};
 use pattern::{Grid, Pattern};
@@ -34,14 +34,14 @@ const STEPS_QUICK: u32 = 40;
 /// The time for which each thread measures its rate, in milliseconds.
 const CALIBRATION_MS: u64 = 200;
 
-/// The size of the graphs, as far as the command line sets it.
+/// The graph size given on the command line, if any.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GridSize {
     pub(crate) width: Option<u32>,
     pub(crate) steps: Option<u32>,
 }
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(
     plan: &BenchPlan,
     size: GridSize,
@@ -92,12 +92,12 @@ fn dask_cases(plan: &BenchPlan, width: u32) -> Vec<PeerCase> {
     let steps = if plan.quick { 4 } else { 16 };
     let patterns = [Pattern::Trivial, Pattern::Stencil].into_iter();
     let peer_cases = patterns.map(|pattern| {
-        let graph = Prepared::new(Grid { pattern, width, steps });
+        let graph = PreparedGraph::new(Grid { pattern, width, steps });
         let mut peer_case = PeerCase::new(case(pattern, Kernel::Compute), UNIT, "metg", graph.tasks(), |s| s * 1e6);
         peer_case.request.insert("rows".to_owned(), graph.to_json());
         peer_case.request.insert("threads".to_owned(), plan.parallelism().into());
         peer_case.check = Box::new(move |outputs| graph.is_answer(outputs));
-        peer_case.tell_size = true;
+        peer_case.reports_size = true;
         peer_case
     });
     peer_cases.collect()
@@ -146,7 +146,7 @@ async fn measure(
         None => running.insert(RunningCluster::start(plan).await?),
     };
     let rate = running.rate(plan, kernel).await?;
-    let graph = Prepared::new(grid);
+    let graph = PreparedGraph::new(grid);
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut efficiencies = Vec::new();
     while repeat.wants_more() {
@@ -169,7 +169,7 @@ async fn measure(
 async fn sweep(
     plan: &BenchPlan,
     connected: &WarmCluster,
-    graph: &Prepared,
+    graph: &PreparedGraph,
     kernel: Kernel,
     rate: f64,
 ) -> anyhow::Result<Sweep> {

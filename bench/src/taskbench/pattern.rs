@@ -1,10 +1,10 @@
 //! The dependence patterns of Task Bench, as its core library defines them (Slaughter et al., SC'20, table 2;
 //! `core/core.cc` of StanfordLegion/task-bench).
 //!
-//! A graph is a grid of steps and columns. Each step is a row of tasks, which take outputs of the row before. A
-//! dependence set defines which ones. A pattern has one or several such sets, which take turns from step to step.
+//! A graph is a grid of steps and columns. Each step is a row of tasks that depend on the previous row, as defined by
+//! a dependence set. A pattern has one or more sets, which rotate from step to step.
 
-/// The outputs of the row before that a task takes.
+/// Which outputs of the previous row a task depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pattern {
     /// No output.
@@ -78,7 +78,7 @@ impl Grid {
         }
     }
 
-    /// The columns of the row before whose outputs the task takes. Each is listed once, in rising order except for
+    /// The columns of the previous row that the task depends on. Each is listed once, in ascending order except for
     /// `spread`.
     pub(super) fn inputs(&self, step: u32, column: u32) -> Vec<u32> {
         let Some(before) = step.checked_sub(1) else { return Vec::new() };
@@ -87,14 +87,14 @@ impl Grid {
         all.into_iter().filter(|column| *column < width).collect()
     }
 
-    /// True if a task of the next row takes this one's output.
+    /// True if a task of the next row depends on this one.
     pub(super) fn is_used(&self, step: u32, column: u32) -> bool {
         let next = step + 1;
         next < self.steps
             && self.dependents(self.set_at(next), column).iter().any(|column| *column < self.width_at(next))
     }
 
-    /// The number of dependence sets that take turns.
+    /// The number of dependence sets in the rotation.
     fn sets(&self) -> u32 {
         match self.pattern {
             // One set for each power of two below the width.
@@ -115,12 +115,12 @@ impl Grid {
         }
     }
 
-    /// The number of columns that `spread` takes. A narrow row has no more.
+    /// The number of inputs in `spread`, limited by the row's width.
     fn spread(&self) -> u32 {
         RADIX.min(self.width)
     }
 
-    /// The columns that `column` takes in this set, if the row before is full.
+    /// The dependencies of `column` in this set, assuming that the previous row is full.
     fn dependencies(&self, set: u32, column: u32) -> Vec<u32> {
         match self.pattern {
             Pattern::Trivial => Vec::new(),
@@ -137,7 +137,7 @@ impl Grid {
         }
     }
 
-    /// The columns that take `column` in this set, if the row after is full. It mirrors [`Grid::dependencies`].
+    /// The dependents of `column` in this set, assuming that the next row is full. It mirrors [`Grid::dependencies`].
     fn dependents(&self, set: u32, column: u32) -> Vec<u32> {
         match self.pattern {
             Pattern::Trivial => Vec::new(),
@@ -168,7 +168,7 @@ impl Grid {
         [below, Some(column), above].into_iter().flatten().collect()
     }
 
-    /// The distance of the column that `spread` takes as its `turn`-th.
+    /// The offset of the `turn`-th input in `spread`.
     fn offset(&self, set: u32, turn: u32) -> u32 {
         turn * self.width / self.spread() + if turn > 0 { set } else { 0 }
     }
@@ -177,12 +177,12 @@ impl Grid {
 /// True if `random` connects the two columns. The result is the same every time.
 fn is_connected(set: u32, from: u32, to: u32) -> bool {
     let place = u64::from(set) << 48 | u64::from(from) << 24 | u64::from(to);
-    from == to || (mixed(place) as f64) < CONNECTED * u64::MAX as f64
+    from == to || (mix_bits(place) as f64) < CONNECTED * u64::MAX as f64
 }
 
 /// Mixes a number, so that each bit of the result depends on all bits of the number. This is the finalizer of
 /// SplitMix64.
-pub(super) fn mixed(number: u64) -> u64 {
+pub(super) fn mix_bits(number: u64) -> u64 {
     starling_core::splitmix::SplitMix64::new(number).next_u64()
 }
 
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_cells_by_hand() {
+    fn known_cells_have_the_expected_inputs() {
         assert!(grid(Pattern::Trivial, 8).inputs(3, 4).is_empty());
         assert_eq!(grid(Pattern::NoComm, 8).inputs(3, 4), [4]);
 
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn spread_has_as_many_sets_as_its_period_where_there_is_room() {
+    fn spread_has_as_many_sets_as_its_period_if_the_row_is_wide_enough() {
         let spread = grid(Pattern::Spread, 32);
         assert_eq!(spread.sets(), PERIOD);
         assert_eq!(spread.inputs(3, 0), [0, 6, 12, 19, 25]);

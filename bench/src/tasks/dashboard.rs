@@ -1,4 +1,4 @@
-//! The cost of an open page of the dashboard: runs with and without a reader of its live stream, by turns in one cluster.
+//! The overhead of an open dashboard: alternating runs on one cluster, with and without a reader of the live stream.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
@@ -20,25 +20,25 @@ pub(super) const UNIT: &str = "ratio";
 
 /// The number of tasks in a graph.
 const TASKS: u32 = 100_000;
-/// The shortest time of a run. The dashboard looks twice a second, and asks for some figures once a second.
+/// The minimum duration of a run. The dashboard polls twice a second, and requests some metrics once a second.
 const RUN_TIME_MIN: Duration = Duration::from_secs(2);
 /// The time in which the dashboard notices that its reader is gone, and ends the recording.
-const CLOSING: Duration = Duration::from_millis(1_200);
+const CLOSE_DELAY: Duration = Duration::from_millis(1_200);
 
 /// The cost of a task in one run, in microseconds.
 #[derive(Clone, Copy)]
-struct Cost {
+struct TaskCost {
     wall_us: f64,
     /// The CPU time of the scheduler's process, which serves the dashboard.
     scheduler_us: f64,
 }
 
-/// Measures pairs of runs. The figure of a pair is the time with the page open over that with the page closed.
+/// Measures pairs of runs. A pair's value is the ratio of the time with the page open to the time with it closed.
 pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
     let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
     let connected = warm(NodeProcesses::start_with(plan, &["--dashboard-address", &addr.to_string()])?).await?;
     let (n, time_min) = if plan.quick { (TASKS / 10, RUN_TIME_MIN / 4) } else { (TASKS, RUN_TIME_MIN) };
-    let runs = Runs { connected, addr, n, time_min };
+    let runs = PairedRuns { connected, addr, n, time_min };
     // A pair has two runs and a pause.
     let mut repeat = Repeat::start(plan.runs, if plan.quick { plan.budget() } else { 3 * plan.budget() });
     let mut pairs = Vec::new();
@@ -49,7 +49,7 @@ pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
         pairs.push((open, closed));
     }
     let middle =
-        |figure: fn(&(Cost, Cost)) -> f64| median(&pairs.iter().map(figure).collect::<Vec<_>>()).unwrap_or(0.0);
+        |figure: fn(&(TaskCost, TaskCost)) -> f64| median(&pairs.iter().map(figure).collect::<Vec<_>>()).unwrap_or(0.0);
     Ok(ResultLine::new(BENCH, CASE, STARLING, UNIT, &repeat.finish())
         .with(SIZE, n)
         .with_figure("open_us", middle(|(open, _)| open.wall_us))
@@ -59,7 +59,7 @@ pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
         .note("wall time of merge graphs while the live stream is read, over that while it is not; us are for a task"))
 }
 
-struct Runs {
+struct PairedRuns {
     connected: WarmCluster,
     /// The address of the dashboard.
     addr: SocketAddr,
@@ -67,9 +67,9 @@ struct Runs {
     time_min: Duration,
 }
 
-impl Runs {
-    /// The costs with the page open and closed. Their order changes, so that a drift of the machine favours neither.
-    async fn pair(&self, is_open_first: bool) -> anyhow::Result<(Cost, Cost)> {
+impl PairedRuns {
+    /// The costs with the page open and closed. The order alternates, so that drift favours neither.
+    async fn pair(&self, is_open_first: bool) -> anyhow::Result<(TaskCost, TaskCost)> {
         if is_open_first {
             return Ok((self.run_open().await?, self.run().await?));
         }
@@ -77,20 +77,20 @@ impl Runs {
         Ok((self.run_open().await?, closed))
     }
 
-    async fn run_open(&self) -> anyhow::Result<Cost> {
-        let mut stream = follow(self.addr).await?;
+    async fn run_open(&self) -> anyhow::Result<TaskCost> {
+        let mut stream = open_live_stream(self.addr).await?;
         let mut nowhere = tokio::io::sink();
         let cost = tokio::select! {
             cost = self.run() => cost?,
             _ = tokio::io::copy_buf(&mut stream, &mut nowhere) => anyhow::bail!("the live stream has ended"),
         };
         drop(stream);
-        sleep(CLOSING).await;
+        sleep(CLOSE_DELAY).await;
         Ok(cost)
     }
 
-    /// Runs graphs for the shortest time of a run.
-    async fn run(&self) -> anyhow::Result<Cost> {
+    /// Runs graphs for at least [`RUN_TIME_MIN`].
+    async fn run(&self) -> anyhow::Result<TaskCost> {
         // The first graph after a pause touches new memory, and the pauses before the two runs of a pair differ.
         GraphShape::Merge.run(&self.connected.cluster, self.n).await?;
         let cpu_s = || cpu_seconds(self.connected.nodes.scheduler_pid()).context("the scheduler is gone");
@@ -101,12 +101,15 @@ impl Runs {
             graphs += 1.0;
         }
         let factor = GraphShape::Merge.factor(self.n) / graphs;
-        Ok(Cost { wall_us: started.elapsed().as_secs_f64() * factor, scheduler_us: (cpu_s()? - cpu_before_s) * factor })
+        Ok(TaskCost {
+            wall_us: started.elapsed().as_secs_f64() * factor,
+            scheduler_us: (cpu_s()? - cpu_before_s) * factor,
+        })
     }
 }
 
 /// Opens the live stream, and reads it up to the first change. From then on the scheduler records tasks.
-async fn follow(addr: SocketAddr) -> anyhow::Result<BufReader<TcpStream>> {
+async fn open_live_stream(addr: SocketAddr) -> anyhow::Result<BufReader<TcpStream>> {
     let mut stream = TcpStream::connect(addr).await.context("the dashboard does not listen")?;
     stream.write_all(b"GET /api/v1/stream HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
     let mut stream = BufReader::new(stream);

@@ -45,13 +45,13 @@ fn spin(micros: u64, x: u64) -> u64 {
 /// The shape of a graph of size `n`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GraphShape {
-    /// `n` no-ops, and one task that takes them all.
+    /// `n` no-ops, and one task that depends on all of them.
     Merge,
     /// A binary reduction of `n` leaves.
     Tree,
-    /// `n` tasks, each of which takes the one before.
+    /// `n` tasks, each depending on the previous one.
     Chain,
-    /// `n` producers, and `n` consumers that each take all of them.
+    /// `n` producers, and `n` consumers that each depend on all producers.
     Shuffle,
     /// The same graph as `Merge`, of tasks that keep a core busy for a millisecond.
     Spin,
@@ -123,7 +123,7 @@ impl GraphShape {
         match self {
             GraphShape::Merge => {
                 let parts = cluster.map(numbers.map(noop::task));
-                right(cluster.submit(total::task(parts)).result().await?, sum)
+                check_answer(cluster.submit(total::task(parts)).result().await?, sum)
             }
             GraphShape::Tree => {
                 let mut level = cluster.map(numbers.map(noop::task));
@@ -131,7 +131,7 @@ impl GraphShape {
                     level = next_level(cluster, level);
                 }
                 match level.pop() {
-                    Some(root) => right(root.result().await?, sum),
+                    Some(root) => check_answer(root.result().await?, sum),
                     None => Ok(()),
                 }
             }
@@ -140,25 +140,25 @@ impl GraphShape {
                 for _ in 0..n {
                     link = cluster.submit(increment::task(link));
                 }
-                right(link.result().await?, n.into())
+                check_answer(link.result().await?, n.into())
             }
             GraphShape::Shuffle => {
                 let producers = cluster.map(numbers.clone().map(noop::task));
                 let consumers = cluster.map(numbers.map(|_| total::task(producers.clone())));
                 for answer in cluster.gather(&consumers).await? {
-                    right(answer, sum)?;
+                    check_answer(answer, sum)?;
                 }
                 Ok(())
             }
             GraphShape::Spin => {
                 let parts = cluster.map(numbers.map(|x| spin::task(1_000, x)));
-                right(cluster.submit(total::task(parts)).result().await?, sum)
+                check_answer(cluster.submit(total::task(parts)).result().await?, sum)
             }
         }
     }
 }
 
-/// Adds pairs of values. A last one without a partner moves up as it is.
+/// Adds adjacent pairs of values. An unpaired last value moves up unchanged.
 fn next_level(cluster: &Cluster, level: Vec<Future<u64>>) -> Vec<Future<u64>> {
     let mut above = Vec::with_capacity(level.len().div_ceil(2));
     let mut level = level.into_iter();
@@ -171,7 +171,7 @@ fn next_level(cluster: &Cluster, level: Vec<Future<u64>>) -> Vec<Future<u64>> {
     above
 }
 
-fn right(found: u64, expected: u64) -> anyhow::Result<()> {
+fn check_answer(found: u64, expected: u64) -> anyhow::Result<()> {
     ensure!(found == expected, "the answer is {found}, not {expected}");
     Ok(())
 }
@@ -183,7 +183,7 @@ pub(super) async fn round_trips(cluster: &Cluster, trips: u32) -> anyhow::Result
         let started = Instant::now();
         let answer = cluster.submit(noop::task(trip)).result().await?;
         micros.push(started.elapsed().as_secs_f64() * 1e6);
-        right(answer, trip)?;
+        check_answer(answer, trip)?;
     }
     Ok(micros)
 }
@@ -195,7 +195,7 @@ pub(super) async fn hold(cluster: &Cluster, count: u64) -> anyhow::Result<Vec<Fu
         future.wait().await?;
     }
     if let Some(last) = held.last() {
-        right(last.result().await?, count - 1)?;
+        check_answer(last.result().await?, count - 1)?;
     }
     Ok(held)
 }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_shape_gives_its_answer_on_a_cluster_in_this_process() {
+    async fn every_shape_is_correct_on_an_embedded_cluster() {
         let cluster = Cluster::local(2).await.unwrap();
         for shape in [GraphShape::Merge, GraphShape::Tree, GraphShape::Chain, GraphShape::Shuffle, GraphShape::Spin] {
             // In a tree of odd size some values have no partner.

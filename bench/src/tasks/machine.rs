@@ -1,4 +1,4 @@
-//! The scheduler's state machine alone, in this process. [`sim::bench`] plays its surroundings.
+//! The scheduler's state machine in isolation, in this process. [`sim::bench`] simulates its clients and workers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ struct MachineCase {
     tasks: u32,
     /// The number of workers, if it is not that of the plan.
     workers: Option<u32>,
-    /// The case whose cost per task this one should have too.
+    /// The reference case: this case should have the same cost per task.
     flat_with: Option<&'static str>,
 }
 
@@ -24,7 +24,7 @@ const CASES: &[MachineCase] = &[
     MachineCase { name: "core-5m", tasks: 5_000_000, workers: None, flat_with: Some("core-10k") },
 ];
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(super) fn run(plan: &BenchPlan, report: &mut BenchReport) {
     let mut least: BTreeMap<&str, f64> = BTreeMap::new();
     for &MachineCase { name, tasks: full, workers, flat_with } in CASES.iter().filter(|case| plan.wants(case.name)) {
@@ -42,7 +42,7 @@ pub(super) fn run(plan: &BenchPlan, report: &mut BenchReport) {
         }
         let size = if n == full { String::new() } else { format!("at {n} tasks instead of {full}") };
         let measured = repeat.finish();
-        // The ratio is that of the quickest runs: other work of the machine only makes runs slower, short ones most.
+        // The ratio uses the fastest runs: background load only slows runs down, and short runs most.
         let flatness = measured.values.iter().copied().reduce(f64::min).and_then(|quickest| {
             least.insert(name, quickest);
             Some((flat_with?, quickest / least.get(flat_with?)?))
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flatness_is_over_a_case_that_comes_before() {
+    fn a_reference_case_is_listed_before_the_cases_that_use_it() {
         for (at, case) in CASES.iter().enumerate() {
             let before = &CASES[..at];
             assert!(case.flat_with.is_none_or(|other| before.iter().any(|case| case.name == other)), "{}", case.name);

@@ -1,4 +1,4 @@
-//! The memory that a task takes in the scheduler's process, measured before and after many tasks that a client keeps.
+//! Scheduler memory per task, measured before and after a client submits and holds many tasks.
 
 use anyhow::Context;
 
@@ -17,8 +17,9 @@ pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
     let mut repeat = Repeat::start(plan.runs.min(3), plan.budget());
     let (mut few, mut peak) = (Vec::new(), Vec::new());
     while repeat.wants_more() {
-        let seen =
-            tokio::time::timeout(plan.timeout(), grow(plan)).await.context("the tasks did not end in time")??;
+        let seen = tokio::time::timeout(plan.timeout(), measure_growth(plan))
+            .await
+            .context("the tasks did not end in time")??;
         few.push(seen.few);
         peak.push(seen.peak);
         repeat.add(seen.last);
@@ -38,7 +39,7 @@ struct TaskMemory {
     peak: f64,
 }
 
-async fn grow(plan: &BenchPlan) -> anyhow::Result<TaskMemory> {
+async fn measure_growth(plan: &BenchPlan) -> anyhow::Result<TaskMemory> {
     let connected = warm_cluster(plan).await?;
     let pid = connected.nodes.scheduler_pid();
     let resident = || resident_bytes(pid).context("the scheduler is gone");

@@ -1,11 +1,11 @@
-//! `bench tasks`: the cost of a task in graphs of several shapes, of a single task, and in the scheduler alone.
+//! `bench tasks`: per-task overhead in graphs of several shapes, single-task latency, and the scheduler in isolation.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use starling::Cluster;
 
-use crate::measure::{BenchPlan, Measured, Repeat, median, percentile};
+use crate::measure::{BenchPlan, Measurements, Repeat, median, percentile};
 use crate::peers::{self, PeerCase, PeerSystem};
 use crate::processes::NodeProcesses;
 use crate::raw_tcp::{Cores, RAW_TCP, RawTcp};
@@ -40,7 +40,7 @@ const GRAPHS: &[GraphCase] = &[
 /// The number of single tasks in a run of `roundtrip-p50`.
 const ROUNDTRIPS: u32 = 1_000;
 
-/// Measures the cases that the plan wants.
+/// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     for case in GRAPHS.iter().filter(|case| plan.wants(case.name)) {
@@ -104,7 +104,7 @@ async fn warm(nodes: NodeProcesses) -> anyhow::Result<WarmCluster> {
 async fn measure_graph(plan: &BenchPlan, case: &GraphCase) -> anyhow::Result<ResultLine> {
     let n = if plan.quick { case.shape.quick(case.n) } else { case.n };
     let connected = warm_cluster(plan).await?;
-    // The first graph of a size touches new memory. Its time is reported apart, and does not count.
+    // The first graph of a size touches new memory. Its time is reported separately, and does not count.
     let started = Instant::now();
     let cold = tokio::time::timeout(plan.timeout(), case.shape.run(&connected.cluster, n));
     cold.await.with_context(|| format!("no answer within {} s", plan.timeout().as_secs()))??;
@@ -121,7 +121,8 @@ async fn measure_graph(plan: &BenchPlan, case: &GraphCase) -> anyhow::Result<Res
     }
     let measured = repeat.finish();
     let seconds = median(&measured.values);
-    let figures = Measured { values: measured.values.iter().map(|s| s * case.shape.factor(n)).collect(), ..measured };
+    let figures =
+        Measurements { values: measured.values.iter().map(|s| s * case.shape.factor(n)).collect(), ..measured };
     let mut line = ResultLine::new(BENCH, case.name, STARLING, case.shape.unit(), &figures)
         .wrong(wrong.is_some())
         .with(SIZE, n)
@@ -161,7 +162,7 @@ async fn measure_roundtrip(plan: &BenchPlan) -> anyhow::Result<Vec<ResultLine>> 
         return Ok(vec![line.note("not measured: there is only one core")]);
     };
     line = line.with_figure("raw_tcp_p50", raw_p50);
-    let beside = Measured { values: two_cores, ..Measured::default() };
+    let beside = Measurements { values: two_cores, ..Measurements::default() };
     let beside = ResultLine::new(BENCH, "roundtrip-p50", RAW_TCP, "us", &beside)
         .without_usage()
         .note("one ping-pong of 64 bytes between two processes pinned to two cores, in the same run")
@@ -200,7 +201,7 @@ fn peer_cases(peer: PeerSystem, plan: &BenchPlan) -> Vec<PeerCase> {
             PeerCase::new(case.name, case.shape.unit(), case.shape.name(), n.into(), move |s| s * factor);
         peer_case.ideal_s = case.shape.ideal_s(n, plan);
         peer_case.note = case.shape.note(n, case.n);
-        peer_case.tell_size = true;
+        peer_case.reports_size = true;
         peer_cases.push(peer_case);
     }
     if matches!(peer, PeerSystem::Dask | PeerSystem::Ray) {

@@ -24,7 +24,7 @@ const TABLES: [&str; 8] = ["customer", "lineitem", "nation", "orders", "part", "
 pub(super) enum Types {
     /// The types of the standard.
     Standard,
-    /// Doubles for decimals and times for dates, since pandas is slow with both.
+    /// Doubles instead of decimals and timestamps instead of dates, since pandas is slow with both.
     Pandas,
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use crate::queries::QueryAnswer;
 
     #[test]
-    fn the_tables_are_the_same_each_time_and_as_many_rows_as_the_standard_says() {
+    fn the_tables_are_deterministic_and_have_the_standard_row_counts() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for folder in [&one, &other] {
             write(folder.path(), 0.001, Types::Standard).unwrap();

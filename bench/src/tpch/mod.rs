@@ -2,7 +2,7 @@
 
 use crate::measure::BenchPlan;
 use crate::peers::PeerSystem;
-use crate::queries::{self, ByHand, Suite, SuiteQuery, check};
+use crate::queries::{self, PortedQueries, Suite, SuiteQuery, check};
 use crate::report::BenchReport;
 
 mod data;
@@ -45,7 +45,7 @@ const DASK: &[&str] = &[
     "q17", "q18", "q19", "q20", "q21", "q22",
 ];
 
-/// Measures the cases that the plan wants at this scale factor, or with `check` only checks the answers.
+/// Measures the selected cases at this scale factor, or with `check` only checks the answers.
 pub(crate) fn run(
     plan: &BenchPlan,
     scale: Option<f64>,
@@ -66,16 +66,16 @@ pub(crate) fn run(
     if let Some(sizes) = check {
         return check::run(&suite, plan, sizes, report);
     }
-    let mut by_hand = Vec::new();
+    let mut ported = Vec::new();
     if peers.contains(&PeerSystem::Dask) {
-        by_hand.push(ByHand {
+        ported.push(PortedQueries {
             peer: PeerSystem::Dask,
             cases: DASK,
             tables: data::tables(&data::cached_for_pandas(scale)?),
             note: "queries written by hand; its files have doubles for decimals and times for dates",
         });
     }
-    queries::run(&suite, &by_hand, plan, peers, report)
+    queries::run(&suite, &ported, plan, peers, report)
 }
 
 fn queries(scale: f64) -> Vec<SuiteQuery> {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_of_q11_is_the_standards_and_no_other_query_has_a_hole() {
+    fn q11_has_the_standard_fraction_and_no_other_query_has_a_placeholder() {
         assert_eq!(fraction(1.0), "0.0001000000");
         assert_eq!(fraction(0.01), "0.0100000000");
         for query in queries(0.1) {

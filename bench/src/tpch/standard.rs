@@ -1,6 +1,6 @@
-//! The answers that the standard itself prints for scale factor 1. Plain DataFusion's answers are compared with them.
+//! The reference answers of the TPC-H standard for scale factor 1, used to validate plain DataFusion's answers.
 //!
-//! The standard prints sums with two digits after the point, and lets ratios and averages differ in the last of them.
+//! The standard prints sums with two decimal places, and lets ratios and averages differ in the last one.
 
 use anyhow::ensure;
 use tpchgen::q_and_a::answers_sf1;
@@ -21,7 +21,7 @@ pub(super) fn agrees(query: &SuiteQuery, answer: &QueryAnswer) -> anyhow::Result
         return Ok(());
     }
     let printed = answers_sf1::answer(number).unwrap_or_default();
-    same(&parse(printed), &answer.texts()?)
+    check_rows(&parse(printed), &answer.texts()?)
 }
 
 /// The rows of a printed answer, without its header.
@@ -30,7 +30,7 @@ fn parse(printed: &str) -> Vec<Vec<String>> {
     lines.map(|line| line.split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
 }
 
-fn same(printed: &[Vec<String>], rows: &[Vec<String>]) -> anyhow::Result<()> {
+fn check_rows(printed: &[Vec<String>], rows: &[Vec<String>]) -> anyhow::Result<()> {
     ensure!(printed.len() == rows.len(), "{} rows, where the standard has {}", rows.len(), printed.len());
     for (printed, row) in printed.iter().zip(rows) {
         let same =
@@ -52,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_may_differ_in_their_last_digit_and_texts_not() {
+    fn numbers_may_differ_in_the_last_digit_but_strings_must_match() {
         let printed = parse("\na |b\nx  | 25.52\n\n y|7\n");
         let rows = |cells: [[&str; 2]; 2]| cells.map(|row| row.map(str::to_owned).to_vec());
-        assert!(same(&printed, &rows([["x", "25.522005"], ["y", "7"]])).is_ok());
-        assert!(same(&printed, &rows([["y", "7"], ["x", "25.522005"]])).is_err());
-        assert!(same(&printed, &rows([["x", "25.54"], ["y", "7"]])).is_err());
-        assert!(same(&printed[..1], &rows([["x", "25.52"], ["y", "7"]])).is_err());
+        assert!(check_rows(&printed, &rows([["x", "25.522005"], ["y", "7"]])).is_ok());
+        assert!(check_rows(&printed, &rows([["y", "7"], ["x", "25.522005"]])).is_err());
+        assert!(check_rows(&printed, &rows([["x", "25.54"], ["y", "7"]])).is_err());
+        assert!(check_rows(&printed[..1], &rows([["x", "25.52"], ["y", "7"]])).is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads a workflow in WfFormat, the JSON format of WfCommons. An error names the wrong task.
+//! A parser for WfFormat, the JSON workflow format of WfCommons. Errors name the offending task.
 //!
 //! There are two forms. Schemas 1.5 and 1.6 have `workflow.specification` with the dependencies, and
 //! `workflow.execution` with the run times. Schemas 1.0 to 1.4 have one list for both, `workflow.tasks` or
@@ -51,7 +51,7 @@ pub(super) fn parse(text: &[u8]) -> anyhow::Result<Workflow> {
     let version = version.context("there is no schemaVersion: this is not a workflow in WfFormat")?;
     let workflow = document.get("workflow").context("there is no workflow")?;
     let mut stated = match version {
-        "1.0" | "1.1" | "1.2" | "1.3" | "1.4" => one_list(workflow)?,
+        "1.0" | "1.1" | "1.2" | "1.3" | "1.4" => parse_legacy_schema(workflow)?,
         "1.5" | "1.6" => specification_and_execution(workflow)?,
         _ => bail!("schema version {version:?} is unknown: 1.0 to 1.6 are known"),
     };
@@ -73,12 +73,12 @@ pub(super) fn parse(text: &[u8]) -> anyhow::Result<Workflow> {
 
 /// The content of a file of either form, before dependencies are checked.
 #[derive(Default)]
-struct Stated {
-    tasks: Vec<StatedTask>,
+struct RawWorkflow {
+    tasks: Vec<RawTask>,
     unsized_files: usize,
 }
 
-struct StatedTask {
+struct RawTask {
     id: String,
     /// Another name by which parents and children may refer to the task.
     name: Option<String>,
@@ -142,7 +142,7 @@ struct ListedFile {
     size_in_bytes: Option<f64>,
 }
 
-fn specification_and_execution(workflow: &Value) -> anyhow::Result<Stated> {
+fn specification_and_execution(workflow: &Value) -> anyhow::Result<RawWorkflow> {
     let specification = workflow.get("specification").context("there is no workflow.specification")?;
     let execution = workflow.get("execution");
     let execution = execution.context("there is no workflow.execution, hence no run times: it was never run")?;
@@ -157,12 +157,12 @@ fn specification_and_execution(workflow: &Value) -> anyhow::Result<Stated> {
         ensure!(!run_times.contains_key(&id), "task {id:?} stands twice in workflow.execution");
         run_times.insert(id, runtime_in_seconds);
     }
-    let mut stated = Stated::default();
+    let mut stated = RawWorkflow::default();
     for task in items::<Specified>(specification, "tasks")? {
         let Specified { id, name, parents, children, output_files } = task;
         let run_s = run_time(&id, run_times.remove(&id).flatten())?;
         let nbytes = output_bytes(&id, output_files.iter().map(|file| sizes.get(file).copied()), &mut stated)?;
-        stated.tasks.push(StatedTask { id, name, parents, children, run_s, nbytes });
+        stated.tasks.push(RawTask { id, name, parents, children, run_s, nbytes });
     }
     if let Some(id) = run_times.keys().next() {
         bail!("task {id:?} of workflow.execution is not in workflow.specification");
@@ -170,9 +170,9 @@ fn specification_and_execution(workflow: &Value) -> anyhow::Result<Stated> {
     Ok(stated)
 }
 
-fn one_list(workflow: &Value) -> anyhow::Result<Stated> {
+fn parse_legacy_schema(workflow: &Value) -> anyhow::Result<RawWorkflow> {
     let field = if workflow.get("tasks").is_some() { "tasks" } else { "jobs" };
-    let mut stated = Stated::default();
+    let mut stated = RawWorkflow::default();
     for task in items::<Listed>(workflow, field)? {
         let Listed { name, id, parents, children, files, runtime, runtime_in_seconds } = task;
         let run_s = run_time(&name, runtime_in_seconds.or(runtime))?;
@@ -183,7 +183,7 @@ fn one_list(workflow: &Value) -> anyhow::Result<Stated> {
             Some(id) => (id, Some(name)),
             None => (name, None),
         };
-        stated.tasks.push(StatedTask { id, name, parents, children, run_s, nbytes });
+        stated.tasks.push(RawTask { id, name, parents, children, run_s, nbytes });
     }
     Ok(stated)
 }
@@ -205,7 +205,7 @@ fn run_time(id: &str, run_s: Option<f64>) -> anyhow::Result<f64> {
     Ok(run_s)
 }
 
-fn output_bytes(id: &str, sizes: impl Iterator<Item = Option<f64>>, stated: &mut Stated) -> anyhow::Result<f64> {
+fn output_bytes(id: &str, sizes: impl Iterator<Item = Option<f64>>, stated: &mut RawWorkflow) -> anyhow::Result<f64> {
     let mut sum = 0.0;
     for size in sizes {
         let Some(size) = size else {
@@ -219,7 +219,7 @@ fn output_bytes(id: &str, sizes: impl Iterator<Item = Option<f64>>, stated: &mut
 }
 
 /// The parents of each task by index, from the lists of parents and of children.
-fn parents_of(tasks: &[StatedTask]) -> anyhow::Result<Vec<BTreeSet<usize>>> {
+fn parents_of(tasks: &[RawTask]) -> anyhow::Result<Vec<BTreeSet<usize>>> {
     let mut ids: BTreeMap<&str, usize> = BTreeMap::new();
     for (number, task) in tasks.iter().enumerate() {
         ensure!(ids.insert(&task.id, number).is_none(), "two tasks are called {:?}", task.id);
@@ -250,7 +250,7 @@ fn parents_of(tasks: &[StatedTask]) -> anyhow::Result<Vec<BTreeSet<usize>>> {
 }
 
 /// The tasks' indices in an order in which parents come first, otherwise in the order of the file.
-fn topological_order(tasks: &[StatedTask], parents: &[BTreeSet<usize>]) -> anyhow::Result<Vec<usize>> {
+fn topological_order(tasks: &[RawTask], parents: &[BTreeSet<usize>]) -> anyhow::Result<Vec<usize>> {
     let mut children = vec![Vec::new(); tasks.len()];
     for (number, parents) in parents.iter().enumerate() {
         for &parent in parents {
@@ -277,8 +277,8 @@ fn topological_order(tasks: &[StatedTask], parents: &[BTreeSet<usize>]) -> anyho
     Ok(order)
 }
 
-/// A cycle, with its first task at both ends. Every task that waits for a parent has one that waits too, so that
-/// following them ends in a cycle.
+/// A cycle, with its first task at both ends. Every blocked task has a blocked parent, so following parents ends in a
+/// cycle.
 fn cycle_from(start: usize, parents: &[BTreeSet<usize>], missing: &[usize]) -> Vec<usize> {
     let mut path = vec![start];
     loop {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     /// The example in the new form with one change.
-    fn changed(change: impl FnOnce(&mut Value)) -> Value {
+    fn modified_example(change: impl FnOnce(&mut Value)) -> Value {
         let mut document = serde_json::from_str(NEW).unwrap();
         change(&mut document);
         document
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_say_the_same() {
+    fn both_schemas_give_the_same_workflow() {
         let old = parse(OLD.as_bytes()).unwrap();
         let new = parse(NEW.as_bytes()).unwrap();
         let shapes = |workflow: &Workflow| -> Vec<_> {
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn the_newest_schema_has_the_same_form() {
-        let document = changed(|document| document["schemaVersion"] = json!("1.6"));
+        let document = modified_example(|document| document["schemaVersion"] = json!("1.6"));
         assert_eq!(parsed(&document).unwrap(), parse(NEW.as_bytes()).unwrap());
     }
 
@@ -370,13 +370,13 @@ mod tests {
 
     #[test]
     fn a_child_that_only_its_parent_names_is_a_child() {
-        let document = changed(|document| specified(document)[2]["parents"] = json!([]));
+        let document = modified_example(|document| specified(document)[2]["parents"] = json!([]));
         assert_eq!(parsed(&document).unwrap(), parse(NEW.as_bytes()).unwrap());
     }
 
     #[test]
     fn a_file_without_a_size_is_counted_and_empty() {
-        let document = changed(|document| {
+        let document = modified_example(|document| {
             document["workflow"]["specification"]["files"]
                 .as_array_mut()
                 .unwrap()
@@ -388,14 +388,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_instance_is_told() {
+    fn invalid_documents_are_rejected() {
         assert!(format!("{:#}", parse(b"{\"name\": ").unwrap_err()).starts_with("this is not JSON: EOF"));
         assert!(error(&json!([1, 2])).contains("no schemaVersion"));
         assert!(error(&json!({"schemaVersion": "2.0", "workflow": {}})).contains("schema version \"2.0\" is unknown"));
         assert!(error(&json!({"schemaVersion": "1.5"})).contains("there is no workflow"));
         assert!(error(&json!({"schemaVersion": "1.4", "workflow": {}})).contains("there is no list of jobs"));
         assert!(error(&json!({"schemaVersion": "1.4", "workflow": {"tasks": []}})).contains("there are no tasks"));
-        let unrun = changed(|document| drop(document["workflow"].as_object_mut().unwrap().remove("execution")));
+        let unrun =
+            modified_example(|document| drop(document["workflow"].as_object_mut().unwrap().remove("execution")));
         assert!(error(&unrun).contains("no workflow.execution"));
     }
 
@@ -411,7 +412,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_task() {
-        let of = |change: &dyn Fn(&mut Value)| error(&changed(change));
+        let of = |change: &dyn Fn(&mut Value)| error(&modified_example(change));
         let missing = of(&|document| drop(executed(document).as_array_mut().unwrap().remove(1)));
         assert_eq!(missing, "task \"sort_ID0000002\" has no run time");
         let null = of(&|document| executed(document)[0]["runtimeInSeconds"] = Value::Null);
@@ -436,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_several_tasks_have_is_no_parent() {
+    fn an_ambiguous_parent_name_is_rejected() {
         let listed =
             |id: &str, name: &str, parents: &[&str]| json!({"id": id, "name": name, "runtime": 1, "parents": parents});
         let document = |parent: &str| {
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_is_told_with_its_tasks_only() {
+    fn a_cycle_error_lists_only_the_tasks_in_the_cycle() {
         let listed = |name: &str, parents: &[&str]| json!({"name": name, "runtime": 1, "parents": parents});
         let document = |tasks: Value| json!({"schemaVersion": "1.4", "workflow": {"tasks": tasks}});
         let behind = document(json!([

@@ -77,7 +77,7 @@ fn scale(workflow: &Workflow, instance: &Instance, quick: bool) -> Scale {
 
 async fn measure(plan: &BenchPlan, case: &str, replay: &WorkflowReplay) -> anyhow::Result<ResultLine> {
     let bound = replay.lower_bound_s(plan.parallelism());
-    let patience = plan.timeout() + Duration::from_secs_f64(4.0 * bound);
+    let timeout = plan.timeout() + Duration::from_secs_f64(4.0 * bound);
     let connected = warm_cluster(plan).await?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut wrong = None;
@@ -86,10 +86,10 @@ async fn measure(plan: &BenchPlan, case: &str, replay: &WorkflowReplay) -> anyho
             break;
         }
         let run = replay.run(&connected.cluster, plan.workers as usize, number);
-        match tokio::time::timeout(patience, run).await {
+        match tokio::time::timeout(timeout, run).await {
             Ok(Ok(makespan)) => repeat.add(makespan),
             Ok(Err(error)) => wrong = Some(format!("{error:#}{}", connected.nodes.last_output())),
-            Err(_) => wrong = Some(format!("no answer within {} s", patience.as_secs())),
+            Err(_) => wrong = Some(format!("no answer within {} s", timeout.as_secs())),
         }
     }
     let measured = repeat.finish();
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_scale_makes_seconds_of_work_and_only_shrinks_outputs() {
+    fn the_default_scale_gives_seconds_of_work_and_only_shrinks_outputs() {
         let workflow = instance::parse(include_bytes!("../../instances/diamond-1.5.json")).unwrap();
         let mut instance = Instance { file: PathBuf::from("w.json"), scale: None, bytes_scale: None };
         assert_eq!(scale(&workflow, &instance, false), Scale { time: WORK_S / 84.0, bytes: 1.0 });

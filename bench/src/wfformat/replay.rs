@@ -10,7 +10,7 @@ use starling::{Buffer, Cluster, Future};
 
 use super::instance::Workflow;
 
-/// The output of a task, which its children take.
+/// The output of a task, which its children consume.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReplayOutput {
     /// A value computed from the task's number and its parents' outputs.
@@ -28,7 +28,7 @@ static EXECUTED: Mutex<BTreeMap<u64, Vec<u32>>> = Mutex::new(BTreeMap::new());
 fn step(run: u64, number: u32, run_us: u64, nbytes: u64, parents: &[ReplayOutput]) -> ReplayOutput {
     let started = Instant::now();
     EXECUTED.lock().entry(run).or_default().push(number);
-    let value = parents.iter().fold(own_value(number), |value, parent| combined(value, seen(parent)));
+    let value = parents.iter().fold(own_value(number), |value, parent| combine_values(value, digest_output(parent)));
     let data = vec![value as u8; nbytes as usize].into();
     while started.elapsed() < Duration::from_micros(run_us) {
         std::hint::spin_loop();
@@ -39,7 +39,7 @@ fn step(run: u64, number: u32, run_us: u64, nbytes: u64, parents: &[ReplayOutput
 /// Checks an output as a child would.
 #[starling::task]
 fn look(output: &ReplayOutput) -> u64 {
-    seen(output)
+    digest_output(output)
 }
 
 /// Returns the process's id and the tasks of the run that it has executed. The pause sends other calls to other
@@ -55,21 +55,21 @@ fn own_value(number: u32) -> u64 {
     u64::from(number).wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-fn combined(value: u64, seen: u64) -> u64 {
+fn combine_values(value: u64, seen: u64) -> u64 {
     (value.rotate_left(9) ^ seen).wrapping_mul(0xD6E8_FEB8_6659_FD93)
 }
 
-/// The distance between two bytes that are checked, so that each page of memory has one.
-const LOOKED_AT: usize = 4096;
+/// The stride between checked bytes: one per memory page.
+const CHECK_STRIDE: usize = 4096;
 
 /// A digest of an output. It changes if the data is not what the task wrote.
-fn seen(output: &ReplayOutput) -> u64 {
-    let bytes = output.data.iter().step_by(LOOKED_AT).chain(output.data.last());
+fn digest_output(output: &ReplayOutput) -> u64 {
+    let bytes = output.data.iter().step_by(CHECK_STRIDE).chain(output.data.last());
     digest(output.value, output.data.len() as u64, bytes.filter(|byte| **byte != output.value as u8).count() as u64)
 }
 
 fn digest(value: u64, nbytes: u64, wrong: u64) -> u64 {
-    combined(combined(value, nbytes), wrong)
+    combine_values(combine_values(value, nbytes), wrong)
 }
 
 /// The factors for run times and sizes.
@@ -95,12 +95,12 @@ struct ReplayStep {
 pub(super) struct WorkflowReplay {
     names: Vec<String>,
     steps: Vec<ReplayStep>,
-    /// The right digests of the outputs that no task takes. Every other output influences one of them.
+    /// The expected digests of the outputs of tasks without children. Every other output influences one of them.
     expected: Vec<u64>,
 }
 
 impl WorkflowReplay {
-    /// Scales the workflow, and computes its right outputs.
+    /// Scales the workflow, and computes its expected outputs.
     ///
     /// # Errors
     /// A task would run for more than an hour, or its output would have more than 1 GiB.
@@ -124,7 +124,7 @@ impl WorkflowReplay {
             );
             let nbytes = nbytes.round() as u64;
             let parents = task.parents.iter().map(|parent| digests[*parent]);
-            let value = parents.fold(own_value(number as u32), combined);
+            let value = parents.fold(own_value(number as u32), combine_values);
             digests.push(digest(value, nbytes, 0));
             for parent in &task.parents {
                 steps[*parent].has_children = true;
@@ -165,7 +165,7 @@ impl WorkflowReplay {
         ends.into_iter().max().unwrap_or(0) as f64 / 1e6
     }
 
-    /// The time in seconds below which no schedule on `threads` threads is possible.
+    /// The lower bound on the makespan with `threads` threads, in seconds.
     pub(super) fn lower_bound_s(&self, threads: u32) -> f64 {
         f64::max(self.critical_path_s(), self.work_s() / f64::from(threads))
     }
@@ -189,8 +189,9 @@ impl WorkflowReplay {
         let makespan = started.elapsed().as_secs_f64();
 
         // The digests are computed on the workers, since outputs may be large.
-        let looks = cluster.map(last.iter().map(look::task));
-        let wrong = cluster.gather(&looks).await?.iter().zip(&self.expected).filter(|(found, is)| found != is).count();
+        let digests = cluster.map(last.iter().map(look::task));
+        let wrong =
+            cluster.gather(&digests).await?.iter().zip(&self.expected).filter(|(found, is)| found != is).count();
         ensure!(wrong == 0, "{wrong} of {} last outputs are wrong", self.expected.len());
         self.check_executions(&executions(cluster, processes, run).await?)?;
         Ok(makespan)
@@ -210,8 +211,8 @@ impl WorkflowReplay {
     }
 }
 
-/// The tasks that each worker process has executed. The scheduler chooses the worker that answers, so the question is
-/// repeated until all have.
+/// The tasks that each worker process has executed. The scheduler chooses the worker, so the request is repeated until
+/// every worker has answered.
 async fn executions(cluster: &Cluster, processes: usize, run: u64) -> anyhow::Result<BTreeMap<u32, Vec<u32>>> {
     const ROUNDS: u32 = 100;
     let mut found = BTreeMap::new();
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_a_diamond_by_hand() {
+    fn a_diamond_has_the_expected_totals() {
         let replay = replay(NEW, 0.1, 0.01);
         assert_eq!((replay.tasks(), replay.edges()), (6, 6));
         assert!((replay.work_s() - 8.4).abs() < 1e-9);
@@ -252,16 +253,16 @@ mod tests {
     }
 
     #[test]
-    fn an_output_that_is_not_what_its_maker_wrote_is_seen() {
+    fn a_corrupted_output_is_detected() {
         let output = |value: u64, data: Vec<u8>| ReplayOutput { value, data: data.into() };
         let right = output(7, vec![7; 10_000]);
-        assert_eq!(seen(&right), digest(7, 10_000, 0));
-        assert_eq!(seen(&output(7, Vec::new())), digest(7, 0, 0));
+        assert_eq!(digest_output(&right), digest(7, 10_000, 0));
+        assert_eq!(digest_output(&output(7, Vec::new())), digest(7, 0, 0));
         let mut data = vec![7; 10_000];
         data[8_192] = 0;
-        assert_ne!(seen(&output(7, data.clone())), seen(&right));
-        assert_ne!(seen(&output(8, vec![8; 10_000])), seen(&right));
-        assert_ne!(seen(&output(7, vec![7; 9_999])), seen(&right));
+        assert_ne!(digest_output(&output(7, data.clone())), digest_output(&right));
+        assert_ne!(digest_output(&output(8, vec![8; 10_000])), digest_output(&right));
+        assert_ne!(digest_output(&output(7, vec![7; 9_999])), digest_output(&right));
     }
 
     #[test]
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_that_cannot_be_meant_is_refused_with_the_task() {
+    fn an_implausible_scale_is_rejected_with_the_task_name() {
         let task = WorkflowTask { id: "t".into(), run_s: 10.0, nbytes: 1e6, parents: Vec::new() };
         let workflow = Workflow { tasks: vec![task], unsized_files: 0 };
         let error =
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn both_forms_run_on_a_cluster_in_this_process_and_take_their_time() {
+    async fn both_schemas_replay_on_an_embedded_cluster_and_take_their_run_time() {
         let cluster = Cluster::local(2).await.unwrap();
         for (number, text) in [NEW, OLD].into_iter().enumerate() {
             let replay = replay(text, 0.001, 0.1);

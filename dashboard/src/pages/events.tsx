@@ -4,7 +4,7 @@ import { model } from "../model";
 import { Card, useAnswer } from "../parts";
 import { type SimilarEvents, similar } from "../similar";
 
-/** The pause between two questions for the logs. */
+/** The polling interval for logs. */
 const LOGS_MS = 5_000;
 
 export function EventsPage({ data }: { data: Overview }) {
@@ -25,7 +25,7 @@ export function EventsPage({ data }: { data: Overview }) {
   );
 }
 
-/** The warnings and errors that the nodes keep, whether somebody looks or not. */
+/** The warnings and errors that nodes retain, even while no dashboard is open. */
 function NodeLogs() {
   const logs = useAnswer<Logs>("api/v1/logs", LOGS_MS);
   if (!logs) return null;

@@ -6,9 +6,9 @@ import { model, workerIds } from "../model";
 import { Card, Chart, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
-/** The time for which workers keep their places in the list, so that one can read it. */
+/** How long the sort order of the workers is frozen, so that the list stays readable. */
 const ORDER_MS = 5_000;
-/** The pause between two questions for outputs. */
+/** The polling interval for outputs. */
 const OUTPUTS_MS = 10_000;
 
 export function MemoryPage({ data }: { data: Overview }) {
@@ -19,7 +19,7 @@ export function MemoryPage({ data }: { data: Overview }) {
     return all.sort((one, other) => other.part - one.part || other.process - one.process).map(({ id }) => id);
   }, [known, Math.floor(data.at_ms / ORDER_MS)]);
   const workers = order.map((id): [string, Worker] => [id, data.workers[id]!]);
-  // Disks begin at the same place behind all memory, so that no mark is taken for theirs.
+  // All disk bars start at the same offset after the memory bars, so that memory marks are not mistaken for disk marks.
   const scale = {
     memory: Math.max(1, ...workers.map(([, worker]) => Math.max(worker.memory_limit, inProcess(worker)))),
     disk: Math.max(0, ...workers.map(([, worker]) => worker.on_disk)),
@@ -67,7 +67,7 @@ export function MemoryPage({ data }: { data: Overview }) {
   );
 }
 
-/** The memory of a worker's process. Without its own account, only the outputs are known. */
+/** The memory of a worker's process. If the worker does not report it, only the outputs are known. */
 function inProcess(worker: Worker): number {
   return Math.max(worker.vitals?.process ?? 0, worker.memory);
 }
@@ -141,7 +141,7 @@ function MemoryRow({ worker, scale }: { worker: Worker; scale: { memory: number;
   );
 }
 
-/** The outputs of each function, which the scheduler counts when it is asked. */
+/** The outputs of each function, which the scheduler counts on request. */
 function LargestOutputs() {
   const outputs = useAnswer<Outputs[]>("api/v1/outputs", OUTPUTS_MS);
   if (!outputs) return null;

@@ -5,7 +5,7 @@ import { duration, things } from "../format";
 import { Card, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
-/** The pause between two measurements of round trips. */
+/** The interval between round-trip measurements. */
 const ROUND_TRIPS_MS = 5_000;
 
 const ROLES = {

@@ -11,7 +11,7 @@ interface Concern {
   link?: string;
 }
 
-/** The free room on a disk below which people are warned. */
+/** The free disk space below which a warning is shown. */
 const DISK_SHORT = 2 ** 30;
 const QUERIES_SHOWN = 10;
 const STAGES_SHOWN = 30;

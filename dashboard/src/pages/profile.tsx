@@ -10,7 +10,7 @@ import { Card, useDark } from "../parts";
 
 const SECONDS = [2, 5, 15];
 const ROW = 22;
-/** The smallest drawn part of the width. */
+/** The minimum width of a drawn frame, as a fraction of the total. */
 const PART_MIN = 0.003;
 
 export function ProfilePage({ data }: { data: Overview }) {
@@ -100,10 +100,10 @@ function Result({ root }: { root: Frame }) {
   );
 }
 
-/** The tree of calls. Each function is below the one that called it, and as wide as its share of the time. */
+/** The flame graph. Each function is below its caller, and as wide as its share of the time. */
 function Flames({ root }: { root: Frame }) {
   const [focus, setFocus] = useState(root);
-  // Only one frame is a stop of the Tab key. Arrow keys lead to the others.
+  // Only one frame is a tab stop. Arrow keys move to the others.
   const [current, setCurrent] = useState(root);
   const isDark = useDark();
   const box = useRef<HTMLFieldSetElement>(null);
@@ -150,7 +150,7 @@ function Flames({ root }: { root: Frame }) {
   );
 }
 
-/** A ground on which text is readable. */
+/** A background colour on which text is readable. */
 function tint({ depth, group }: Frame, isDark: boolean): string {
   if (depth === 0) return "var(--line)";
   const hue = (group * 137.508 + 165) % 360;

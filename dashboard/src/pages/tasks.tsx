@@ -20,7 +20,7 @@ export function TasksPage({ data }: { data: Overview }) {
   const isDark = useDark();
   const isReport = model.connection === "report";
   useEffect(() => {
-    // The hint changes with every movement, so it is set without a new rendering.
+    // The hint changes with every pointer movement, so it is set without re-rendering.
     const tell = (text: string) => {
       if (hint.current) hint.current.textContent = text || HINT;
     };

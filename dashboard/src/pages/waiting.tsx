@@ -14,7 +14,7 @@ const REASONS: { state: keyof Counts; title: string; text: string }[] = [
   { state: "waiting", title: "Waiting for inputs", text: "Other tasks have to finish first." },
 ];
 
-/** The expected time to finish its tasks, beyond which a worker is told apart from the others, in microseconds. */
+/** The expected remaining time beyond which a worker counts as a straggler, in microseconds. */
 const STRAGGLER_US = 2_000_000;
 
 export function WaitingPage({ data, rest }: { data: Overview; rest: string }) {
@@ -50,7 +50,7 @@ export function WaitedPage({ data }: { data: Overview }) {
   );
 }
 
-/** Answers why one task is where it is. */
+/** Explains the state of one task. */
 function Ask({ task }: { task: string }) {
   const [answer, set] = useState<Explanation | Error>();
   useEffect(() => {

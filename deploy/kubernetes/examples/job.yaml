@@ -5,7 +5,7 @@
 #     kubectl logs --follow job/starling-script    # once its pod has started
 #     kubectl delete job,configmap starling-script
 #
-# Put the address of your image in the place of `starling:0.1.0`.
+# Replace `starling:0.1.0` with your image.
 apiVersion: batch/v1
 kind: Job
 metadata:

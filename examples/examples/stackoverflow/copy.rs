@@ -1,6 +1,6 @@
-//! Copies posts into CSV that the report can read, whatever the format of their dates and numbers.
+//! Conversion of posts to the CSV that the report reads, normalizing dates and numbers.
 //!
-//! The copy has only the length of each body. The report needs no more, and the copy takes little room on the disk.
+//! The copy keeps only the length of each body. The report needs no more, and this saves disk space.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use starling::csv::CsvOptions;
 use starling::prelude::*;
 use starling::stackexchange::{Moment, ReportOptions};
 
-/// The name of the copying among the report's queries.
+/// The name of the conversion step in the report's list of queries.
 pub(crate) const COPYING: &str = "copy the posts";
 
 /// The copy's columns: those that the report reads, with an empty body, and the length of the original body.
@@ -62,13 +62,13 @@ pub(crate) async fn copy_posts(
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Post {
-    id: Whole,
-    post_type_id: Whole,
-    accepted_answer_id: Option<Whole>,
-    parent_id: Option<Whole>,
+    id: IntegerText,
+    post_type_id: IntegerText,
+    accepted_answer_id: Option<IntegerText>,
+    parent_id: Option<IntegerText>,
     creation_date: Date,
-    score: Option<Whole>,
-    owner_user_id: Option<Whole>,
+    score: Option<IntegerText>,
+    owner_user_id: Option<IntegerText>,
     tags: Option<String>,
     body: Option<String>,
 }
@@ -91,7 +91,7 @@ impl Post {
     }
 }
 
-fn digits(number: Option<&Whole>) -> &str {
+fn digits(number: Option<&IntegerText>) -> &str {
     number.map_or("", |number| number.0.as_str())
 }
 
@@ -102,21 +102,21 @@ struct BodyLength {
     body_bytes: u64,
 }
 
-/// The digits of a whole number. In columns with gaps pandas writes 12 as `12.0`.
+/// The digits of an integer. In columns with missing values pandas writes 12 as `12.0`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-struct Whole(String);
+struct IntegerText(String);
 
-impl TryFrom<String> for Whole {
+impl TryFrom<String> for IntegerText {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Whole, String> {
+    fn try_from(text: String) -> Result<IntegerText, String> {
         let whole = match text.split_once('.') {
             Some((whole, rest)) if rest.bytes().all(|digit| digit == b'0') => whole,
             _ => text.as_str(),
         };
         match whole.parse::<i64>() {
-            Ok(number) => Ok(Whole(number.to_string())),
+            Ok(number) => Ok(IntegerText(number.to_string())),
             Err(_) => Err(format!("{text:?} is not a whole number")),
         }
     }

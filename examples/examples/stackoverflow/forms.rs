@@ -1,7 +1,7 @@
-//! Reports on posts in each format of Stack Exchange, and errors for files without posts.
+//! Input format detection: runs the report on any Stack Exchange format, and rejects files without posts.
 //!
-//! The report reads plain CSV directly. Only a file that it refuses, or whose name ends like that of a compressed or
-//! XML file, is inspected here. If it holds posts, they are [copied](super::copy).
+//! The report reads plain CSV directly. A file is inspected here only if the report rejects it, or if its extension
+//! indicates compression or XML. If it holds posts, they are [converted](super::copy).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -18,17 +18,17 @@ use super::copy::{COPYING, copy_posts};
 /// The CSV columns that the report needs.
 const COLUMNS: &[&str] =
     &["Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "CreationDate", "Score", "Body", "OwnerUserId", "Tags"];
-/// The columns with whole numbers.
+/// The integer columns.
 const NUMBERS: &[&str] = &["Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "Score", "OwnerUserId"];
 /// The attributes of every post in a dump. Attributes without a value are missing there.
 const ATTRIBUTES: &[&str] = &["Id", "PostTypeId", "CreationDate"];
 
-/// The number of posts that are searched for numbers with a point, as pandas writes them.
-const POSTS_SEEN: usize = 1000;
+/// The number of posts sampled to detect integers with a decimal point, as pandas writes them.
+const SAMPLE_POSTS: usize = 1000;
 /// The longest list of found columns that an error shows, in characters. The first line of a binary file is long.
 const SHOWN_CHARS: usize = 300;
 
-/// The number of workers of the cluster that reads files fetched from another one.
+/// The number of workers in the local cluster that reads files fetched from a remote cluster.
 const WORKERS: usize = 2;
 
 const REMEDY: &str = "give Posts.xml of a site's dump, or the CSV that the Data Explorer makes of SELECT * FROM Posts, \
@@ -40,26 +40,26 @@ type Fields = BTreeMap<String, String>;
 /// Reports on the posts at `options.input`. The nodes of a joined cluster do not have this program's tasks.
 pub(crate) async fn report_on(cluster: &Cluster, options: &ReportOptions, is_joined: bool) -> Result<Report> {
     let mut refusal = None;
-    if !is_named_otherwise(&options.input) {
+    if !has_non_csv_extension(&options.input) {
         match report(cluster, options).await {
             Ok(report) => return Ok(report),
-            Err(error) => refusal = Some(reason(&error)),
+            Err(error) => refusal = Some(root_cause(&error)),
         }
     }
     Box::pin(report_on_other(cluster, options, refusal, is_joined)).await
 }
 
-/// Returns whether the file's name says that it is not plain CSV.
-fn is_named_otherwise(input: &str) -> bool {
+/// Returns whether the file's extension indicates a format other than plain CSV.
+fn has_non_csv_extension(input: &str) -> bool {
     Compression::ByName.of(input) != Compression::None || input.to_ascii_lowercase().ends_with(".xml")
 }
 
-/// The cause without the task in which it came up, which means nothing to the user.
-fn reason(error: &BagError) -> Error {
+/// The cause of an error without the task context, which means nothing to the user.
+fn root_cause(error: &BagError) -> Error {
     anyhow!("{}", error.reason())
 }
 
-/// Reports on a file that is not plain CSV, or was refused as such.
+/// Reports on a file that is not plain CSV, or that the CSV reader rejected.
 async fn report_on_other(
     cluster: &Cluster,
     options: &ReportOptions,
@@ -70,21 +70,25 @@ async fn report_on_other(
     let first = match first_line(cluster, input).await {
         Ok(Some(first)) => first,
         Ok(None) => return Err(refusal.unwrap_or_else(|| anyhow!("{input} is empty: {REMEDY}"))),
-        Err(error) => return Err(refusal.unwrap_or_else(|| reason(&error))),
+        Err(error) => return Err(refusal.unwrap_or_else(|| root_cause(&error))),
     };
     let is_xml = first.starts_with('<');
     if is_xml {
-        check(input, ATTRIBUTES, &attributes(cluster, input).await?)?;
+        check_columns(input, ATTRIBUTES, &attributes(cluster, input).await?)?;
     } else {
-        check(input, COLUMNS, &header(&first))?;
+        check_columns(input, COLUMNS, &header(&first))?;
         // The report can read these posts, so a copy would not avoid the error.
         if let Some(refusal) = refusal
-            && !is_written_otherwise(cluster, input).await
+            && !needs_conversion(cluster, input).await
         {
             return Err(refusal);
         }
     }
-    if is_joined { report_here(cluster, options, is_xml).await } else { report_on_copy(cluster, options, is_xml).await }
+    if is_joined {
+        report_locally(cluster, options, is_xml).await
+    } else {
+        report_on_copy(cluster, options, is_xml).await
+    }
 }
 
 async fn first_line(cluster: &Cluster, input: &str) -> Result<Option<String>, BagError> {
@@ -106,7 +110,7 @@ async fn attributes(cluster: &Cluster, input: &str) -> Result<Vec<String>> {
 }
 
 /// Fails if one of the `wanted` columns is missing.
-fn check(input: &str, wanted: &[&str], there: &[String]) -> Result<()> {
+fn check_columns(input: &str, wanted: &[&str], there: &[String]) -> Result<()> {
     let missing: Vec<&str> =
         wanted.iter().copied().filter(|wanted| !there.iter().any(|name| name.as_str() == *wanted)).collect();
     if missing.is_empty() {
@@ -118,18 +122,18 @@ fn check(input: &str, wanted: &[&str], there: &[String]) -> Result<()> {
 }
 
 /// Returns whether the first posts of a CSV file have dates or numbers in a format that the report cannot read.
-async fn is_written_otherwise(cluster: &Cluster, input: &str) -> bool {
+async fn needs_conversion(cluster: &Cluster, input: &str) -> bool {
     let posts: Bag<Fields> = Bag::read_csv(cluster, input, CsvOptions::default());
-    let Ok(posts) = posts.take(POSTS_SEEN).await else { return false };
+    let Ok(posts) = posts.take(SAMPLE_POSTS).await else { return false };
     posts.iter().any(|post| {
         let has = |column: &str, mark: char| post.get(column).is_some_and(|text| text.contains(mark));
         has("CreationDate", ' ') || NUMBERS.iter().any(|column| has(column, '.'))
     })
 }
 
-/// Reports on files of a cluster whose nodes cannot copy posts. It fetches the files and reads them in a cluster of
-/// this process.
-async fn report_here(cluster: &Cluster, options: &ReportOptions, is_xml: bool) -> Result<Report> {
+/// Reports on the files of a cluster whose nodes lack the conversion tasks: fetches the files and reads them in an
+/// in-process cluster.
+async fn report_locally(cluster: &Cluster, options: &ReportOptions, is_xml: bool) -> Result<Report> {
     let folder = tempfile::tempdir().context("no temporary directory for the posts: set TMPDIR to a directory")?;
     let found = files::list(cluster, &options.input).await?;
     found.check(false)?;
@@ -152,11 +156,11 @@ async fn report_on_copy(cluster: &Cluster, options: &ReportOptions, is_xml: bool
         tempfile::tempdir().context("no temporary directory for a copy of the posts: set TMPDIR to a directory")?;
     let started = Instant::now();
     let input_bytes: u64 = files::list(cluster, &options.input).await?.files.iter().map(|file| file.size()).sum();
-    let copied = copy_posts(cluster, options, is_xml, folder.path()).await.map_err(|error| reason(&error))?;
+    let copied = copy_posts(cluster, options, is_xml, folder.path()).await.map_err(|error| root_cause(&error))?;
     let seconds = started.elapsed().as_secs_f64();
 
     let options = ReportOptions { input: copied.files, ..options.clone() };
-    let mut report = report(cluster, &options).await.map_err(|error| reason(&error))?;
+    let mut report = report(cluster, &options).await.map_err(|error| root_cause(&error))?;
     report.facts.body_utf8_bytes = copied.body_bytes;
     report.input_bytes = input_bytes;
     let bytes_per_second = if seconds > 0.0 { input_bytes as f64 / seconds } else { 0.0 };

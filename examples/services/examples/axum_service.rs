@@ -62,7 +62,7 @@ struct Options {
     listen: SocketAddr,
 
     /// A node of the cluster to join. Without it the service starts a cluster. The secret comes from `STARLING_SECRET`
-    /// or from its default place.
+    /// or from the default secret file.
     #[arg(long)]
     join: Option<String>,
 }
@@ -99,7 +99,7 @@ fn unavailable(error: impl std::error::Error) -> (StatusCode, String) {
 
 /// Starts this service's node. It runs tasks, and holds the scheduler if no other node does.
 async fn start_node(join: Option<&str>) -> anyhow::Result<Node> {
-    // Services on this machine share the secret in its default place. The first one creates it.
+    // Services on this machine share the default secret file. The first one creates it.
     let secret = match ClusterSecret::find(None, None) {
         Ok((secret, _)) => secret,
         Err(_) => ClusterSecret::create_default()?.0,
@@ -113,7 +113,7 @@ async fn start_node(join: Option<&str>) -> anyhow::Result<Node> {
     Ok(Node::start(config).await?)
 }
 
-/// The cluster's actor for the total: that of another service, or a new one.
+/// Looks up the actor that keeps the total, or registers it if no other service has.
 async fn total_of(node: &Node) -> anyhow::Result<RemoteAddr<Total>> {
     if let Ok(total) = node.lookup::<Total>("total").await {
         return Ok(total);

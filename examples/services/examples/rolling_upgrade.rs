@@ -38,7 +38,7 @@ const SEATS_MAX: usize = 100_000;
 const ATTEMPTS_MAX: u32 = 100;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The seat of each guest. Its snapshots and messages go between builds, so their types must stay the same.
+/// The seat of each guest. Different builds exchange its snapshots and messages, so their types must stay the same.
 #[derive(Default)]
 struct Seats(BTreeMap<String, usize>);
 
@@ -68,7 +68,7 @@ impl Snapshot for Seats {
     }
 }
 
-/// Returns the guest's seat, or `None` if all are taken. A guest gets only one, so the message can be repeated.
+/// Returns the guest's seat, or `None` if all are taken. A guest gets only one, so the message is idempotent.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Option<usize>")]
 #[remote(Seats)]

@@ -1,5 +1,5 @@
 //! Two processes of each service form one cluster, submit tasks from their handlers, and share an actor. The
-//! processes of `rolling_upgrade` are replaced while requests go on.
+//! processes of `rolling_upgrade` are replaced under load.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use starling::mesh::parse_addr;
 use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, Ticket, TicketRole};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const SECRET: &str = "STARLING_SECRET";
 
 /// The path of the example beside this test's binary.
@@ -61,7 +61,7 @@ impl Service {
 
     fn request(&self, request: &str) -> serde_json::Value {
         let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let address = &self.address;
         write!(stream, "{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
         let mut answer = String::new();
@@ -72,9 +72,9 @@ impl Service {
     }
 
     /// Stops the service like Ctrl-C.
-    fn end(mut self) {
+    fn interrupt(mut self) {
         kill(Pid::from_raw(self.child.id() as i32), Signal::SIGINT).unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {
             assert!(Instant::now() < deadline, "the service has not ended");
             std::thread::sleep(Duration::from_millis(10));
@@ -85,7 +85,7 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -99,9 +99,9 @@ fn two_services_share_an_actor(name: &str) {
     let second = Service::start(&program, first.node.as_deref(), secret.to_text());
     assert_eq!(second.words("that+is"), serde_json::json!({ "words": 2, "total": 8 }));
     assert_eq!(first.words("the+question"), serde_json::json!({ "words": 2, "total": 10 }));
-    second.end();
+    second.interrupt();
     assert_eq!(first.words("whether"), serde_json::json!({ "words": 1, "total": 11 }));
-    first.end();
+    first.interrupt();
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn an_actix_web_service_is_a_node() {
     two_services_share_an_actor("actix_web_service");
 }
 
-/// Reserves seats at all services by turns, like a load balancer, until they are dropped. Each guest must get the next
-/// seat, so no answered reservation may be lost or made twice.
+/// Reserves seats round-robin, like a load balancer, until the services are dropped. Each guest must get the next
+/// seat, so no acknowledged reservation may be lost or duplicated.
 fn reserve_seats(services: &Weak<Mutex<Vec<Service>>>, reserved: &AtomicUsize) {
     for guest in 1.. {
         let Some(services) = services.upgrade() else { return };
@@ -163,7 +163,7 @@ fn a_named_actor_keeps_answering_while_all_processes_are_replaced() {
                     services.push(new);
                     services.remove(0)
                 };
-                old.end();
+                old.interrupt();
                 wait_for_more_seats();
             }
         };

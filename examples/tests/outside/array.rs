@@ -1,4 +1,4 @@
-//! The example `array` from the outside: it must find the trends that it has put into its record.
+//! End-to-end test of the `array` example: it must recover the trends in its synthetic record.
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -19,7 +19,7 @@ fn run(folder: &Path, secret: &ClusterSecret, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// For each row of a picture, by how much its pixels are more red than blue on average.
+/// The mean of red minus blue for each row of an image.
 fn redness(path: &Path) -> Vec<f64> {
     let mut reader = png::Decoder::new(BufReader::new(File::open(path).unwrap())).read_info().unwrap();
     let mut pixels = vec![0; reader.output_buffer_size().unwrap()];
@@ -29,7 +29,7 @@ fn redness(path: &Path) -> Vec<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_north_gets_warmer_and_the_south_colder_on_an_embedded_and_on_a_joined_cluster() {
+async fn trends_are_recovered_on_embedded_and_joined_clusters() {
     let (folder, secret) = (tempfile::tempdir().unwrap(), ClusterSecret::generate());
     let folder = folder.path();
     let text = tokio::task::block_in_place(|| run(folder, &secret, &[]));

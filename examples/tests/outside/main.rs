@@ -1,4 +1,4 @@
-//! The examples as programs, from the outside.
+//! End-to-end tests that run the example binaries.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 

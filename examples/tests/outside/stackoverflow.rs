@@ -1,4 +1,4 @@
-//! The command of the main job from the outside: its output, and errors for wrong input.
+//! End-to-end tests of the `stackoverflow` example: its output, and errors for invalid input.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -15,7 +15,7 @@ fn run(home: &Path, args: &[&str]) -> Output {
 }
 
 /// The command must fail with this exit code and with one error line that contains all of `parts`.
-fn fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
+fn assert_fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
     let output = run(home, args);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
@@ -27,7 +27,7 @@ fn fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
 }
 
 #[test]
-fn the_default_input_is_made_once_and_reported_on_as_json() {
+fn the_default_input_is_generated_once_and_reported_as_json() {
     let home = tempfile::tempdir().unwrap();
     for said in ["made Stack Overflow-like posts", "made before"] {
         let output = run(home.path(), &["--size", "2M", "--output", "json"]);
@@ -39,7 +39,7 @@ fn the_default_input_is_made_once_and_reported_on_as_json() {
 }
 
 #[test]
-fn the_tables_are_all_there() {
+fn all_tables_are_printed() {
     let home = tempfile::tempdir().unwrap();
     let output = run(home.path(), &["--size", "1M"]);
     let text = String::from_utf8_lossy(&output.stdout);
@@ -49,7 +49,7 @@ fn the_tables_are_all_there() {
 }
 
 #[test]
-fn wrong_input_gives_one_line_that_names_it_and_the_remedy() {
+fn invalid_input_prints_one_line_with_the_cause_and_a_hint() {
     let home = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = home.path().join(name);
@@ -69,7 +69,7 @@ fn wrong_input_gives_one_line_that_names_it_and_the_remedy() {
         (&*other, &["other.csv", "column"]),
         (&*empty, &["empty.csv"]),
     ] {
-        fails(home.path(), &["--input", input], 1, parts);
+        assert_fails(home.path(), &["--input", input], 1, parts);
     }
 }
 
@@ -122,7 +122,7 @@ fn clean(text: &str) -> String {
     if text.contains(['"', ',', '\n']) { quoted(text) } else { text.to_owned() }
 }
 
-/// Makes a CSV file. `write` formats a field, given its column's name and its text.
+/// Builds a CSV file. `write` formats a field, given its column name and its value.
 fn csv(posts: &[Fields], line_end: &str, write: fn(&str, &str) -> String) -> String {
     let mut file = String::new();
     for post in posts {
@@ -134,7 +134,7 @@ fn csv(posts: &[Fields], line_end: &str, write: fn(&str, &str) -> String) -> Str
 }
 
 /// The CSV that the Data Explorer saves.
-fn explored(posts: &[Fields]) -> String {
+fn data_explorer_csv(posts: &[Fields]) -> String {
     csv(posts, "\r\n", |column, text| match column {
         "CreationDate" => quoted(&text.replace('T', " ").replace(".000", "")),
         _ => quoted(text),
@@ -150,7 +150,7 @@ fn from_pandas(posts: &[Fields]) -> String {
 }
 
 /// The `Posts.xml` of a dump.
-fn dumped(posts: &[Fields]) -> String {
+fn dump_xml(posts: &[Fields]) -> String {
     let mut file = "\u{feff}<?xml version=\"1.0\" encoding=\"utf-8\"?>\r\n<posts>\r\n".to_owned();
     for post in posts.iter().skip(1) {
         file += "  <row";
@@ -164,8 +164,8 @@ fn dumped(posts: &[Fields]) -> String {
     file + "</posts>\r\n"
 }
 
-/// Writes `text` to a gzip file, whose name is that of `pattern` with the `*` replaced. Gives the file's path.
-fn pack(pattern: &Path, text: String) -> String {
+/// Writes `text` to a gzip file, named by replacing the `*` in `pattern`. Returns the file's path.
+fn write_gzip(pattern: &Path, text: String) -> String {
     let pattern = pattern.to_str().unwrap();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let cluster = Cluster::local(1).await.unwrap();
@@ -188,7 +188,7 @@ fn facts(home: &Path, input: &str, more: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn every_form_of_the_same_posts_gives_the_same_report() {
+fn every_input_format_gives_the_same_report() {
     let home = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = home.path().join(name);
@@ -202,26 +202,26 @@ fn every_form_of_the_same_posts_gives_the_same_report() {
     assert_eq!(expected["questions_with_accepted_answer"], 20);
     assert_eq!(expected["mean_hours_to_accepted_answer"], 2.5);
     for input in [
-        write("explored.csv", &explored(&posts)),
+        write("explored.csv", &data_explorer_csv(&posts)),
         write("pandas.csv", &from_pandas(&posts)),
-        write("Posts.xml", &dumped(&posts)),
-        write("posts-in-xml", &dumped(&posts)),
-        pack(&home.path().join("clean-*.csv.gz"), plain),
-        pack(&home.path().join("explored-*.csv.gz"), explored(&posts)),
-        pack(&home.path().join("pandas-*.csv.gz"), from_pandas(&posts)),
-        pack(&home.path().join("Posts-*.xml.gz"), dumped(&posts)),
+        write("Posts.xml", &dump_xml(&posts)),
+        write("posts-in-xml", &dump_xml(&posts)),
+        write_gzip(&home.path().join("clean-*.csv.gz"), plain),
+        write_gzip(&home.path().join("explored-*.csv.gz"), data_explorer_csv(&posts)),
+        write_gzip(&home.path().join("pandas-*.csv.gz"), from_pandas(&posts)),
+        write_gzip(&home.path().join("Posts-*.xml.gz"), dump_xml(&posts)),
     ] {
         assert_eq!(facts(home.path(), &input, &[]), expected, "{input}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_nodes_of_a_joined_cluster_need_not_know_the_other_forms() {
+async fn a_joined_cluster_does_not_need_the_conversion_tasks() {
     let home = tempfile::tempdir().unwrap();
     let posts = posts();
     let (clean_csv, dump) = (home.path().join("clean.csv"), home.path().join("Posts.xml"));
     std::fs::write(&clean_csv, csv(&posts, "\n", |_, text| clean(text))).unwrap();
-    std::fs::write(&dump, dumped(&posts)).unwrap();
+    std::fs::write(&dump, dump_xml(&posts)).unwrap();
     let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
     let node = Node::start(NodeConfig { listen, ..NodeConfig::new(NodeRole::Auto) }).await.unwrap();
     let addr = node.listen_addrs()[0].to_string();
@@ -232,7 +232,7 @@ async fn the_nodes_of_a_joined_cluster_need_not_know_the_other_forms() {
 }
 
 #[test]
-fn a_file_without_posts_is_told_by_its_columns() {
+fn a_file_without_posts_is_rejected_with_its_columns() {
     let home = tempfile::tempdir().unwrap();
     let users =
         "<?xml version=\"1.0\"?>\n<users>\n  <row Id=\"1\" Reputation=\"5\" CreationDate=\"2024-01-05\" />\n</users>\n";
@@ -244,27 +244,32 @@ fn a_file_without_posts_is_told_by_its_columns() {
     ] {
         let path = home.path().join(name);
         std::fs::write(&path, text).unwrap();
-        fails(home.path(), &["--input", path.to_str().unwrap()], 1, &[&[name, "give Posts.xml"][..], parts].concat());
+        assert_fails(
+            home.path(),
+            &["--input", path.to_str().unwrap()],
+            1,
+            &[&[name, "give Posts.xml"][..], parts].concat(),
+        );
     }
 }
 
 #[test]
-fn a_post_that_does_not_fit_is_told_with_its_line() {
+fn a_malformed_post_is_reported_with_its_line() {
     let home = tempfile::tempdir().unwrap();
     let mut posts = posts();
     posts[3][7] = "12.5".to_owned();
     let path = home.path().join("Posts.xml");
-    std::fs::write(&path, dumped(&posts)).unwrap();
-    fails(home.path(), &["--input", path.to_str().unwrap()], 1, &["Posts.xml, line 5", "12.5", "whole number"]);
+    std::fs::write(&path, dump_xml(&posts)).unwrap();
+    assert_fails(home.path(), &["--input", path.to_str().unwrap()], 1, &["Posts.xml, line 5", "12.5", "whole number"]);
 }
 
 #[test]
-fn wrong_uses_and_dead_addresses_are_told_apart() {
+fn usage_errors_and_unreachable_addresses_are_distinguished() {
     let home = tempfile::tempdir().unwrap();
-    fails(home.path(), &["--block-size", "1"], 2, &["block-size"]);
-    fails(home.path(), &["--output", "yaml"], 2, &["yaml"]);
+    assert_fails(home.path(), &["--block-size", "1"], 2, &["block-size"]);
+    assert_fails(home.path(), &["--output", "yaml"], 2, &["yaml"]);
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let addr = format!("127.0.0.1:{free}");
-    fails(home.path(), &["--size", "1K", "--insecure", "--join", &addr], 1, &[&free.to_string()]);
-    fails(home.path(), &["--size", "1K", "--join", &addr], 1, &["no cluster secret", "scp"]);
+    assert_fails(home.path(), &["--size", "1K", "--insecure", "--join", &addr], 1, &[&free.to_string()]);
+    assert_fails(home.path(), &["--size", "1K", "--join", &addr], 1, &["no cluster secret", "scp"]);
 }

@@ -1,4 +1,4 @@
-//! Runs the main job as a client of a running cluster: `test-report ADDRESS WORKERS FOLDER`.
+//! Runs the Stack Overflow report as a client of a running cluster: `test-report ADDRESS WORKERS FOLDER`.
 //!
 //! It generates posts in the folder and fails unless the report agrees with them and every worker has run tasks.
 

@@ -16,25 +16,25 @@ const MIB: u64 = 1 << 20;
 /// The number of rows and columns of the matrices on clusters of processes.
 const SIDE: usize = 512;
 
-/// A matrix in blocks of 32 whole rows. Each element is its own place in the order of all.
-fn numbered(cluster: &Cluster, side: usize) -> Array<i64> {
+/// A matrix in blocks of 32 full rows. Each element equals its row-major index.
+fn index_matrix(cluster: &Cluster, side: usize) -> Array<i64> {
     let places = Array::arange(cluster, 0, side as i64, 1, Blocks::Auto);
     (places.expand_dims(-1) * side as i64 + &places).rechunk([32, 0])
 }
 
-/// The elements of [`numbered`].
+/// The elements of [`index_matrix`].
 fn expected() -> ArrayD<i64> {
     Array2::from_shape_fn((SIDE, SIDE), |(row, column)| (row * SIDE + column) as i64).into_dyn()
 }
 
-/// Computes an array, and leaves it on the workers.
-async fn kept(array: &Array<i64>) -> Array<i64> {
+/// Persists an array on the workers, and waits for it.
+async fn persist_and_wait(array: &Array<i64>) -> Array<i64> {
     let array = array.persist().await.unwrap();
     tokio::time::timeout(PATIENCE, array.wait().unwrap()).await.unwrap();
     array
 }
 
-async fn computed(array: &Array<i64>) -> ArrayD<i64> {
+async fn compute_array(array: &Array<i64>) -> ArrayD<i64> {
     tokio::time::timeout(PATIENCE, array.compute()).await.unwrap().unwrap()
 }
 
@@ -42,15 +42,15 @@ fn signal(process: &ChildProcess, signal: Signal) {
     kill(Pid::from_raw(process.id() as i32), signal).unwrap();
 }
 
-/// Adds two workers to a cluster of one, and has rows become columns. Each column needs rows that only the first
-/// worker has. That one is stopped, so the scheduler has the tasks, and none of the columns can be complete.
+/// Adds two workers to a cluster of one, and starts a rechunk from rows to columns. Every column needs rows held only
+/// by the first worker, which is suspended, so the tasks are submitted but no column can finish.
 async fn stuck_rechunk(processes: &mut ProcessCluster, cluster: &Cluster) -> Array<i64> {
-    let x = numbered(cluster, SIDE);
-    let top = kept(&x.slice(s![..SIDE / 2, ..])).await;
+    let x = index_matrix(cluster, SIDE);
+    let top = persist_and_wait(&x.slice(s![..SIDE / 2, ..])).await;
     processes.start_worker(&[]).unwrap();
     processes.start_worker(&[]).unwrap();
     cluster.wait_for_workers(3).await.unwrap();
-    let bottom = kept(&x.slice(s![SIDE / 2.., ..])).await;
+    let bottom = persist_and_wait(&x.slice(s![SIDE / 2.., ..])).await;
     signal(&processes.workers[0], Signal::SIGSTOP);
     let columns = top.concat([&bottom], 0).rechunk([0, 32]).persist().await.unwrap();
     let blocks = columns.to_futures().await.unwrap();
@@ -59,16 +59,16 @@ async fn stuck_rechunk(processes: &mut ProcessCluster, cluster: &Cluster) -> Arr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_is_killed_during_a_rechunk_costs_no_element() {
+async fn a_rechunk_survives_a_killed_worker() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
     let columns = stuck_rechunk(&mut processes, &cluster).await;
     processes.workers[0].kill().unwrap();
-    assert_eq!(computed(&columns).await, expected());
+    assert_eq!(compute_array(&columns).await, expected());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scheduler_that_is_killed_during_a_rechunk_goes_on_with_it_when_it_is_started_again() {
+async fn a_rechunk_resumes_after_a_scheduler_restart() {
     let folder = TempDir::new().unwrap();
     let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
@@ -77,32 +77,32 @@ async fn a_scheduler_that_is_killed_during_a_rechunk_goes_on_with_it_when_it_is_
     processes.scheduler.kill().unwrap();
     signal(&processes.workers[0], Signal::SIGCONT);
     processes.restart_scheduler(&args).unwrap();
-    assert_eq!(computed(&columns).await, expected());
+    assert_eq!(compute_array(&columns).await, expected());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_persisted_array_is_computed_again_when_its_only_worker_is_killed() {
+async fn a_persisted_array_is_recomputed_when_its_only_worker_is_killed() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    // The rows are released once the columns are there, so both must be computed again.
-    let columns = kept(&kept(&numbered(&cluster, SIDE)).await.rechunk([0, 32])).await;
+    // The rows are released once the columns exist, so both must be recomputed.
+    let columns = persist_and_wait(&persist_and_wait(&index_matrix(&cluster, SIDE)).await.rechunk([0, 32])).await;
     processes.workers[0].kill().unwrap();
     processes.start_worker(&[]).unwrap();
-    assert_eq!(computed(&columns).await, expected());
+    assert_eq!(compute_array(&columns).await, expected());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_published_array_outlives_its_client_and_its_worker() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let first = processes.connect().await.unwrap();
-    kept(&numbered(&first, SIDE)).await.publish("numbers").await.unwrap();
+    persist_and_wait(&index_matrix(&first, SIDE)).await.publish("numbers").await.unwrap();
     first.shutdown().await;
     processes.workers.remove(0).kill().unwrap();
     processes.start_worker(&[]).unwrap();
 
     let second = processes.connect().await.unwrap();
     let opened = Array::<i64>::open(&second, "numbers").await.unwrap();
-    assert_eq!(computed(&opened.t()).await, expected().t());
+    assert_eq!(compute_array(&opened.t()).await, expected().t());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,20 +113,20 @@ async fn persisted_and_published_arrays_outlive_the_elected_leader() {
     status.await.unwrap();
     let leader = auto.leader(2).await.unwrap();
     let cluster = auto.connect().await.unwrap();
-    let rows = kept(&numbered(&cluster, SIDE)).await;
+    let rows = persist_and_wait(&index_matrix(&cluster, SIDE)).await;
     (&rows * 2).publish("doubled").await.unwrap();
     let columns = rows.rechunk([0, 32]).persist().await.unwrap();
     auto.kill(leader).unwrap();
 
-    assert_eq!(computed(&columns).await, expected());
+    assert_eq!(compute_array(&columns).await, expected());
     let opened = Array::<i64>::open(&cluster, "doubled").await.unwrap();
-    assert_eq!(computed(&opened).await, expected() * 2);
+    assert_eq!(compute_array(&opened).await, expected() * 2);
 }
 
-/// The sum of the products of a matrix and its transpose, by the cluster that runs the task.
+/// The sum of the products of a matrix and its transpose, computed from inside a task.
 #[task]
 fn sum_of_products(side: usize) -> anyhow::Result<i64> {
-    let x = numbered(&Cluster::current()?, side);
+    let x = index_matrix(&Cluster::current()?, side);
     Ok(block_on((&x * x.t()).sum(All).value())?)
 }
 
@@ -137,9 +137,9 @@ async fn largest_of(name: String) -> anyhow::Result<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_compute_arrays_although_they_take_the_only_thread() {
+async fn tasks_compute_arrays_while_holding_the_only_thread() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(1) }).await.unwrap();
-    numbered(&cluster, 100).publish("numbers").await.unwrap();
+    index_matrix(&cluster, 100).publish("numbers").await.unwrap();
     let both = [cluster.submit(sum_of_products::task(SIDE)), cluster.submit(largest_of::task("numbers".to_owned()))];
     let results = tokio::time::timeout(PATIENCE, cluster.gather(&both)).await.unwrap().unwrap();
     assert_eq!(results, [(&expected() * &expected().t()).sum(), 9999]);
@@ -153,14 +153,14 @@ async fn small_cluster(spill_limit: Option<u64>) -> (Cluster, TempDir) {
     (Cluster::local_with(LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) }).await.unwrap(), folder)
 }
 
-/// The number of rows and columns of a matrix that has four times the memory of a [`small_cluster`].
+/// The side length of a matrix four times as large as the memory of a [`small_cluster`].
 const LARGE_SIDE: usize = 2048;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rechunk_of_four_times_the_memory_goes_through_the_disk() {
+async fn a_rechunk_of_four_times_the_memory_spills() {
     let (cluster, _folder) = small_cluster(None).await;
-    let x = numbered(&cluster, LARGE_SIDE);
-    let columns = kept(&kept(&x).await.rechunk([0, 64])).await;
+    let x = index_matrix(&cluster, LARGE_SIDE);
+    let columns = persist_and_wait(&persist_and_wait(&x).await.rechunk([0, 64])).await;
     let stores = || cluster.nodes().iter().map(starling::Node::store);
     assert!(stores().all(|store| store.nbytes() <= 4 * MIB));
     assert!(stores().map(|store| store.spilled_bytes()).sum::<u64>() >= 24 * MIB);
@@ -168,11 +168,11 @@ async fn a_rechunk_of_four_times_the_memory_goes_through_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_four_times_the_memory_is_centred_by_workers_that_may_not_spill() {
+async fn a_file_of_four_times_the_memory_is_centred_without_spilling() {
     let (cluster, folder) = small_cluster(Some(0)).await;
     let path = folder.path().join("numbers.npy").display().to_string();
     let writing = Cluster::local(1).await.unwrap();
-    numbered(&writing, LARGE_SIDE).astype::<f64>().to_npy(&path).await.unwrap();
+    index_matrix(&writing, LARGE_SIDE).astype::<f64>().to_npy(&path).await.unwrap();
 
     let x = Array::<f64>::from_npy(&cluster, &path).await.unwrap();
     let largest = (&x - x.mean(0)).abs().max(0).compute().await.unwrap();

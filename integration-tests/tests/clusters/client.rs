@@ -1,4 +1,4 @@
-//! The client's other functions: waiting for some results, retrying, locating data, and kept outputs as arguments.
+//! The client API beyond submit and gather: waiting, retrying, locating data, and detached outputs as arguments.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -76,7 +76,7 @@ async fn in_time<T>(what: impl std::future::Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), what).await.expect("it ended in time")
 }
 
-fn open(gate: &Path) {
+fn open_gate(gate: &Path) {
     std::fs::write(gate, "").unwrap();
 }
 
@@ -85,20 +85,20 @@ fn stored(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn futures_come_in_the_order_in_which_they_end_and_more_may_be_added() {
+async fn as_completed_yields_in_completion_order_and_accepts_more_futures() {
     let dir = tempfile::tempdir().unwrap();
     let gates = [dir.path().join("0"), dir.path().join("1")];
     let cluster = cluster(1).await;
     let futures = [0, 1].map(|at| cluster.submit(gated::task(gates[at].clone(), at as i64)));
     let mut ended = as_completed(futures.clone());
     assert!(futures.iter().all(|future| future.status() == FutureStatus::Pending && !future.is_done()));
-    open(&gates[1]);
+    open_gate(&gates[1]);
     assert_eq!(in_time(ended.next()).await.unwrap().task(), futures[1].task());
     let (added, failed) = (cluster.submit(tasks::add::task(1, 1)), cluster.submit(tasks::fail::task(7_u64)));
     ended.add(added.clone());
     assert_eq!(in_time(ended.next()).await.unwrap().task(), added.task());
     assert_eq!((ended.len(), ended.is_empty()), (1, false));
-    open(&gates[0]);
+    open_gate(&gates[0]);
     assert_eq!(in_time(ended.next()).await.unwrap().result().await.unwrap(), 0);
     assert!(ended.next().await.is_none());
     ended.add(added.clone());
@@ -110,7 +110,7 @@ async fn futures_come_in_the_order_in_which_they_end_and_more_may_be_added() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_ends_with_all_the_first_the_first_failure_or_the_time() {
+async fn wait_returns_on_all_first_completed_first_failure_or_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let gate = dir.path().join("gate");
     let cluster = cluster(1).await;
@@ -125,7 +125,7 @@ async fn waiting_ends_with_all_the_first_the_first_failure_or_the_time() {
     let first = in_time(wait([&late, &early, &failed]).first_failure().into_future()).await;
     assert_eq!((first.done.len(), first.not_done[0].task(), first.timed_out), (2, late.task(), false));
     assert_eq!(failed.status(), FutureStatus::Cancelled);
-    open(&gate);
+    open_gate(&gate);
     let all = in_time(wait([&late, &early]).first_failure().into_future()).await;
     assert_eq!((all.done.len(), all.not_done.len()), (2, 0));
     assert_eq!(in_time(wait([&late, &early, &failed]).into_future()).await.done.len(), 3);
@@ -133,7 +133,7 @@ async fn waiting_ends_with_all_the_first_the_first_failure_or_the_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failures_are_kept_or_skipped_and_many_large_results_are_fetched_together() {
+async fn gather_keeps_or_skips_failures_and_batches_large_results() {
     let cluster = cluster(3).await;
     // The results are too large for the completion message.
     let parts: Vec<Future<Buffer>> =
@@ -155,7 +155,7 @@ async fn failures_are_kept_or_skipped_and_many_large_results_are_fetched_togethe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_tasks_run_again_with_what_they_need_and_the_same_futures() {
+async fn retry_reruns_failed_tasks_and_their_dependencies_under_the_same_futures() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(2).await;
     let other = Cluster::local(1).await.unwrap();
@@ -164,7 +164,7 @@ async fn failed_tasks_run_again_with_what_they_need_and_the_same_futures() {
     assert!(in_time(second.result()).await.is_err());
     assert_eq!(other.retry([&second]).unwrap_err(), ClientError::ForeignFuture(second.task()));
     cluster.retry([&second]).unwrap();
-    // The task fails a second time, as the file counts.
+    // The task fails a second time; the file counts its attempts.
     assert!(in_time(second.result()).await.is_err());
     assert_eq!(second.status(), FutureStatus::Error);
     cluster.retry([&second]).unwrap();
@@ -178,7 +178,7 @@ async fn failed_tasks_run_again_with_what_they_need_and_the_same_futures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_fired_and_forgotten_runs_to_its_end_and_leaves_nothing() {
+async fn fire_and_forget_tasks_finish_and_are_released() {
     let dir = tempfile::tempdir().unwrap();
     let (gate, file, other) = (dir.path().join("gate"), dir.path().join("file"), dir.path().join("other"));
     let cluster = cluster(1).await;
@@ -188,14 +188,14 @@ async fn what_is_fired_and_forgotten_runs_to_its_end_and_leaves_nothing() {
     let failing = cluster.submit(tasks::fail::task(1_u64));
     cluster.fire_and_forget(failing).unwrap();
     drop(dropped);
-    open(&gate);
+    open_gate(&gate);
     eventually("the file", || file.exists()).await;
     eventually("an empty store", || stored(&cluster) == 0).await;
     assert!(!other.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_are_scattered_in_turn_to_named_workers_and_to_all() {
+async fn scatter_is_round_robin_targeted_or_broadcast() {
     let cluster = cluster(3).await;
     let holders = async |futures: &[Future<Buffer>]| -> Vec<BTreeSet<_>> {
         let held = cluster.who_has(futures).await.unwrap();
@@ -227,7 +227,7 @@ async fn values_are_scattered_in_turn_to_named_workers_and_to_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_small_calls_are_few_tasks_and_their_lists_are_arguments() {
+async fn small_calls_are_batched_into_few_tasks_whose_results_are_arguments() {
     let cluster = cluster(2).await;
     let batches = cluster.map_batched((0..1_000_i64).map(tasks::square::task), 300);
     assert_eq!(batches.len(), 4);
@@ -250,7 +250,7 @@ async fn many_small_calls_are_few_tasks_and_their_lists_are_arguments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_holds_what_and_who_does_what_is_told() {
+async fn data_locations_and_running_tasks_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let gate = dir.path().join("gate");
     let cluster = cluster(2).await;
@@ -276,12 +276,12 @@ async fn who_holds_what_and_who_does_what_is_told() {
     assert_eq!(info.workers.iter().map(|worker| worker.processing).sum::<u64>(), 1);
     assert_eq!(info.workers.iter().map(|worker| worker.outputs).sum::<u64>(), 4);
     assert!(info.jobs.iter().any(|job| job.job == cluster.job() && job.memory == 4));
-    open(&gate);
+    open_gate(&gate);
     assert_eq!(in_time(running.result()).await.unwrap(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_runs_once_on_every_worker_or_on_those_that_are_named() {
+async fn a_call_runs_once_on_every_worker_or_on_the_named_ones() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(3).await;
     let file = dir.path().join("runs");
@@ -296,7 +296,7 @@ async fn a_call_runs_once_on_every_worker_or_on_those_that_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_forgets_all_that_the_client_has_and_the_cluster_goes_on() {
+async fn restart_releases_all_client_state_and_keeps_the_cluster_usable() {
     let dir = tempfile::tempdir().unwrap();
     let gate = dir.path().join("gate");
     let cluster = cluster(1).await;
@@ -310,7 +310,7 @@ async fn a_restart_forgets_all_that_the_client_has_and_the_cluster_goes_on() {
         |error: ClientError| matches!(error, ClientError::Failed(failure) if failure.cause == FailureCause::Cancelled);
     assert!(cancelled(in_time(running.result()).await.unwrap_err()));
     assert!(cancelled(in_time(cluster.submit(tasks::add::task(&scattered, 1)).result()).await.unwrap_err()));
-    open(&gate);
+    open_gate(&gate);
     eventually("an empty store", || stored(&cluster) == 0).await;
     cluster.retry([&running]).unwrap();
     assert_eq!(running.status(), FutureStatus::Cancelled);
@@ -319,7 +319,7 @@ async fn a_restart_forgets_all_that_the_client_has_and_the_cluster_goes_on() {
 }
 
 /// A scheduler and two workers, without a secret.
-async fn open_nodes() -> Vec<Node> {
+async fn start_insecure_nodes() -> Vec<Node> {
     let loopback = vec![mesh::parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let config = |role| NodeConfig { listen: loopback.clone(), nthreads: 1, ..NodeConfig::new(role) };
     let mut nodes = vec![Node::start(config(NodeRole::Scheduler)).await.unwrap()];
@@ -338,8 +338,8 @@ async fn connect(nodes: &[Node]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_client_has_computed_and_queued_goes_when_its_last_handle_is_dropped_or_its_runtime_ends() {
-    let nodes = open_nodes().await;
+async fn client_state_is_released_when_the_last_handle_or_the_runtime_is_dropped() {
+    let nodes = start_insecure_nodes().await;
     let watching = connect(&nodes).await;
     for is_dropped in [true, false] {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -377,9 +377,9 @@ async fn what_a_client_has_computed_and_queued_goes_when_its_last_handle_is_drop
 async fn outputs_of_data_sets_and_detached_jobs_are_arguments_of_another_clients_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let gate = dir.path().join("gate");
-    let nodes = open_nodes().await;
+    let nodes = start_insecure_nodes().await;
     let first = connect(&nodes).await;
-    // A kept output is copied into another job on its holder, so the gated task must not occupy that worker.
+    // A published output is copied into another job on its holder, so the gated task must not occupy that worker.
     let worker = |at: usize| [nodes[at].mesh().node().hex()];
     let parts = first.map((0..4_u8).map(|byte| tasks::bytes::task(20_000_u64, byte).workers(worker(1))));
     in_time(first.publish("parts", &parts)).await.unwrap();
@@ -393,13 +393,13 @@ async fn outputs_of_data_sets_and_detached_jobs_are_arguments_of_another_clients
     let pair = second.submit(tasks::sum_bytes::task(&set[1], &set[3]));
     assert_eq!(in_time(pair.result()).await.unwrap(), 80_000);
     assert_eq!(in_time(second.gather(&set)).await.unwrap()[2], Buffer::from(vec![2; 20_000]));
-    // The detached job has not ended, and the tasks that wait for it take no slot from it.
+    // The detached job has not finished, and its waiting dependents occupy no slot.
     let detached: Vec<Future<i64>> = second.detached(job).await.unwrap();
     let sums = second.map((0..3).map(|x| tasks::add::task(&detached[0], x)));
-    open(&gate);
+    open_gate(&gate);
     assert_eq!(in_time(second.gather(&sums)).await.unwrap(), [7, 8, 9]);
 
-    // The kept results of another client are not arguments, and results that are no longer kept are refused.
+    // Another client's futures and released results are both rejected as arguments.
     let third = connect(&nodes).await;
     let foreign = third.submit(tasks::add::task(&detached[0], 1));
     assert_eq!(in_time(foreign.result()).await.unwrap_err(), ClientError::ForeignFuture(detached[0].task()));
@@ -410,7 +410,7 @@ async fn outputs_of_data_sets_and_detached_jobs_are_arguments_of_another_clients
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_has_the_same_client_inside() {
+async fn the_client_api_works_inside_a_task() {
     let cluster = cluster(2).await;
     let sum = cluster.submit(uses_the_client::task());
     assert_eq!(in_time(sum.result()).await.unwrap(), 2 * 285 + 6);

@@ -1,4 +1,4 @@
-//! Detached jobs, started and asked for from the shell, on clusters of real processes.
+//! Detached jobs, submitted and queried through the CLI, on multi-process clusters.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -12,8 +12,8 @@ use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
-/// Runs a command that asks the node of this address.
-fn ask(processes: &ProcessCluster, addr: &str, args: &[&str]) -> Output {
+/// Runs a CLI command against the node at this address.
+fn run_cli(processes: &ProcessCluster, addr: &str, args: &[&str]) -> Output {
     let mut command = Command::new(NODE);
     command.args(args).args(["--join", addr, "--secret-file"]).arg(processes.secret_file()).stdin(Stdio::null());
     command.output().unwrap()
@@ -24,7 +24,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 /// The standard output of a command, which must succeed.
-fn printed(output: &Output) -> &str {
+fn stdout_of(output: &Output) -> &str {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     text(&output.stdout)
 }
@@ -34,16 +34,16 @@ fn addr_of(worker: &ChildProcess) -> String {
     worker.wait_for_line(|line| line.strip_prefix("listening on ").map(str::to_owned)).unwrap()
 }
 
-/// Detaches a job from a client that ends at once. Returns the job's number.
+/// Detaches a job from a client that exits immediately. Returns the job's number.
 fn detach(processes: &ProcessCluster, task: &str, args: &str) -> String {
-    let output = ask(processes, &processes.addr, &["submit", task, args, "--detach", "--name", "nightly"]);
-    printed(&output).trim_end().to_owned()
+    let output = run_cli(processes, &processes.addr, &["submit", task, args, "--detach", "--name", "nightly"]);
+    stdout_of(&output).trim_end().to_owned()
 }
 
-/// Waits until `is_so` returns true.
-fn eventually(mut is_so: impl FnMut() -> bool) {
+/// Polls until the condition holds.
+fn eventually(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "the condition did not become true");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -70,44 +70,44 @@ fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_r
     eventually(|| begun.exists());
     let short = detach(&processes, "add", "[40, 2]");
 
-    let unfinished = ask(&processes, &other, &["result", &long]);
+    let unfinished = run_cli(&processes, &other, &["result", &long]);
     assert_eq!((text(&unfinished.stdout), unfinished.status.code()), ("", Some(1)));
     let expected = format!("job {long} has 0 of its 1 results: give --wait");
     assert!(text(&unfinished.stderr).contains(&expected), "{}", text(&unfinished.stderr));
 
     processes.scheduler.kill().unwrap();
     processes.scheduler = start_scheduler(&processes, &data);
-    assert_eq!(printed(&ask(&processes, &other, &["result", &short, "--wait"])), "42\n");
-    let object = ask(&processes, &other, &["result", &short, "--output", "json"]);
-    let object: serde_json::Value = serde_json::from_str(printed(&object)).unwrap();
+    assert_eq!(stdout_of(&run_cli(&processes, &other, &["result", &short, "--wait"])), "42\n");
+    let object = run_cli(&processes, &other, &["result", &short, "--output", "json"]);
+    let object: serde_json::Value = serde_json::from_str(stdout_of(&object)).unwrap();
     assert_eq!(object["results"][0]["task"], "starling_integration_tests::tasks::add");
     assert_eq!(object["results"][0]["result"], 42);
 
-    let listed = ask(&processes, &other, &["jobs", "--output", "json"]);
+    let listed = run_cli(&processes, &other, &["jobs", "--output", "json"]);
     // Jobs of clients that have just left may still be listed for a moment.
-    let jobs = printed(&listed).lines().map(|line| serde_json::from_str(line).unwrap());
+    let jobs = stdout_of(&listed).lines().map(|line| serde_json::from_str(line).unwrap());
     let jobs: Vec<serde_json::Value> = jobs.filter(|job: &serde_json::Value| job["is_detached"] == true).collect();
     assert_eq!(jobs.len(), 2, "{jobs:?}");
     for job in &jobs {
         assert!([&long, &short].contains(&&job["job"].to_string()), "{job}");
         assert_eq!((&job["name"], &job["has_client"]), (&"nightly".into(), &false.into()));
     }
-    let table = ask(&processes, &other, &["jobs"]);
+    let table = run_cli(&processes, &other, &["jobs"]);
     let row = |line: &str| line.split_whitespace().take(3).map(str::to_owned).collect::<Vec<_>>();
-    let rows: Vec<_> = printed(&table).lines().map(row).collect();
+    let rows: Vec<_> = stdout_of(&table).lines().map(row).collect();
     assert_eq!(rows[0], ["JOB", "NAME", "STATE"]);
     for job in [&long, &short] {
         assert!(rows.contains(&vec![job.clone(), "nightly".to_owned(), "detached".to_owned()]), "{rows:?}");
     }
 
-    let forgotten = ask(&processes, &other, &["forget", &long]);
-    assert_eq!(printed(&forgotten), format!("job {long} is forgotten\n"));
+    let forgotten = run_cli(&processes, &other, &["forget", &long]);
+    assert_eq!(stdout_of(&forgotten), format!("job {long} is forgotten\n"));
     for command in ["forget", "result"] {
-        let missing = ask(&processes, &processes.addr, &[command, &long]);
+        let missing = run_cli(&processes, &processes.addr, &[command, &long]);
         assert_eq!((text(&missing.stdout), missing.status.code()), ("", Some(1)));
         assert!(text(&missing.stderr).contains("there is no detached job"), "{}", text(&missing.stderr));
     }
-    assert_eq!(printed(&ask(&processes, &other, &["result", &short])), "42\n");
+    assert_eq!(stdout_of(&run_cli(&processes, &other, &["result", &short])), "42\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +122,7 @@ async fn weights_and_cancellations_outlive_the_scheduler() {
     let cancelled = cluster.submit_all_detached(backlog()).await.unwrap().job().0.to_string();
     cluster.set_weight(3).unwrap();
     let futures = cluster.map(backlog());
-    assert!(printed(&ask(&processes, &processes.addr, &["cancel", &cancelled])).starts_with("cancelled "));
+    assert!(stdout_of(&run_cli(&processes, &processes.addr, &["cancel", &cancelled])).starts_with("cancelled "));
 
     processes.scheduler.kill().unwrap();
     processes.scheduler = start_scheduler(&processes, folder.path());
@@ -131,17 +131,17 @@ async fn weights_and_cancellations_outlive_the_scheduler() {
     let shares = cluster.shares().await.unwrap();
     let weight_of = |job| shares.iter().find(|share| share.job == job).unwrap().weight.get();
     assert_eq!([cluster.job(), kept].map(weight_of), [3, 5]);
-    let missing = ask(&processes, &processes.addr, &["cancel", &cancelled]);
+    let missing = run_cli(&processes, &processes.addr, &["cancel", &cancelled]);
     assert!(!missing.status.success() && text(&missing.stderr).contains("there is no job"), "{missing:?}");
 
-    assert_eq!(printed(&ask(&processes, &processes.addr, &["submit", "add", "[40, 2]"])), "42\n");
-    printed(&ask(&processes, &processes.addr, &["cancel", &cluster.job().0.to_string()]));
+    assert_eq!(stdout_of(&run_cli(&processes, &processes.addr, &["submit", "add", "[40, 2]"])), "42\n");
+    stdout_of(&run_cli(&processes, &processes.addr, &["cancel", &cluster.job().0.to_string()]));
     let error = futures.last().unwrap().result().await.unwrap_err();
     assert!(error.to_string().contains("cancelled"), "{error}");
 }
 
 #[test]
-fn the_job_of_a_client_that_is_killed_goes_with_it_while_that_of_a_silent_one_stays() {
+fn a_killed_clients_job_is_released_but_a_silent_clients_job_gets_a_grace_period() {
     let folder = tempfile::tempdir().unwrap();
     let processes = ProcessCluster::start(NODE, 2).unwrap();
     let start_client = |name: &str| {
@@ -154,14 +154,14 @@ fn the_job_of_a_client_that_is_killed_goes_with_it_while_that_of_a_silent_one_st
         client
     };
     let has_job = |name: &str| {
-        let listed = ask(&processes, &processes.addr, &["jobs", "--output", "json"]);
-        let mut jobs = printed(&listed).lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        let listed = run_cli(&processes, &processes.addr, &["jobs", "--output", "json"]);
+        let mut jobs = stdout_of(&listed).lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         jobs.any(|job| job["name"] == name)
     };
     let (silent, mut killed) = (start_client("silent"), start_client("killed"));
     assert!(has_job("killed"));
 
-    // The grace period of the silent client begins first. If the killed one got one too, its job would go last.
+    // The silent client's grace period begins first. If the killed client got one too, its job would be released last.
     kill(Pid::from_raw(silent.id() as i32), Signal::SIGSTOP).unwrap();
     let is_silence = |line: &str| (line.contains("member down") && line.contains("Silent")).then_some(());
     processes.scheduler.wait_for_line(is_silence).unwrap();
@@ -171,59 +171,59 @@ fn the_job_of_a_client_that_is_killed_goes_with_it_while_that_of_a_silent_one_st
 }
 
 #[test]
-fn any_node_says_how_the_cluster_is_and_that_nobody_leads() {
+fn any_node_reports_the_cluster_status_and_a_missing_leader() {
     let folder = tempfile::tempdir().unwrap();
     let args = [OsStr::new("--name"), OsStr::new("alpha"), OsStr::new("--data-dir"), folder.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
     let other = addr_of(&processes.workers[0]);
-    let status = ask(&processes, &processes.addr, &["status"]);
-    let shown = printed(&status);
+    let status = run_cli(&processes, &processes.addr, &["status"]);
+    let shown = stdout_of(&status);
     assert!(shown.starts_with("alpha leads, in term ") && shown.contains("\nvoters: alpha ("), "{shown}");
     assert!(shown.contains("if alpha is lost, the cluster stops until alpha is started again"), "{shown}");
     // A node that is not a voter knows the leader, but not the voters.
     let object: serde_json::Value =
-        serde_json::from_str(printed(&ask(&processes, &other, &["status", "--output", "json"]))).unwrap();
+        serde_json::from_str(stdout_of(&run_cli(&processes, &other, &["status", "--output", "json"]))).unwrap();
     assert_eq!((&object["leader"], &object["voters"]), (&"alpha".into(), &serde_json::json!([])));
 
     processes.scheduler.kill().unwrap();
     let mut last = String::new();
     eventually(|| {
-        let status = ask(&processes, &other, &["status"]);
+        let status = run_cli(&processes, &other, &["status"]);
         last = text(&status.stdout).to_owned();
         status.status.code() == Some(1)
     });
     assert!(last.starts_with("nobody leads; the last term is "), "{last}");
-    let nowhere = ask(&processes, &processes.addr, &["status"]);
+    let nowhere = run_cli(&processes, &processes.addr, &["status"]);
     assert_eq!((text(&nowhere.stdout), nowhere.status.code()), ("", Some(1)));
 }
 
 #[test]
-fn any_node_lists_what_is_kept_also_while_nobody_leads() {
+fn any_node_lists_detached_jobs_even_without_a_leader() {
     let mut processes = ProcessCluster::start(NODE, 2).unwrap();
     let other = addr_of(&processes.workers[0]);
     let job = detach(&processes, "add", "[40, 2]");
     let title = format!("results of job {job}");
     // The job may be listed before its result exists.
     eventually(|| {
-        let listed = ask(&processes, &other, &["data", "--sets", "--output", "json"]);
-        let object = serde_json::from_str::<serde_json::Value>(printed(&listed));
+        let listed = run_cli(&processes, &other, &["data", "--sets", "--output", "json"]);
+        let object = serde_json::from_str::<serde_json::Value>(stdout_of(&listed));
         object.is_ok_and(|object| !object["partitions"][0]["nodes"][0].is_null())
     });
-    assert!(printed(&ask(&processes, &other, &["data", "--sets"])).contains(&title));
-    let both = ask(&processes, &other, &["data"]);
+    assert!(stdout_of(&run_cli(&processes, &other, &["data", "--sets"])).contains(&title));
+    let both = run_cli(&processes, &other, &["data"]);
     assert!(text(&both.stderr).contains(&title), "{}", text(&both.stderr));
-    let files = ask(&processes, &other, &["data", "*"]);
-    assert!(printed(&both).ends_with(" files on 2 nodes\n"), "{}", printed(&both));
-    assert_eq!(printed(&both), printed(&files));
+    let files = run_cli(&processes, &other, &["data", "*"]);
+    assert!(stdout_of(&both).ends_with(" files on 2 nodes\n"), "{}", stdout_of(&both));
+    assert_eq!(stdout_of(&both), stdout_of(&files));
 
     processes.scheduler.kill().unwrap();
-    let object = ask(&processes, &other, &["data", "--sets", "--output", "json"]);
-    let object: serde_json::Value = serde_json::from_str(printed(&object)).unwrap();
+    let object = run_cli(&processes, &other, &["data", "--sets", "--output", "json"]);
+    let object: serde_json::Value = serde_json::from_str(stdout_of(&object)).unwrap();
     assert_eq!((&object["job"], &object["len"]), (&job.parse::<u32>().unwrap().into(), &1.into()));
     assert_eq!(object["partitions"][0]["nodes"].as_array().unwrap().len(), 1);
     // A leader is listed until the other nodes notice its loss.
     eventually(|| {
-        let both = ask(&processes, &other, &["data"]);
+        let both = run_cli(&processes, &other, &["data"]);
         assert!(text(&both.stderr).contains(&title), "{}", text(&both.stderr));
         text(&both.stderr).contains("files are not listed while nobody leads")
     });

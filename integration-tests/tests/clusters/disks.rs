@@ -1,4 +1,4 @@
-//! Data directories that are full, damaged or in use. The node reports the problem, and the others continue.
+//! Data directories that are full, corrupt or in use. The node reports the problem, and the other nodes continue.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
-fn votes(count: usize) -> impl Fn(&NodeStatus) -> bool {
+fn has_voters(count: usize) -> impl Fn(&NodeStatus) -> bool {
     move |status| status.leader.is_some() && status.quorum.as_ref().is_some_and(|quorum| quorum.voters.len() == count)
 }
 
@@ -31,7 +31,7 @@ async fn run_small_job(cluster: &Cluster) {
 }
 
 /// Starts a node that must refuse to start. Returns its output.
-fn refused(command: &mut Command) -> String {
+fn expect_start_failure(command: &mut Command) -> String {
     let mut process = ChildProcess::start(command).unwrap();
     let status = process.wait().unwrap();
     let said = process.output();
@@ -40,13 +40,12 @@ fn refused(command: &mut Command) -> String {
     said
 }
 
-/// Starts each node with its data directory on a small disk of its own. Only the node sees the disk, which ends with
-/// it.
+/// Starts each node with its data directory on a small private mount, which disappears when the node exits.
 struct SmallDisks;
 
 impl SmallDisks {
     /// Returns true if such disks can be mounted. Otherwise it records a skip.
-    fn can_be() -> bool {
+    fn are_supported() -> bool {
         let folder = tempfile::tempdir().unwrap();
         let output = SmallDisks.mounted(folder.path(), "true").output();
         let problem = match &output {
@@ -85,25 +84,25 @@ impl NodeLauncher for SmallDisks {
     }
 }
 
-/// The path of a file as this process sees it, from outside.
-fn seen_by(process: &ChildProcess, path: &Path) -> PathBuf {
+/// The path through which the test reaches a file in the process's mount namespace.
+fn path_in_namespace(process: &ChildProcess, path: &Path) -> PathBuf {
     Path::new("/proc").join(process.id().to_string()).join("root").join(path.strip_prefix("/").unwrap())
 }
 
 /// Fills a disk to the last byte.
-fn fill(folder: &Path) {
+fn fill_disk(folder: &Path) {
     let mut file = std::fs::File::create(folder.join("filler")).unwrap();
     while file.write_all(&[1; 512]).is_ok() {}
     assert!(file.metadata().unwrap().len() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_is_full_says_so_and_another_takes_over() {
-    if !SmallDisks::can_be() {
+async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
+    if !SmallDisks::are_supported() {
         return;
     }
     let mut auto = AutoCluster::start_at(SmallDisks, 3).unwrap();
-    let before = auto.wait_for_status(2, votes(3)).await.unwrap();
+    let before = auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let leader = auto.leader(2).await.unwrap();
     let other = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
@@ -111,9 +110,9 @@ async fn a_leader_whose_disk_is_full_says_so_and_another_takes_over() {
     slow[3].wait().await.unwrap();
 
     let process = auto.process(leader).unwrap();
-    let data = seen_by(process, &auto.data_dir(leader));
+    let data = path_in_namespace(process, &auto.data_dir(leader));
     assert!(data.join("quorum/log").exists());
-    fill(&data);
+    fill_disk(&data);
     // A further voting node gives the leader an entry to write to its log.
     auto.nodes.push(None);
     auto.start_one(3).unwrap();
@@ -126,7 +125,7 @@ async fn a_leader_whose_disk_is_full_says_so_and_another_takes_over() {
     let place = auto.data_dir(leader).join("quorum");
     assert!(problem(&seen).contains(place.to_str().unwrap()) && problem(&seen).contains("No space left"), "{seen:?}");
     // The leader stays a member without a vote.
-    let without = |status: &NodeStatus| away(status).contains(&format!("node-{leader}"));
+    let without = |status: &NodeStatus| unavailable_voters(status).contains(&format!("node-{leader}"));
     let seen = auto.wait_for_status(other, without).await.unwrap();
     assert!(seen.members.iter().any(|member| member.name == format!("node-{leader}")), "{seen:?}");
     let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap();
@@ -137,41 +136,41 @@ async fn a_leader_whose_disk_is_full_says_so_and_another_takes_over() {
     // With free space it votes again without a restart.
     std::fs::remove_file(data.join("filler")).unwrap();
     auto.wait_for_status(leader, |status| problem(status).is_empty() && status.leader.is_some()).await.unwrap();
-    auto.wait_for_status(other, |status| away(status).is_empty()).await.unwrap();
+    auto.wait_for_status(other, |status| unavailable_voters(status).is_empty()).await.unwrap();
     for number in 0..4 {
         let said = auto.process(number).unwrap().output();
         assert!(!said.contains("panicked"), "node {number}: {said}");
     }
 }
 
-/// The names of the voters that do not vote.
-fn away(status: &NodeStatus) -> Vec<String> {
+/// The names of the voters that are unavailable.
+fn unavailable_voters(status: &NodeStatus) -> Vec<String> {
     status.quorum.iter().flat_map(|quorum| &quorum.away).map(|member| member.name.clone()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_scheduler_whose_disk_is_full_works_on_and_keeps_jobs_again_once_there_is_room() {
-    if !SmallDisks::can_be() {
+async fn a_single_scheduler_with_a_full_disk_keeps_running_and_persists_jobs_once_space_is_freed() {
+    if !SmallDisks::are_supported() {
         return;
     }
     let mut auto = AutoCluster::start_at(SmallDisks, 1).unwrap();
     let cluster = auto.connect().await.unwrap();
     let kept = cluster.submit_detached(tasks::add::task(40_i64, 2_i64)).await.unwrap().job();
-    let data = seen_by(auto.process(0).unwrap(), &auto.data_dir(0));
-    fill(&data);
+    let data = path_in_namespace(auto.process(0).unwrap(), &auto.data_dir(0));
+    fill_disk(&data);
 
     let refused = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.err().unwrap().to_string();
     assert!(refused.contains("No space left") && !refused.contains("connect again"), "{refused}");
     let seen = auto.wait_for_status(0, |status| !problem(status).is_empty()).await.unwrap();
     assert!(problem(&seen).contains("No space left"), "{seen:?}");
-    assert_eq!((seen.leader, away(&seen)), (Some(seen.node), vec!["node-0".to_owned()]));
+    assert_eq!((seen.leader, unavailable_voters(&seen)), (Some(seen.node), vec!["node-0".to_owned()]));
     // Jobs that need no ledger still run, also those of new clients.
     run_small_job(&cluster).await;
     run_small_job(&auto.connect().await.unwrap()).await;
 
     std::fs::remove_file(data.join("filler")).unwrap();
     let seen = auto.wait_for_status(0, |status| problem(status).is_empty()).await.unwrap();
-    assert_eq!((seen.leader, away(&seen)), (Some(seen.node), Vec::new()));
+    assert_eq!((seen.leader, unavailable_voters(&seen)), (Some(seen.node), Vec::new()));
     let again = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.unwrap().job();
     for (job, sum) in [(kept, 42), (again, 3)] {
         let results: Vec<Future<i64>> = cluster.detached(job).await.unwrap();
@@ -179,7 +178,7 @@ async fn a_lone_scheduler_whose_disk_is_full_works_on_and_keeps_jobs_again_once_
     }
     run_small_job(&cluster).await;
 
-    // After a restart the node knows the kept jobs, but not the refused one.
+    // After a restart the node knows the detached jobs, but not the rejected one.
     let seen = File::open(format!("/proc/{}/ns/mnt", auto.process(0).unwrap().id())).unwrap();
     let addr = auto.nodes[0].as_ref().unwrap().addr.clone();
     auto.kill(0).unwrap();
@@ -191,11 +190,11 @@ async fn a_lone_scheduler_whose_disk_is_full_works_on_and_keeps_jobs_again_once_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_log_is_damaged_names_the_file_and_does_not_start_while_the_others_go_on() {
+async fn a_node_with_a_corrupt_log_names_the_file_and_fails_to_start_without_affecting_others() {
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
     // A node that is killed while it still appends the change of voters may have an incomplete log.
     for number in 0..3 {
-        auto.wait_for_status(number, votes(3)).await.unwrap();
+        auto.wait_for_status(number, has_voters(3)).await.unwrap();
     }
     let (leader, _) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -209,7 +208,7 @@ async fn a_node_whose_log_is_damaged_names_the_file_and_does_not_start_while_the
     };
     for damaged in [&whole[..whole.len() / 2], &whole[..whole.len() - 3], &changed_in_the_middle, &[]] {
         std::fs::write(&log, damaged).unwrap();
-        let said = refused(&mut auto.command(down));
+        let said = expect_start_failure(&mut auto.command(down));
         assert!(said.contains(&format!("{} is damaged", log.display())), "{said}");
         assert!(
             said.contains("restore the directory, or start the node as a new one with another --data-dir"),
@@ -218,11 +217,11 @@ async fn a_node_whose_log_is_damaged_names_the_file_and_does_not_start_while_the
         assert_eq!(std::fs::read(&log).unwrap(), damaged, "it was left alone");
     }
     std::fs::remove_file(&log).unwrap();
-    let said = refused(&mut auto.command(down));
+    let said = expect_start_failure(&mut auto.command(down));
     assert!(said.contains(&format!("{} is damaged (it is missing)", log.display())), "{said}");
     let cluster = auto.connect().await.unwrap();
     run_small_job(&cluster).await;
-    let before = auto.wait_for_status(other, votes(3)).await.unwrap();
+    let before = auto.wait_for_status(other, has_voters(3)).await.unwrap();
 
     // A crash may leave an incomplete record at the end, which the node removes.
     std::fs::write(&log, [&whole[..], &[7; 5]].concat()).unwrap();
@@ -230,16 +229,16 @@ async fn a_node_whose_log_is_damaged_names_the_file_and_does_not_start_while_the
     let said = auto.process(down).unwrap().output();
     let removed = said.lines().find(|line| line.contains("removed a record from the end of the log"));
     assert!(removed.is_some_and(|line| line.contains(log.to_str().unwrap())), "{said}");
-    let after = auto.wait_for_status(down, votes(3)).await.unwrap();
+    let after = auto.wait_for_status(down, has_voters(3)).await.unwrap();
     assert_eq!((after.leader, after.term), (before.leader, before.term));
     cluster.wait_for_workers(3).await.unwrap();
     run_small_job(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_node_on_a_data_directory_that_is_in_use_is_refused_and_disturbs_nobody() {
+async fn a_second_node_on_a_locked_data_directory_is_rejected() {
     let auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(0, votes(3)).await.unwrap();
+    auto.wait_for_status(0, has_voters(3)).await.unwrap();
     let cluster = auto.connect().await.unwrap();
     let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     let used = auto.data_dir(1);
@@ -247,7 +246,7 @@ async fn a_second_node_on_a_data_directory_that_is_in_use_is_refused_and_disturb
         let mut command = Command::new(NODE);
         command.args(role).args(["--listen", "/ip4/127.0.0.1/tcp/0", "--name", "second", "--join"]);
         command.arg(&auto.nodes[0].as_ref().unwrap().addr).arg("--secret-file").arg(auto.secret_file());
-        let said = refused(command.arg("--data-dir").arg(&used));
+        let said = expect_start_failure(command.arg("--data-dir").arg(&used));
         let expected = format!("the data directory {} is in use by another node", used.display());
         assert!(said.contains(&expected), "{role:?}: {said}");
         run_small_job(&cluster).await;
@@ -260,7 +259,7 @@ async fn a_second_node_on_a_data_directory_that_is_in_use_is_refused_and_disturb
     cluster.wait_for_workers(3).await.unwrap();
 }
 
-/// Makes a home directory with the files of the first release in their default places.
+/// Creates a home directory with the first release's files in their default locations.
 fn released_home(port: u16) -> TempDir {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let home = tempfile::tempdir().unwrap();
@@ -286,7 +285,7 @@ fn copy(file: &Path, folder: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_first_release_stored_opens_whole() {
+async fn data_stored_by_the_first_release_opens_completely() {
     let port = starling_testing::reserve_port();
     let home = released_home(port);
     let addr = format!("/ip4/127.0.0.1/tcp/{port}");

@@ -32,7 +32,7 @@ async fn a_list_of_futures_may_be_shared_instead_of_owned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_named_graph_is_built_in_any_order_and_checked_as_a_whole() {
+async fn a_named_graph_is_built_in_any_order_and_validated_on_submission() {
     let cluster = cluster(2).await;
     let mut graph = Graph::new();
     graph.add("sum", tasks::total::task(vec![key("one"), key("two"), key("one")])).unwrap();
@@ -61,7 +61,7 @@ async fn a_named_graph_is_built_in_any_order_and_checked_as_a_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn awaiting_a_future_waits_for_the_scheduler_and_gives_the_future_back() {
+async fn awaiting_a_future_waits_for_the_scheduler_and_returns_the_future() {
     let cluster = cluster(1).await;
     let sum = cluster.submit(tasks::add::task(1, 2)).await.unwrap();
     assert_eq!(sum.result().await.unwrap(), 3);
@@ -89,7 +89,7 @@ async fn an_error_reaches_the_client_with_task_node_message_and_sources() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_reaches_the_client_with_its_place_and_the_worker_goes_on() {
+async fn a_panic_reaches_the_client_with_its_location_and_the_worker_survives() {
     let cluster = cluster(1).await;
     let failed = cluster.submit(tasks::panic_with::task("no way".to_owned()));
     let ClientError::Failed(failure) = failed.result().await.unwrap_err() else { panic!("another error") };
@@ -100,7 +100,7 @@ async fn a_panic_reaches_the_client_with_its_place_and_the_worker_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_depends_on_a_failed_task_fails_with_the_same_failure() {
+async fn dependents_of_a_failed_task_fail_with_the_same_error() {
     let cluster = cluster(2).await;
     let failed = cluster.submit(tasks::panic_with::task("root".to_owned()));
     let after = cluster.submit(tasks::bytes::task(failed.clone(), 1_u8));
@@ -109,7 +109,7 @@ async fn what_depends_on_a_failed_task_fails_with_the_same_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_with_retries_is_tried_again() {
+async fn a_failed_task_is_retried() {
     let cluster = cluster(1).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tries");
@@ -226,7 +226,7 @@ async fn a_result_that_is_lost_with_the_cluster_fails_instead_of_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_future_keeps_its_cluster() {
+async fn a_future_keeps_its_cluster_alive() {
     let future = {
         let cluster = cluster(1).await;
         cluster.submit(tasks::sleep_then::task(50_u64, 5))
@@ -235,7 +235,7 @@ async fn a_future_keeps_its_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_future_of_another_cluster_is_no_argument() {
+async fn a_future_of_another_cluster_is_rejected_as_an_argument() {
     let (one, other) = (cluster(1).await, cluster(1).await);
     let ours = one.submit(tasks::add::task(1, 1));
     other.submit(tasks::add::task(5, 5)).wait().await.unwrap();
@@ -245,7 +245,7 @@ async fn a_future_of_another_cluster_is_no_argument() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn arguments_too_large_for_the_scheduler_are_told_to_be_scattered() {
+async fn oversized_arguments_fail_with_a_hint_to_scatter() {
     let cluster = cluster(1).await;
     let large = "x".repeat(20 << 20);
     let refused = cluster.submit(tasks::count_words::task(large.clone())).result().await.unwrap_err();
@@ -255,7 +255,7 @@ async fn arguments_too_large_for_the_scheduler_are_told_to_be_scattered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scatters_that_are_not_polled_hold_nothing_up() {
+async fn unpolled_scatters_block_nothing() {
     use futures::StreamExt;
     let cluster = cluster(2).await;
     let values = futures::stream::iter((0..20_i64).map(|value| vec![value; 10]));
@@ -268,7 +268,7 @@ async fn scatters_that_are_not_polled_hold_nothing_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_that_has_no_encoding_fails_its_task() {
+async fn an_unserializable_value_fails_its_task() {
     let cluster = cluster(1).await;
     let failed = cluster.submit(tasks::flattened::task()).result().await.unwrap_err();
     assert!(failed.to_string().contains("cannot be encoded"), "{failed}");
@@ -278,11 +278,11 @@ async fn a_value_that_has_no_encoding_fails_its_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_whose_inputs_do_not_fit_fails_with_the_remedy() {
+async fn a_task_whose_inputs_exceed_memory_fails_with_a_hint() {
     let memory = MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(1_000_000) };
     let options = LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) };
     let cluster = Cluster::local_with(options).await.unwrap();
-    // A worker has room for only one of them.
+    // A worker's memory holds only one of the values.
     let parts = cluster.map((0..2_u8).map(|n| tasks::bytes::task(600_000_u64, n).workers([format!("worker-{n}")])));
     for part in &parts {
         part.wait().await.unwrap();

@@ -1,4 +1,4 @@
-//! Schedulers that are killed, stopped and started again while a job runs. The job must finish.
+//! Scheduler failover: schedulers are killed, suspended and restarted while a job runs. The job must finish.
 
 use std::ffi::OsStr;
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use starling_integration_tests::tasks;
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
 /// True once a leader has set this number of voters.
-fn votes(count: usize) -> impl Fn(&NodeStatus) -> bool {
+fn has_voters(count: usize) -> impl Fn(&NodeStatus) -> bool {
     move |status| status.leader.is_some() && status.quorum.as_ref().is_some_and(|quorum| quorum.voters.len() == count)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_goes_on_although_the_scheduler_is_killed_and_its_results_are_the_same() {
+async fn a_job_survives_a_killed_scheduler_with_the_same_results() {
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(2, votes(3)).await.unwrap();
+    auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let leader = auto.leader(2).await.unwrap();
     let other = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
@@ -34,7 +34,7 @@ async fn a_job_goes_on_although_the_scheduler_is_killed_and_its_results_are_the_
     let scattered = cluster.scatter_with(Buffer::from(vec![7_u8; 50_000]), everywhere).await.unwrap();
     auto.kill(leader).unwrap();
     let killed = Instant::now();
-    // Nobody holds the scheduler at this moment.
+    // There is no leader at this moment.
     let late = cluster.map((0..10_i64).map(|x| tasks::add::task(x, 1)));
     assert_eq!(
         tokio::time::timeout(PATIENCE, cluster.gather(&late)).await.unwrap().unwrap(),
@@ -54,17 +54,17 @@ async fn a_job_goes_on_although_the_scheduler_is_killed_and_its_results_are_the_
     // The old leader returns under its old id and follows the new one.
     auto.start_one(leader).unwrap();
     cluster.wait_for_workers(3).await.unwrap();
-    let seen = auto.wait_for_status(leader, votes(3)).await.unwrap();
+    let seen = auto.wait_for_status(leader, has_voters(3)).await.unwrap();
     assert_eq!((seen.leader, seen.term), (status.leader, status.term));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_looked_up_on_all_nodes_while_another_scheduler_takes_over() {
+async fn file_lookups_reach_all_nodes_during_failover() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.csv");
     std::fs::write(&path, "x\n1\n").unwrap();
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(2, votes(3)).await.unwrap();
+    auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let leader = auto.leader(2).await.unwrap();
     let cluster = auto.connect().await.unwrap();
     let look_up = async || {
@@ -82,7 +82,7 @@ async fn files_are_looked_up_on_all_nodes_while_another_scheduler_takes_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_scheduler_that_is_started_again_goes_on_with_the_job() {
+async fn a_restarted_single_scheduler_resumes_the_job() {
     let folder = tempfile::tempdir().unwrap();
     let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 2, &args).unwrap();
@@ -103,7 +103,7 @@ async fn a_lone_scheduler_that_is_started_again_goes_on_with_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_waits_for_a_lone_scheduler_that_is_stopped_in_good_order_while_its_workers_do() {
+async fn a_client_waits_like_the_workers_for_a_gracefully_stopped_single_scheduler() {
     let folder = tempfile::tempdir().unwrap();
     let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 0, &args).unwrap();
@@ -112,16 +112,16 @@ async fn a_client_waits_for_a_lone_scheduler_that_is_stopped_in_good_order_while
     let scattered = cluster.scatter(40_i64).await.unwrap();
     processes.scheduler.stop().unwrap();
     let sum = cluster.submit(tasks::add::task(&scattered, 2));
-    // A client that gives up does so after its first try, which takes a second.
+    // A client that did not retry would fail after its first attempt, which takes a second.
     assert!(tokio::time::timeout(Duration::from_secs(3), sum.wait()).await.is_err());
     processes.restart_scheduler(&args).unwrap();
     assert_eq!(tokio::time::timeout(PATIENCE, sum.result()).await.unwrap().unwrap(), 42);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_was_stopped_as_a_whole_goes_on() {
+async fn a_fully_suspended_cluster_resumes() {
     let auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(1, votes(3)).await.unwrap();
+    auto.wait_for_status(1, has_voters(3)).await.unwrap();
     let cluster = auto.connect().await.unwrap();
     let slow = cluster.map((0..150).map(|value| tasks::slow::task(20_u64, value)));
     let pids: Vec<Pid> = auto.nodes.iter().flatten().map(|node| Pid::from_raw(node.process.id() as i32)).collect();
@@ -138,9 +138,9 @@ async fn a_cluster_that_was_stopped_as_a_whole_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scheduler_that_was_stopped_and_goes_on_is_not_heard_any_more() {
+async fn a_resumed_stale_leader_is_ignored() {
     let auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(1, votes(3)).await.unwrap();
+    auto.wait_for_status(1, has_voters(3)).await.unwrap();
     let leader = auto.leader(1).await.unwrap();
     let other = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
@@ -165,9 +165,9 @@ async fn a_scheduler_that_was_stopped_and_goes_on_is_not_heard_any_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_node_stopped_in_good_order_comes_back_to_its_cluster_although_nobody_tells_it_where_that_is() {
+async fn a_gracefully_stopped_first_node_rejoins_without_peer_addresses() {
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(2, votes(3)).await.unwrap();
+    auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let cluster = auto.connect().await.unwrap();
     let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     auto.stop(0).unwrap();
@@ -180,12 +180,13 @@ async fn the_first_node_stopped_in_good_order_comes_back_to_its_cluster_although
     let (_, term) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     assert!(term >= before.1, "{term:?} is of another cluster than {before:?}");
     for number in 0..3 {
-        let seen = auto.wait_for_status(number, |status| nodes(status) == 3 && votes(3)(status)).await.unwrap();
+        let seen =
+            auto.wait_for_status(number, |status| worker_count(status) == 3 && has_voters(3)(status)).await.unwrap();
         assert_eq!(seen.quorum.unwrap().problem, None);
     }
     cluster.wait_for_workers(3).await.unwrap();
 
-    // All nodes restart at the same time, and none is told the address of another.
+    // All nodes restart at the same time, without peer addresses.
     (0..3).for_each(|number| auto.kill(number).unwrap());
     let begun = std::thread::scope(|scope| {
         let auto = &auto;
@@ -194,16 +195,16 @@ async fn the_first_node_stopped_in_good_order_comes_back_to_its_cluster_although
     });
     auto.nodes = begun.into();
     auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-    auto.wait_for_status(1, |status| nodes(status) == 3).await.unwrap();
+    auto.wait_for_status(1, |status| worker_count(status) == 3).await.unwrap();
 }
 
 /// The number of nodes that run tasks.
-fn nodes(status: &NodeStatus) -> usize {
+fn worker_count(status: &NodeStatus) -> usize {
     status.members.iter().filter(|member| member.name.starts_with("node-")).count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_nobody_leads_any_node_says_where_data_is_and_results_come_from_copies_that_the_client_was_not_told_of() {
+async fn without_a_leader_any_node_locates_data_and_results_come_from_replicas_unknown_to_the_client() {
     let mut processes = ProcessCluster::start(NODE, 3).unwrap();
     let cluster = processes.connect().await.unwrap();
     let parts = cluster.map((0..6_u64).map(|n| tasks::bytes::task(20_000 + n, 1_u8)));

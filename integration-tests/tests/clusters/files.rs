@@ -1,4 +1,4 @@
-//! Files on different disks: each worker is a process with a folder of its own under the same path.
+//! Files without a shared filesystem: each worker process has its own directory mounted at the same path.
 //!
 //! The folders are mounted in namespaces, which needs root. Without it the tests are skipped.
 
@@ -67,13 +67,13 @@ impl Disks {
     }
 
     /// The real path of a worker's file.
-    fn at(&self, worker: &str, name: &str) -> PathBuf {
+    fn worker_path(&self, worker: &str, name: &str) -> PathBuf {
         self.folder.path().join(worker).join(name)
     }
 
     fn write(&self, workers: &[&str], name: &str, bytes: &[u8]) {
         for worker in workers {
-            fs::write(self.at(worker, name), bytes).unwrap();
+            fs::write(self.worker_path(worker, name), bytes).unwrap();
         }
     }
 
@@ -134,7 +134,7 @@ async fn a_client_plans_with_files_that_only_some_workers_have() {
     let rows = 200_000_i64;
     let maker = SessionContext::new();
     for (worker, format) in [("one", "csv"), ("two", "parquet")] {
-        let path = disks.at(worker, &format!("t.{format}"));
+        let path = disks.worker_path(worker, &format!("t.{format}"));
         let copy = format!("COPY (SELECT value AS n FROM generate_series(1, {rows})) TO '{}'", path.display());
         maker.sql(&copy).await.unwrap().collect().await.unwrap();
     }
@@ -156,7 +156,7 @@ async fn a_client_plans_with_files_that_only_some_workers_have() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_that_differ_and_files_that_are_nowhere_are_named() {
+async fn conflicting_copies_and_missing_files_are_reported() {
     let Some(disks) = Disks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let (_, context) = session(&cluster);
@@ -182,14 +182,14 @@ async fn copies_that_differ_and_files_that_are_nowhere_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_reads_what_it_has_itself_and_the_rest_from_whoever_is_left() {
+async fn a_client_prefers_local_files_and_falls_back_to_remaining_workers() {
     let Some(mut disks) = Disks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let (_, context) = session(&cluster);
     disks.write(&["one", "two"], "x.csv", b"n\n1\n");
-    // The client's copy has the same size and time but another content, which shows that it was read.
+    // The client's copy has the same size and mtime but different content, which shows that it was read.
     fs::write(disks.path("x.csv"), "n\n2\n").unwrap();
-    let time = fs::metadata(disks.at("one", "x.csv")).unwrap().modified().unwrap();
+    let time = fs::metadata(disks.worker_path("one", "x.csv")).unwrap().modified().unwrap();
     let set_time = |path: &Path| File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
     set_time(Path::new(&disks.path("x.csv")));
     assert_eq!(column(&context, &disks.path("x.csv")).await.unwrap(), [2]);
@@ -228,22 +228,22 @@ async fn files_are_put_listed_and_fetched() {
     assert_eq!(text, format!("{there} (10000000 bytes): copied to one\n"));
     let text = put(&["--to", "2"]);
     assert!(text.contains("copied to three; there already on one"), "{text}");
-    assert!(!disks.at("two", "posts.csv").exists());
+    assert!(!disks.worker_path("two", "posts.csv").exists());
     let listed = disks.answer(here.path(), &["data", &disks.path("*.csv")]);
     assert!(listed.contains(&format!("{there}        10000000  on all but two\n")), "{listed}");
     assert!(listed.ends_with("1 files on 3 nodes\n"), "{listed}");
     put(&["--to", "all"]);
     for worker in NAMES {
-        assert_eq!(fs::read(disks.at(worker, "posts.csv")).unwrap(), bytes);
-        assert_eq!(fs::metadata(disks.at(worker, "posts.csv")).unwrap().modified().unwrap(), time);
+        assert_eq!(fs::read(disks.worker_path(worker, "posts.csv")).unwrap(), bytes);
+        assert_eq!(fs::metadata(disks.worker_path(worker, "posts.csv")).unwrap().modified().unwrap(), time);
         assert_eq!(fs::read_dir(disks.folder.path().join(worker)).unwrap().count(), 1);
     }
 
     // Worker two has another file of the same size under this path.
-    fs::write(disks.at("two", "posts.csv"), vec![1; bytes.len()]).unwrap();
+    fs::write(disks.worker_path("two", "posts.csv"), vec![1; bytes.len()]).unwrap();
     let error = disks.error(here.path(), &["put", "posts.csv", "--as", &there, "--to", "all"]);
     assert!(error.contains("two has another") && error.contains("--force"), "{error}");
-    fs::write(disks.at("two", "posts.csv"), "other").unwrap();
+    fs::write(disks.worker_path("two", "posts.csv"), "other").unwrap();
     let error = disks.error(here.path(), &["get", &there]);
     assert!(error.contains("5 bytes on two"), "{error}");
     assert!(disks.answer(here.path(), &["data", &there]).contains("?  differs: 5 bytes on two, 10000000 bytes on "));
@@ -260,11 +260,11 @@ async fn files_are_put_listed_and_fetched() {
 
     let text = put(&["--to", "all", "--force"]);
     assert!(text.contains("copied to two; there already on "), "{text}");
-    assert_eq!(fs::read(disks.at("two", "posts.csv")).unwrap(), bytes);
+    assert_eq!(fs::read(disks.worker_path("two", "posts.csv")).unwrap(), bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_put_or_fetched_is_said_and_leaves_nothing() {
+async fn failed_puts_and_fetches_are_reported_and_leave_no_files() {
     let Some(disks) = Disks::start() else { return };
     let here = tempfile::tempdir().unwrap();
     fs::write(here.path().join("x"), "text").unwrap();
@@ -272,9 +272,9 @@ async fn what_cannot_be_put_or_fetched_is_said_and_leaves_nothing() {
     let deep = disks.path("deep/er/x");
     let error = disks.error(here.path(), &["put", "x", "--to", "all", "--as", &deep]);
     assert!(error.contains("has no directory") && error.contains("--make-directories"), "{error}");
-    assert!(!disks.at("one", "deep").exists());
+    assert!(!disks.worker_path("one", "deep").exists());
     disks.answer(here.path(), &["put", "x", "--to", "all", "--as", &deep, "--make-directories"]);
-    assert_eq!(fs::read(disks.at("three", "deep/er/x")).unwrap(), b"text");
+    assert_eq!(fs::read(disks.worker_path("three", "deep/er/x")).unwrap(), b"text");
     let empty = disks.path("empty");
     disks.answer(here.path(), &["put", "empty", "--to", "1", "--as", &empty]);
     disks.answer(here.path(), &["get", &empty, "again"]);
@@ -302,7 +302,7 @@ async fn what_cannot_be_put_or_fetched_is_said_and_leaves_nothing() {
     }
 }
 
-/// The integers in the first row of a query's answer.
+/// The integers in the first row of a query's result.
 async fn answer(cluster: &Cluster, query: &str) -> Result<Vec<i64>, String> {
     let frame = cluster.frames().sql(query).await.map_err(|error| error.to_string())?;
     let batches = frame.collect().await.map_err(|error| error.to_string())?;
@@ -315,12 +315,12 @@ async fn queries_run_where_the_files_are() {
     let Some(disks) = Disks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let maker = SessionContext::new();
-    // Each of the two tables has a different file on every worker. One has also a file that all workers have.
+    // Both tables have a different file on every worker. One table also has a file that all workers have.
     for format in ["csv", "parquet"] {
         for (number, worker) in NAMES.iter().enumerate() {
-            fs::create_dir_all(disks.at(worker, format)).unwrap();
+            fs::create_dir_all(disks.worker_path(worker, format)).unwrap();
             let (from, to) = (number * 1000 + 1, number * 1000 + 1000);
-            let path = disks.at(worker, &format!("{format}/{worker}.{format}"));
+            let path = disks.worker_path(worker, &format!("{format}/{worker}.{format}"));
             let copy = format!("COPY (SELECT value AS n FROM generate_series({from}, {to})) TO '{}'", path.display());
             maker.sql(&copy).await.unwrap().collect().await.unwrap();
             if format == "csv" {
@@ -341,7 +341,7 @@ async fn queries_run_where_the_files_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_with_other_times_are_one_table_and_a_changed_one_is_named() {
+async fn copies_with_different_mtimes_form_one_table_and_a_modified_file_is_reported() {
     let Some(disks) = Disks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let text: String = std::iter::once("n\n".to_owned()).chain((0..50_000).map(|n| format!("{n}\n"))).collect();
@@ -350,7 +350,7 @@ async fn copies_with_other_times_are_one_table_and_a_changed_one_is_named() {
         for (name, text) in [("t.csv", &text), ("t.json", &json)] {
             disks.write(&[worker], name, text.as_bytes());
             let time = std::time::SystemTime::now() - std::time::Duration::from_millis(100_500 * age as u64);
-            File::options().write(true).open(disks.at(worker, name)).unwrap().set_modified(time).unwrap();
+            File::options().write(true).open(disks.worker_path(worker, name)).unwrap().set_modified(time).unwrap();
         }
     }
     for (name, file) in [("c", "t.csv"), ("j", "t.json")] {
@@ -361,13 +361,13 @@ async fn copies_with_other_times_are_one_table_and_a_changed_one_is_named() {
         let frame = cluster.frames().sql(&query).await.unwrap();
         let plan = frame.create_physical_plan().await.unwrap();
         for worker in NAMES {
-            let mut bytes = fs::read(disks.at(worker, file)).unwrap();
+            let mut bytes = fs::read(disks.worker_path(worker, file)).unwrap();
             let last = bytes.len() - 3;
             bytes[last] = b'0';
-            // The size stays the same, and the time is later.
-            fs::write(disks.at(worker, file), bytes).unwrap();
+            // The size stays the same, and the mtime is later.
+            fs::write(disks.worker_path(worker, file), bytes).unwrap();
             let time = std::time::SystemTime::now() + std::time::Duration::from_millis(5_500);
-            File::options().write(true).open(disks.at(worker, file)).unwrap().set_modified(time).unwrap();
+            File::options().write(true).open(disks.worker_path(worker, file)).unwrap().set_modified(time).unwrap();
         }
         let context = cluster.frames().context().task_ctx();
         let error = datafusion::physical_plan::collect(plan, context).await.unwrap_err().to_string();

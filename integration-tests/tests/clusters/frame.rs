@@ -1,4 +1,4 @@
-//! Queries on an embedded cluster, whose answers must equal those of plain DataFusion.
+//! SQL queries on an embedded cluster, whose results must equal those of single-process DataFusion.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -66,16 +66,16 @@ async fn register(context: &SessionContext, directory: &Path) {
         let path = directory.join(format!("{name}.parquet"));
         context.register_parquet(name, path.to_str().unwrap(), ParquetReadOptions::default()).await.unwrap();
     }
-    // Even small files are then read in several pieces.
+    // Even small files are then split into several partitions.
     context.sql("SET datafusion.optimizer.repartition_file_min_size = 1000").await.unwrap();
 }
 
-/// The lines of the answer, sorted unless the query orders them.
+/// The rows of the result as strings, sorted unless the query orders them.
 pub(super) async fn answer(context: &SessionContext, query: &str) -> Vec<String> {
     let batches = context.sql(query).await.unwrap().collect().await.unwrap();
     let text = pretty_format_batches(&batches).unwrap().to_string();
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    // An ORDER BY inside parentheses does not order the answer.
+    // An ORDER BY inside parentheses does not order the result.
     if !query.to_lowercase().rsplit(')').next().unwrap_or_default().contains("order by") {
         lines.sort_unstable();
     }
@@ -88,21 +88,21 @@ fn query(number: usize) -> String {
     std::fs::read_to_string(path).unwrap().replace("{fraction}", &(0.0001 / SCALE).to_string())
 }
 
-/// Two sessions with the same tables: one of plain DataFusion, one of the cluster.
-struct Both {
+/// Two sessions with the same tables: one in single-process DataFusion, one on the cluster.
+struct SessionPair {
     plain: SessionContext,
     frames: Frames,
 }
 
-impl Both {
-    /// Makes the tables `a`, `b` and `nested` in memory. They have several partitions, NULLs, and keys with no, one or
-    /// many matches.
-    async fn with_small_tables(cluster: &Cluster) -> Both {
-        let both = Both { plain: SessionContext::new(), frames: Frames::fresh(cluster) };
+impl SessionPair {
+    /// Creates the in-memory tables `a`, `b` and `nested`. They have several partitions, NULLs, and keys with zero, one
+    /// or many matches.
+    async fn with_small_tables(cluster: &Cluster) -> SessionPair {
+        let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(cluster) };
         for context in [&both.plain, both.frames.context()] {
             for (name, from) in [("a", 0), ("b", 40)] {
-                let partitions = (0..3).map(|part| vec![small(from + part * 20)]).collect();
-                let table = MemTable::try_new(small(0).schema(), partitions).unwrap();
+                let partitions = (0..3).map(|part| vec![small_batch(from + part * 20)]).collect();
+                let table = MemTable::try_new(small_batch(0).schema(), partitions).unwrap();
                 context.register_table(name, Arc::new(table)).unwrap();
             }
             let nested = "CREATE TABLE nested AS SELECT k, [k, NULL, k + 1] AS list, {'x': k, 'y': s} AS pair FROM a";
@@ -111,7 +111,7 @@ impl Both {
         both
     }
 
-    async fn agree_on(&self, query: &str) {
+    async fn assert_same_result(&self, query: &str) {
         let expected = answer(&self.plain, query).await;
         let plan = self.frames.sql(query).await.unwrap().create_physical_plan().await.unwrap();
         let plan = displayable(&*plan).indent(false).to_string();
@@ -121,7 +121,7 @@ impl Both {
 }
 
 /// Rows with the keys from `from` to `from + 19`. Some keys occur twice, and some are NULL.
-fn small(from: i64) -> RecordBatch {
+fn small_batch(from: i64) -> RecordBatch {
     let keys = (from..from + 20).flat_map(|key| vec![(key % 7 != 3).then_some(key); 1 + (key % 3 == 0) as usize]);
     let keys: Vec<Option<i64>> = keys.collect();
     let texts = keys.iter().map(|key| key.filter(|key| key % 5 != 1).map(|key| format!("text {}", key % 11)));
@@ -136,9 +136,9 @@ fn small(from: i64) -> RecordBatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_kind_of_query_has_the_answer_of_plain_datafusion() {
+async fn every_kind_of_query_matches_datafusion() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let kinds = [
         "JOIN",
         "LEFT JOIN",
@@ -151,7 +151,7 @@ async fn every_kind_of_query_has_the_answer_of_plain_datafusion() {
     ];
     for kind in kinds {
         for on in ["a.k = b.k", "a.k = b.k AND a.x < b.x", "a.k < b.k - 30", "a.x = b.x AND a.s <> b.s"] {
-            both.agree_on(&format!("SELECT * FROM a {kind} b ON {on}")).await;
+            both.assert_same_result(&format!("SELECT * FROM a {kind} b ON {on}")).await;
         }
     }
     for query in [
@@ -186,14 +186,14 @@ async fn every_kind_of_query_has_the_answer_of_plain_datafusion() {
         "SELECT count(*) FROM a CROSS JOIN b WHERE a.k > (SELECT min(k) FROM b) - 30",
         "SELECT s, k FROM a WHERE s LIKE '%1%' OR regexp_like(s, '[5-7]$')",
     ] {
-        both.agree_on(query).await;
+        both.assert_same_result(query).await;
     }
     cluster.shutdown().await;
 }
 
-/// Such rows are refused, as without a cluster, and no part of them is written.
+/// The insert is rejected, as without a cluster, and writes nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn nulls_are_not_inserted_where_a_table_has_none() {
+async fn nulls_are_not_inserted_into_non_nullable_columns() {
     let folder = TempDir::new().unwrap();
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
@@ -210,7 +210,7 @@ async fn nulls_are_not_inserted_where_a_table_has_none() {
     cluster.shutdown().await;
 }
 
-/// No option names the formats of dates and times.
+/// The query sets no date or time format options.
 #[tokio::test(flavor = "multi_thread")]
 async fn times_are_written_to_csv_files_by_the_workers() {
     let folder = TempDir::new().unwrap();
@@ -226,9 +226,9 @@ async fn times_are_written_to_csv_files_by_the_workers() {
 
 /// The client runs plans that cannot be sent, over tables of every kind.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_workers_cannot_run_the_client_runs() {
+async fn unserializable_plans_run_on_the_client() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     both.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
     both.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
     for query in [
@@ -244,12 +244,12 @@ async fn what_workers_cannot_run_the_client_runs() {
     cluster.shutdown().await;
 }
 
-/// DataFusion's own encoding of plans omits or changes these.
+/// DataFusion's own plan serialization omits or changes these properties.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_encoding_of_plans_leaves_out_reaches_the_workers() {
+async fn properties_dropped_by_plan_serialization_reach_the_workers() {
     const ALL: &str = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING";
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     for query in [
         format!("SELECT x, first_value(s) IGNORE NULLS OVER (ORDER BY x, k {ALL}) FROM a").as_str(),
         &format!("SELECT x, last_value(k) IGNORE NULLS OVER (PARTITION BY s ORDER BY x, k {ALL}) FROM a"),
@@ -263,21 +263,21 @@ async fn what_an_encoding_of_plans_leaves_out_reaches_the_workers() {
         "SELECT k FROM a WHERE arrow_cast(x, 'Float16') IN (arrow_cast(0.25, 'Float16'), arrow_cast(2, 'Float16'))",
         "SELECT arrow_metadata(with_metadata(k, 'unit', 'm'), 'unit'), count(*) FROM a GROUP BY 1",
     ] {
-        both.agree_on(query).await;
+        both.assert_same_result(query).await;
     }
     for context in [&both.plain, both.frames.context()] {
         context.sql("SET TIME ZONE = '+05:00'").await.unwrap();
     }
-    both.agree_on("SELECT to_timestamp(k), arrow_typeof(to_timestamp(k)) FROM a").await;
+    both.assert_same_result("SELECT to_timestamp(k), arrow_typeof(to_timestamp(k)) FROM a").await;
     cluster.shutdown().await;
 }
 
 /// The client detects plans that would change on a worker and runs them itself, as well as functions that only its
 /// session knows.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_would_be_another_plan_on_a_worker_is_not_sent() {
+async fn plans_that_do_not_round_trip_are_not_sent() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     for context in [&both.plain, both.frames.context()] {
         let same = Arc::new(|args: &[ColumnarValue]| Ok(args[0].clone()));
         context.register_udf(create_udf("mine", vec![DataType::Int64], DataType::Int64, Volatility::Immutable, same));
@@ -295,9 +295,9 @@ async fn what_would_be_another_plan_on_a_worker_is_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scalar_subqueries_have_one_value_wherever_they_stand() {
+async fn scalar_subqueries_have_one_value_in_every_position() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     for query in [
         "SELECT sum(x + (SELECT max(k) FROM b)), (SELECT min(k) FROM b WHERE k > (SELECT avg(k) FROM a)) FROM a",
         "SELECT k, x FROM a ORDER BY x * (SELECT -count(*) FROM b), k",
@@ -306,7 +306,7 @@ async fn scalar_subqueries_have_one_value_wherever_they_stand() {
         "SELECT s, count(*) FROM a GROUP BY s HAVING count(*) > (SELECT count(*) / 20 FROM b)",
         "SELECT k FROM a WHERE s = (SELECT s FROM b WHERE false) OR k = (SELECT max(k) FROM a)",
     ] {
-        both.agree_on(query).await;
+        both.assert_same_result(query).await;
     }
     let several = "SELECT k, (SELECT x FROM b) FROM a";
     for context in [&both.plain, both.frames.context()] {
@@ -316,16 +316,16 @@ async fn scalar_subqueries_have_one_value_wherever_they_stand() {
     let above = both.frames.sql("SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
     above.persist("above").await.unwrap();
     both.plain.sql("CREATE VIEW above AS SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
-    both.agree_on("SELECT count(*), sum(k) FROM above").await;
+    both.assert_same_result("SELECT count(*), sum(k) FROM above").await;
     cluster.shutdown().await;
 }
 
-/// The stages that compute the same run once for all places that need their rows.
+/// Identical stages run once for all their consumers.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_query_needs_twice_is_the_same_in_both_places() {
+async fn common_subplans_give_the_same_rows_to_both_consumers() {
     const TOTALS: &str = "WITH v AS (SELECT s, sum(x) AS total FROM a GROUP BY s)";
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     both.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
     both.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
     // Both sides of a join then cross an exchange, however small they are.
@@ -348,26 +348,26 @@ async fn what_a_query_needs_twice_is_the_same_in_both_places() {
         "SELECT kept.k, c.k FROM kept CROSS JOIN kept AS c",
         "SELECT * FROM kept UNION ALL SELECT * FROM kept",
     ] {
-        both.agree_on(query).await;
+        both.assert_same_result(query).await;
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_query_shares_with_its_subquery_is_released_with_it() {
+async fn stages_shared_with_a_subquery_are_released_with_the_query() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let totals = "WITH v AS (SELECT s, sum(x) AS total FROM a GROUP BY s)";
-    both.agree_on(&format!("{totals} SELECT * FROM v WHERE total = (SELECT max(total) FROM v)")).await;
+    both.assert_same_result(&format!("{totals} SELECT * FROM v WHERE total = (SELECT max(total) FROM v)")).await;
     eventually("the release of what was shared", || stored(&cluster) == 0).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_know_their_files_and_places() {
+async fn rows_know_their_files_and_positions() {
     let folder = TempDir::new().unwrap();
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
+    let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
     for format in ["parquet", "csv"] {
         let place = folder.path().join(format);
         for (name, from) in [("one", 0), ("two", 100)] {
@@ -383,26 +383,27 @@ async fn rows_know_their_files_and_places() {
             );
             context.sql(&create).await.unwrap();
         }
-        both.agree_on(&format!("SELECT n, input_file_name(), upper(input_file_name()) FROM {format}")).await;
-        both.agree_on(&format!("SELECT n FROM {format} WHERE input_file_name() LIKE '%/two.%' AND n > 103")).await;
-        both.agree_on(&format!("SELECT input_file_name(), sum(n) FROM {format} GROUP BY 1")).await;
+        both.assert_same_result(&format!("SELECT n, input_file_name(), upper(input_file_name()) FROM {format}")).await;
+        both.assert_same_result(&format!("SELECT n FROM {format} WHERE input_file_name() LIKE '%/two.%' AND n > 103"))
+            .await;
+        both.assert_same_result(&format!("SELECT input_file_name(), sum(n) FROM {format} GROUP BY 1")).await;
     }
-    both.agree_on("SELECT n, file_row_index(), file_row_index() + 1 FROM parquet").await;
-    both.agree_on("SELECT n FROM parquet WHERE file_row_index() > 6").await;
+    both.assert_same_result("SELECT n, file_row_index(), file_row_index() + 1 FROM parquet").await;
+    both.assert_same_result("SELECT n FROM parquet WHERE file_row_index() > 6").await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deeply_nested_expressions_reach_the_workers() {
     let cluster = Cluster::local(1).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     // The alternating operators make each term one level deeper.
-    both.agree_on(&format!("SELECT k{} AS n FROM a", " + 2 - k".repeat(35))).await;
-    both.agree_on(&format!("SELECT {}k{} AS n FROM a", "k - (".repeat(12), ")".repeat(12))).await;
+    both.assert_same_result(&format!("SELECT k{} AS n FROM a", " + 2 - k".repeat(35))).await;
+    both.assert_same_result(&format!("SELECT {}k{} AS n FROM a", "k - (".repeat(12), ")".repeat(12))).await;
     cluster.shutdown().await;
 }
 
-/// Programs and generated queries contain such expressions. An overflow would end the program.
+/// Generated queries contain such expressions. A stack overflow would abort the process.
 #[test]
 fn an_expression_too_deep_for_the_threads_stack_is_refused_with_the_limit() {
     let run = || {
@@ -424,7 +425,7 @@ fn an_expression_too_deep_for_the_threads_stack_is_refused_with_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plans_of_any_size_reach_the_workers() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
+    let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
     for (name, rows) in [("small", 1_000), ("large", 300_000), ("huge", 2_000_000)] {
         for context in [&both.plain, both.frames.context()] {
             let numbers: Int64Array = (0..rows).map(|n| Some(n * 7919 % 1_000_003)).collect();
@@ -432,15 +433,15 @@ async fn plans_of_any_size_reach_the_workers() {
             let table = MemTable::try_new(batch.schema(), vec![vec![batch]]).unwrap();
             context.register_table(name, Arc::new(table)).unwrap();
         }
-        both.agree_on(&format!("SELECT n % 10 AS d, count(*), sum(n) FROM {name} GROUP BY d")).await;
+        both.assert_same_result(&format!("SELECT n % 10 AS d, count(*), sum(n) FROM {name} GROUP BY d")).await;
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_query_is_explained_by_its_stages_and_what_they_did() {
+async fn explain_shows_stages_and_their_metrics() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let query = "SELECT s, count(*) FROM a GROUP BY s ORDER BY s";
     let text = answer(both.frames.context(), &format!("EXPLAIN {query}")).await.join("\n");
     assert!(text.contains("MeshExec: stages=") && text.contains("ExchangeSourceExec: stage="), "{text}");
@@ -448,7 +449,7 @@ async fn a_query_is_explained_by_its_stages_and_what_they_did() {
     let stage = text.lines().find(|line| line.contains("StageExec: stage=0")).unwrap();
     assert!(stage.contains("output_rows=") && !stage.contains("output_rows=0"), "{text}");
     let scan = text.lines().find(|line| line.contains("DataSourceExec")).unwrap();
-    let all = small(0).num_rows() + small(20).num_rows() + small(40).num_rows();
+    let all = small_batch(0).num_rows() + small_batch(20).num_rows() + small_batch(40).num_rows();
     assert!(stage.contains("tasks=3"), "{text}");
     assert!(text.contains(&format!("output_rows={all}")) || scan.contains("metrics=[]"), "{text}");
     cluster.shutdown().await;
@@ -457,7 +458,7 @@ async fn a_query_is_explained_by_its_stages_and_what_they_did() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persisted_frame_stays_in_the_cluster_until_it_is_dropped() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let kept = both.frames.sql("SELECT s, k, x * 2 AS double FROM a WHERE k > 5").await.unwrap();
     let kept = kept.persist("kept").await.unwrap();
     assert_eq!(kept.schema().fields().len(), 3);
@@ -467,7 +468,7 @@ async fn a_persisted_frame_stays_in_the_cluster_until_it_is_dropped() {
         "SELECT s, sum(double) FROM kept GROUP BY s",
         "SELECT kept.k FROM kept JOIN b ON kept.k = b.k",
     ] {
-        both.agree_on(query).await;
+        both.assert_same_result(query).await;
     }
     assert!(stored(&cluster) > 0);
     drop(kept);
@@ -480,7 +481,7 @@ fn stored(cluster: &Cluster) -> usize {
     cluster.nodes().iter().map(|node| node.store().len()).sum()
 }
 
-/// Waits for a condition that other threads bring about.
+/// Polls until a condition holds.
 async fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while !condition() {
@@ -503,25 +504,25 @@ starling::functions!(|registry| {
 #[tokio::test(flavor = "multi_thread")]
 async fn functions_of_the_binary_run_on_the_workers() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let lines = answer(both.frames.context(), "SELECT sum(thrice(k)) AS n FROM a").await;
     assert_eq!(lines, answer(&both.plain, "SELECT sum(k * 3) AS n FROM a").await);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_query_names_what_went_wrong_and_leaves_nothing() {
+async fn a_failing_query_reports_the_cause_and_releases_its_data() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = Both::with_small_tables(&cluster).await;
+    let both = SessionPair::with_small_tables(&cluster).await;
     let frame = both.frames.sql("SELECT s, sum(10 / (k - k)) FROM a WHERE k > 3 GROUP BY s").await.unwrap();
     let error = frame.collect().await.unwrap_err();
     assert!(matches!(error.find_root(), DataFusionError::ArrowError(..)), "{error:?}");
-    // The message is that of plain DataFusion, followed by the task and node.
+    // The message is DataFusion's, followed by the task and node.
     let error = error.to_string();
     assert!(error.starts_with("Arrow error: Divide by zero error (task ") && error.contains(" on node "), "{error}");
     eventually("the release of everything", || stored(&cluster) == 0).await;
     // The session still works.
-    both.agree_on("SELECT sum(x) FROM a").await;
+    both.assert_same_result("SELECT sum(x) FROM a").await;
     cluster.shutdown().await;
 }
 
@@ -558,7 +559,7 @@ async fn a_query_larger_than_memory_spills_and_finishes() {
 
 /// Real processes allow a kill in the middle of each query.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_worker_costs_no_query_its_answer() {
+async fn queries_survive_a_killed_worker() {
     let data = tpch().await;
     let plain = SessionContext::new();
     register(&plain, data.path()).await;
@@ -574,7 +575,7 @@ async fn a_killed_worker_costs_no_query_its_answer() {
             let (context, query) = (frames.context().clone(), query.clone());
             async move { answer(&context, &query).await }
         });
-        // At least one task has ended, but not the whole query.
+        // At least one task has finished, but the query has not.
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         while progress.borrow().tasks().0 == 0 && !asked.is_finished() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -591,12 +592,12 @@ async fn a_killed_worker_costs_no_query_its_answer() {
 async fn known_posts_are_counted_exactly_by_sql() {
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
-    for KnownPosts { path, truths } in known_posts() {
+    for KnownPosts { path, expected } in known_posts() {
         frames.register("posts", TableSource::new(&path)).await.unwrap();
         let query = "SELECT \"PostTypeId\", count(*) FROM posts GROUP BY 1";
         let found: BTreeMap<String, u64> =
             frames.sql(query).await.unwrap().collect().await.unwrap().iter().flat_map(pairs).collect();
-        let expected: BTreeMap<String, u64> = serde_json::from_value(truths["by_post_type"].clone()).unwrap();
+        let expected: BTreeMap<String, u64> = serde_json::from_value(expected["by_post_type"].clone()).unwrap();
         assert_eq!(found, expected, "{path}");
     }
     cluster.shutdown().await;
@@ -610,18 +611,18 @@ fn pairs(batch: &RecordBatch) -> Vec<(String, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_queries_of_tpch_have_the_answers_of_plain_datafusion_on_one_worker() {
-    tpch_agrees_on(1).await;
+async fn tpch_matches_datafusion_on_one_worker() {
+    assert_tpch_matches(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_queries_of_tpch_have_the_answers_of_plain_datafusion_on_three_workers() {
-    tpch_agrees_on(3).await;
+async fn tpch_matches_datafusion_on_three_workers() {
+    assert_tpch_matches(3).await;
 }
 
 /// Query 15 reads its view in a subquery, too.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_view_of_a_query_of_tpch_is_computed_once() {
+async fn the_view_of_tpch_q15_is_computed_once() {
     let data = tpch().await;
     let cluster = Cluster::local(1).await.unwrap();
     let frames = Frames::of(&cluster);
@@ -632,7 +633,7 @@ async fn the_view_of_a_query_of_tpch_is_computed_once() {
     cluster.shutdown().await;
 }
 
-async fn tpch_agrees_on(workers: usize) {
+async fn assert_tpch_matches(workers: usize) {
     let data = tpch().await;
     let plain = SessionContext::new();
     register(&plain, data.path()).await;

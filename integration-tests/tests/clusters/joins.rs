@@ -1,4 +1,4 @@
-//! Joins of tables that are large enough to be ordered, and to tell scans their keys.
+//! Join reordering and runtime filters (join keys pushed into scans), on tables large enough to trigger both.
 
 use datafusion::physical_plan::displayable;
 use datafusion::prelude::SessionContext;
@@ -14,8 +14,8 @@ use super::frame::answer;
 /// The name of each table, and its number of rows.
 const TABLES: [(&str, u32); 4] = [("sale", 24_000), ("item", 12_000), ("shop", 300), ("land", 20)];
 
-/// The same Parquet files for plain DataFusion and for a cluster. Each table has the key `id`, the keys `a` and `b` of
-/// other rows, of which some are NULL or match nothing, and a number `x` below 100.
+/// The same Parquet files in single-process DataFusion and on a cluster. Each table has a primary key `id`, foreign
+/// keys `a` and `b`, some of which are NULL or match nothing, and a number `x` below 100.
 struct Tables {
     plain: SessionContext,
     frames: Frames,
@@ -52,8 +52,8 @@ impl Tables {
         displayable(&*plan).indent(false).to_string()
     }
 
-    /// Asserts that the cluster has DataFusion's answer, and returns its plan.
-    async fn agree_on(&self, query: &str) -> String {
+    /// Asserts that the cluster's result matches DataFusion's, and returns the cluster's plan.
+    async fn assert_same_result(&self, query: &str) -> String {
         let plan = self.plan(query).await;
         assert!(plan.contains("MeshExec"), "{query} does not run on the cluster:\n{plan}");
         assert_eq!(answer(self.frames.context(), query).await, answer(&self.plain, query).await, "{query}\n{plan}");
@@ -70,8 +70,8 @@ fn input(random: &mut ChaCha8Rng, table: &str) -> String {
     }
 }
 
-/// Joins of some tables in any order. Each one is joined by its own key, or by a foreign key to the first one's.
-fn any_query(random: &mut ChaCha8Rng) -> String {
+/// A random join query. Each table is joined on its primary key, or by a foreign key to the first table.
+fn random_query(random: &mut ChaCha8Rng) -> String {
     let mut tables = TABLES.map(|(name, _)| name);
     tables.shuffle(random);
     let (mut from, mut visible) = (format!("{} t0", input(random, tables[0])), vec![0]);
@@ -98,34 +98,34 @@ fn any_query(random: &mut ChaCha8Rng) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joins_of_any_kind_and_order_have_the_answer_of_plain_datafusion() {
+async fn random_joins_match_datafusion() {
     let (tables, mut filtered) = (Tables::new().await, 0);
     for seed in 0..80 {
         if seed == 40 {
             tables.set("hash_join_single_partition_threshold = 0").await;
         }
-        let plan = tables.agree_on(&any_query(&mut ChaCha8Rng::seed_from_u64(seed))).await;
+        let plan = tables.assert_same_result(&random_query(&mut ChaCha8Rng::seed_from_u64(seed))).await;
         filtered += usize::from(plan.contains("KeyFilterExec"));
     }
     assert!(filtered >= 15, "only {filtered} of the queries tell a scan their keys");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_reach_a_scan_below_groups_in_another_stage() {
+async fn key_filters_reach_a_scan_below_an_aggregate_in_another_stage() {
     let tables = Tables::new().await;
     let query =
         "SELECT id, total FROM item JOIN (SELECT a, sum(x) AS total FROM sale GROUP BY a) USING (a) WHERE x = 3";
-    let plan = tables.agree_on(query).await;
+    let plan = tables.assert_same_result(query).await;
     let below: Vec<&str> = plan.lines().skip_while(|line| !line.contains("mode=Partial,")).collect();
     assert!(below.get(1).is_some_and(|line| line.contains("KeyFilterExec: key=a@")), "{plan}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_keys_of_filtered_groups_are_those_that_are_left() {
+async fn key_filters_of_a_filtered_aggregate_hold_only_the_remaining_keys() {
     let tables = Tables::new().await;
     tables.set("hash_join_single_partition_threshold = 0").await;
     let query = "SELECT count(*) FROM item WHERE id IN (SELECT a FROM sale GROUP BY a HAVING sum(x) > 195)";
-    tables.agree_on(query).await;
+    tables.assert_same_result(query).await;
     let count =
         answer(&tables.plain, query).await.iter().find_map(|line| line.trim_matches(['|', ' ']).parse::<u32>().ok());
     let measured = answer(tables.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await;
@@ -134,7 +134,7 @@ async fn the_keys_of_filtered_groups_are_those_that_are_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_do_not_reach_rows_that_count_without_a_match() {
+async fn key_filters_are_not_pushed_to_the_preserved_side_of_a_join() {
     let tables = Tables::new().await;
     let few = "(SELECT * FROM item WHERE x = 3) AS few";
     for query in [
@@ -145,7 +145,7 @@ async fn keys_do_not_reach_rows_that_count_without_a_match() {
         format!("SELECT sum(n) FROM {few} JOIN (SELECT a, rank() OVER (ORDER BY id) n FROM sale) s ON few.id = s.a"),
         format!("SELECT sum(n) FROM {few} JOIN (SELECT max(a) a, sum(x) n FROM sale GROUP BY b, x) s ON few.id = s.a"),
     ] {
-        let plan = tables.agree_on(&query).await;
+        let plan = tables.assert_same_result(&query).await;
         let filtered = plan.lines().find(|line| line.contains("KeyFilterExec: key=a@"));
         assert_eq!(filtered, None, "{query}\n{plan}");
     }
@@ -162,27 +162,27 @@ async fn the_filter_of_a_join_or_a_sort_does_not_reach_another_column_of_the_sam
         "SELECT count(*) FROM land JOIN (sale s RIGHT SEMI JOIN item i ON s.a = i.id) ON land.id = i.id",
         "SELECT s.x, i.x FROM item i JOIN sale s ON s.a = i.id ORDER BY s.id LIMIT 5",
     ] {
-        tables.agree_on(query).await;
+        tables.assert_same_result(query).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_semi_join_does_not_give_the_filter_of_its_key_to_a_namesake_on_the_other_side() {
+async fn a_semi_join_does_not_push_its_key_filter_to_a_same_named_column() {
     let tables = Tables::new().await;
     tables.set("join_reordering = false").await;
     // DataFusion's filters work only within a stage, so the files must not be split.
     tables.set("repartition_file_min_size = 100000000").await;
     let semi_join = "sale s RIGHT SEMI JOIN item i ON s.a = i.id AND s.id <> i.id";
-    tables.agree_on(&format!("SELECT count(*) FROM land JOIN ({semi_join}) ON land.id = i.id")).await;
+    tables.assert_same_result(&format!("SELECT count(*) FROM land JOIN ({semi_join}) ON land.id = i.id")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_join_that_drops_most_rows_comes_first_unless_the_order_is_kept() {
+async fn the_most_selective_join_comes_first_unless_reordering_is_off() {
     let tables = Tables::new().await;
     let query = "SELECT sum(sale.x) FROM sale JOIN item ON sale.a = item.id JOIN shop ON item.b = shop.id
         WHERE shop.x = 3";
     let last_keys = |plan: String| plan.split(" on=[").nth(1).unwrap().split(']').next().unwrap().to_owned();
-    assert!(last_keys(tables.agree_on(query).await).contains("a@"));
+    assert!(last_keys(tables.assert_same_result(query).await).contains("a@"));
     tables.set("join_reordering = false").await;
-    assert!(last_keys(tables.agree_on(query).await).contains("item.b"));
+    assert!(last_keys(tables.assert_same_result(query).await).contains("item.b"));
 }

@@ -1,4 +1,4 @@
-//! Tasks that never end or that wait for others, on an embedded cluster.
+//! Task timeouts, and tasks that wait for other tasks, on an embedded cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -64,14 +64,14 @@ async fn a_task_that_never_returns_fails_and_its_only_thread_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_ends_in_time_is_not_touched() {
+async fn a_task_within_its_timeout_is_unaffected() {
     let cluster = one_thread().await;
     let timely = cluster.map((0..50_i64).map(|x| tasks::add::task(x, 1).timeout(Duration::from_secs(600))));
     assert_eq!(cluster.gather(&timely).await.unwrap(), (1..=50).collect::<Vec<i64>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_waits_leaves_its_only_thread_to_what_it_waits_for() {
+async fn a_waiting_task_yields_the_only_thread_to_the_task_it_waits_for() {
     let cluster = one_thread().await;
     let waiting = cluster.submit(waits_for_the_flag::task());
     let setting = cluster.submit(sets_the_flag::task());

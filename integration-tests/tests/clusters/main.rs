@@ -1,14 +1,14 @@
-//! Whole clusters, embedded and of real processes. They are one program, since each program with DataFusion takes
-//! seconds to link.
+//! Cluster tests, embedded and multi-process. They share one binary, since each binary with DataFusion takes seconds
+//! to link.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
 #[cfg(feature = "array")]
 mod arrays;
-mod asking;
 mod client;
 #[cfg(all(feature = "array", feature = "frame"))]
 mod clouds;
+mod control;
 mod detached;
 mod disks;
 mod embedded;

@@ -1,4 +1,4 @@
-//! The main job on posts with known facts. The report must be exact for every block size and number of workers.
+//! The Stack Overflow report on posts with known counts. It must be exact for every block size and number of workers.
 
 use std::fs;
 use std::sync::{Arc, Mutex};
@@ -12,9 +12,9 @@ use starling_integration_tests::processes::ProcessCluster;
 use super::posts::{KnownPosts, known_posts};
 
 /// Asserts that the report begins with the facts of `counts.json`, in that order.
-fn check(report: &str, truths: &Value) -> Result<()> {
+fn check(report: &str, expected: &Value) -> Result<()> {
     let found: Value = serde_json::from_str(report)?;
-    let expected = truths.as_object().context("the truths are an object")?;
+    let expected = expected.as_object().context("the truths are an object")?;
     for (key, value) in expected {
         ensure!(found[key] == *value, "{key} is {} and not {value}", found[key]);
     }
@@ -28,7 +28,7 @@ fn check(report: &str, truths: &Value) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_report_is_exact_for_every_block_size_and_number_of_workers() -> Result<()> {
-    for KnownPosts { path, truths } in known_posts() {
+    for KnownPosts { path, expected } in known_posts() {
         let nbytes = fs::metadata(&path)?.len();
         let mut facts = None;
         for workers in 1..=3 {
@@ -37,7 +37,7 @@ async fn the_report_is_exact_for_every_block_size_and_number_of_workers() -> Res
                 let options = ReportOptions { block_bytes, ..ReportOptions::new(&path) };
                 let report = report(&cluster, &options).await?;
                 let what = || format!("{path}, {workers} workers, blocks of {block_bytes}");
-                check(&serde_json::to_string(&report)?, &truths).with_context(what)?;
+                check(&serde_json::to_string(&report)?, &expected).with_context(what)?;
                 // Facts that `counts.json` lacks must be the same in every run.
                 let first = facts.get_or_insert_with(|| report.facts.clone());
                 ensure!(*first == report.facts, "{}: {:?} and not {first:?}", what(), report.facts);
@@ -51,15 +51,15 @@ async fn the_report_is_exact_for_every_block_size_and_number_of_workers() -> Res
 #[tokio::test(flavor = "multi_thread")]
 async fn files_matched_by_a_pattern_are_reported_on_together() -> Result<()> {
     let cluster = Cluster::local(2).await?;
-    for KnownPosts { path, truths } in known_posts() {
+    for KnownPosts { path, expected } in known_posts() {
         let folder = tempfile::tempdir()?;
         for name in ["a.csv", "b.csv"] {
             fs::copy(&path, folder.path().join(name))?;
         }
         let pattern = folder.path().join("*.csv").display().to_string();
         let report = report(&cluster, &ReportOptions { block_bytes: 1 << 18, ..ReportOptions::new(pattern) }).await?;
-        ensure!(Some(report.facts.records) == truths["records"].as_u64().map(|records| 2 * records));
-        ensure!(Some(report.facts.body_utf8_bytes) == truths["body_utf8_bytes"].as_u64().map(|nbytes| 2 * nbytes));
+        ensure!(Some(report.facts.records) == expected["records"].as_u64().map(|records| 2 * records));
+        ensure!(Some(report.facts.body_utf8_bytes) == expected["body_utf8_bytes"].as_u64().map(|nbytes| 2 * nbytes));
     }
     Ok(())
 }
@@ -68,12 +68,12 @@ async fn files_matched_by_a_pattern_are_reported_on_together() -> Result<()> {
 async fn the_report_is_exact_although_a_worker_is_killed_in_the_middle() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let options = GenerateOptions { size: 20_000_000, ..GenerateOptions::default() };
-    let truths = generate(&options, &mut std::io::sink())?;
+    let expected = generate(&options, &mut std::io::sink())?;
     let (posts, _) = cached_posts(folder.path(), &options)?;
     let mut processes = ProcessCluster::start(env!("CARGO_BIN_EXE_test-node"), 3)?;
     let cluster = processes.connect().await?;
 
-    // The worker is killed in the middle of the last query but one, a join over a shuffle.
+    // The worker is killed in the middle of the second-to-last query, a shuffle join.
     let (reached, halfway) = tokio::sync::oneshot::channel();
     let reached = Mutex::new(Some(reached));
     let options = ReportOptions {
@@ -89,6 +89,6 @@ async fn the_report_is_exact_although_a_worker_is_killed_in_the_middle() -> Resu
     let reporting = tokio::spawn(async move { report(&cluster, &options).await });
     halfway.await.context("the report ended before the worker was killed")?;
     processes.workers[1].kill()?;
-    ensure!(reporting.await??.facts == truths);
+    ensure!(reporting.await??.facts == expected);
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! Three hosts in network namespaces behind one switch, at 10.12.0.10, .11 and .12, which run the bare commands of the
-//! README.
+//! The README's commands, unmodified, on three hosts in network namespaces behind one switch (10.12.0.10, .11 and
+//! .12).
 //!
-//! Nobody can connect to the third host: packets to its port are silently dropped, as by a firewall. Needs root and
-//! iproute2. Without them the test is skipped.
+//! The third host accepts no inbound connections: packets to its port are silently dropped, as by a firewall. Needs
+//! root and iproute2. Without them the test is skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +18,7 @@ struct Hosts {
 const HOSTS: [(&str, &str); 3] = [("a", "10.12.0.10"), ("b", "10.12.0.11"), ("c", "10.12.0.12")];
 
 impl Hosts {
-    /// Makes the hosts. Returns `None` and records a skip where the system does not allow it.
+    /// Creates the hosts. Returns `None` and records a skip where the system does not allow it.
     fn make() -> Result<Option<Hosts>> {
         let hosts = Hosts { prefix: format!("stl{}", std::process::id()) };
         if let Err(reason) = hosts.ip(&format!("netns add {}", hosts.name("s"))) {
@@ -81,7 +81,7 @@ impl Drop for Hosts {
     }
 }
 
-/// Makes a home directory with a copy of the cluster's secret in the default place.
+/// Creates a home directory with a copy of the cluster's secret in the default location.
 fn home_with_secret(folder: &Path, host: &str, secret: &Path) -> Result<PathBuf> {
     let home = folder.join(host);
     let place = home.join(".config/starling");
@@ -92,7 +92,7 @@ fn home_with_secret(folder: &Path, host: &str, secret: &Path) -> Result<PathBuf>
 }
 
 #[test]
-fn the_main_job_runs_on_three_hosts_one_of_which_nobody_can_dial() -> Result<()> {
+fn the_report_runs_on_three_hosts_with_one_behind_a_firewall() -> Result<()> {
     const NODE: &str = env!("CARGO_BIN_EXE_test-node");
     let Some(hosts) = Hosts::make()? else { return Ok(()) };
     hosts.firewall("c", 8786)?;

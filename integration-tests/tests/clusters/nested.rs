@@ -38,7 +38,7 @@ fn cause_of(error: ClientError) -> FailureCause {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recursion_that_is_deeper_than_there_are_threads_ends_since_who_waits_gives_its_place_up() {
+async fn recursion_deeper_than_the_thread_count_finishes_because_waiting_tasks_release_their_slots() {
     let cluster = cluster(1).await;
     assert_eq!(in_time(cluster.submit(tasks::fibonacci::task(10_u64)).result()).await.unwrap(), 55);
 }
@@ -69,7 +69,7 @@ async fn a_nested_failure_is_the_parents_error_with_its_sources() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_values_come_from_the_own_store_and_from_others() {
+async fn large_values_come_from_local_and_remote_stores() {
     let cluster = cluster(2).await;
     let sums = cluster.map((1..=4_u64).map(|n| tasks::sums_large::task(n * 100_000)));
     let expected: Vec<u64> = (1..=4).map(|n| n * 100_000 * (1 + 3)).collect();
@@ -77,7 +77,7 @@ async fn large_values_come_from_the_own_store_and_from_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_task_submits_goes_before_what_waits_beside_it() {
+async fn nested_tasks_run_before_queued_siblings_of_their_parent() {
     let cluster = cluster(1).await;
     let parent = cluster.submit(tasks::sum_of_squares::task(20).priority(3));
     // Together these take longer than the test waits.
@@ -88,7 +88,7 @@ async fn what_a_task_submits_goes_before_what_waits_beside_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_that_take_a_resource_run_in_turn_and_their_places_are_given_up_too() {
+async fn tasks_that_need_a_resource_run_in_turn_and_also_release_their_slots() {
     let resources = Resources::from([("gpu".to_owned(), Amount::whole(1))]);
     let options = LocalOptions { nthreads: 2, resources, ..LocalOptions::new(1) };
     let cluster = Cluster::local_with(options).await.unwrap();
@@ -97,7 +97,7 @@ async fn tasks_that_take_a_resource_run_in_turn_and_their_places_are_given_up_to
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_task_that_waits_inside_gives_its_resource_back_although_the_scheduler_is_full() {
+async fn a_cancelled_waiting_task_releases_its_resource_even_if_the_scheduler_is_full() {
     let dir = tempfile::tempdir().unwrap();
     let (begun, gate) = (dir.path().join("begun"), dir.path().join("gate"));
     let resources = Resources::from([("gpu".to_owned(), Amount::whole(1))]);
@@ -125,7 +125,7 @@ async fn outside_of_a_task_there_is_no_current_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_task_leaves_unfinished_is_released_and_its_node_goes_on() {
+async fn unfinished_nested_tasks_are_released_when_their_parent_returns() {
     let cluster = cluster(1).await;
     in_time(cluster.submit(tasks::forgets_what_it_submits::task(50_i64)).result()).await.unwrap();
     assert_eq!(in_time(cluster.submit(tasks::add::task(1, 1)).result()).await.unwrap(), 2);

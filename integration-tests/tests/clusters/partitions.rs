@@ -1,4 +1,4 @@
-//! Clusters on hosts whose links are cut, in one or both directions, or slow, and nodes that stand still for a while.
+//! Network partitions (symmetric and one-way), slow links, and suspended nodes.
 //!
 //! Each test needs root and iproute2. Without them it is skipped.
 
@@ -35,8 +35,8 @@ fn voters(status: &NodeStatus) -> Vec<usize> {
     voters.filter_map(|voter| number_of(status, *voter).ok()).collect()
 }
 
-/// Submits `count` tasks that take `millis` each and note their runs in a file.
-fn noted(cluster: &Cluster, notes: &Path, count: i64, millis: u64) -> Vec<Future<i64>> {
+/// Submits `count` tasks that take `millis` each and record their runs in a file.
+fn submit_recorded(cluster: &Cluster, notes: &Path, count: i64, millis: u64) -> Vec<Future<i64>> {
     cluster.map((0..count).map(|value| tasks::noted::task(notes.to_owned(), millis, value)))
 }
 
@@ -53,11 +53,11 @@ fn repeated_runs(notes: &Path, count: i64) -> usize {
     runs.values().sum::<usize>() - count as usize
 }
 
-/// Waits until `is_so` returns a value.
-async fn until<T>(what: &str, mut is_so: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls until the closure returns a value.
+async fn poll_until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        if let Some(so) = is_so().await {
+        if let Some(so) = condition().await {
             return so;
         }
         assert!(Instant::now() < deadline, "waited in vain: {what}");
@@ -65,16 +65,16 @@ async fn until<T>(what: &str, mut is_so: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// The status according to a node, asked from the host of `runtime`.
-async fn seen_from(runtime: &HostRuntime, auto: &AutoCluster, number: usize) -> NodeStatus {
+/// The status according to a node, queried from the host of `runtime`.
+async fn status_from(runtime: &HostRuntime, auto: &AutoCluster, number: usize) -> NodeStatus {
     let (addr, options) = (auto.nodes[number].as_ref().unwrap().addr.clone(), auto.options());
     runtime.run(async move { Cluster::status_of(&addr, options).await }).await.unwrap().unwrap()
 }
 
 /// Waits until a node knows of no leader.
-async fn until_unled(runtime: &HostRuntime, auto: &AutoCluster, number: usize) -> NodeStatus {
-    until("a node without a quorum knows of no leader", async || {
-        let status = seen_from(runtime, auto, number).await;
+async fn wait_until_leaderless(runtime: &HostRuntime, auto: &AutoCluster, number: usize) -> NodeStatus {
+    poll_until("a node without a quorum knows of no leader", async || {
+        let status = status_from(runtime, auto, number).await;
         status.leader.is_none().then_some(status)
     })
     .await
@@ -87,21 +87,21 @@ fn problem(status: &NodeStatus) -> &str {
 /// Waits until all nodes know each other, have the same leader and are registered there. Returns its number.
 async fn wait_for_whole_cluster(auto: &AutoCluster, cluster: &Cluster) -> usize {
     let all: Vec<usize> = (0..auto.nodes.len()).collect();
-    let (leader, term) = until("all know each other and agree on who leads", async || {
+    let (leader, term) = poll_until("all know each other and agree on who leads", async || {
         let agreed = auto.agreed_leader(&all).await.unwrap();
         let seen = auto.status(agreed.0).await.unwrap();
         let nodes = seen.members.iter().filter(|member| member.name.starts_with("node-")).count();
         (nodes == all.len()).then_some(agreed)
     })
     .await;
-    let all_work = until("all are registered once", async || (cluster.workers() == all.len()).then_some(()));
+    let all_work = poll_until("all are registered once", async || (cluster.workers() == all.len()).then_some(()));
     all_work.await;
     assert_eq!(auto.agreed_leader(&all).await.unwrap(), (leader, term));
     leader
 }
 
 #[test]
-fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_and_does_nothing_that_counts() {
+fn the_majority_side_finishes_its_job_and_the_minority_reports_no_quorum_and_commits_nothing() {
     on_hosts(5, 2, async |hosts, auto| {
         let folder = tempfile::tempdir().unwrap();
         let (notes, far_notes) = (folder.path().join("near"), folder.path().join("far"));
@@ -116,14 +116,14 @@ fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_a
             far.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
         };
 
-        let job = noted(&cluster, &notes, 300, 20);
+        let job = submit_recorded(&cluster, &notes, 300, 20);
         job[3].wait().await.unwrap();
         hosts.split(&[leader, silent, 6]).unwrap();
         let cut = Instant::now();
-        let status = until_unled(&far, auto, leader).await;
+        let status = wait_until_leaderless(&far, auto, leader).await;
         assert!(problem(&status).contains("no quorum: 1 of 3 voters"), "{status:?}");
-        until_unled(&far, auto, silent).await;
-        let far_job = noted(&far_cluster, &far_notes, 20, 5);
+        wait_until_leaderless(&far, auto, silent).await;
+        let far_job = submit_recorded(&far_cluster, &far_notes, 20, 5);
 
         let after = auto.wait_for_status(near[0], |status| status.leader.is_some()).await.unwrap();
         eprintln!("another leads {:?} after the cut", cut.elapsed());
@@ -135,7 +135,7 @@ fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_a
         }
         assert_eq!(tasks::runs(&far_notes).unwrap(), BTreeMap::new());
         for node in [leader, silent] {
-            assert_eq!(seen_from(&far, auto, node).await.leader, None);
+            assert_eq!(status_from(&far, auto, node).await.leader, None);
         }
 
         hosts.heal().unwrap();
@@ -145,8 +145,8 @@ fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_a
         expect_results(&far_cluster, &far_job).await;
         assert_eq!(repeated_runs(&far_notes, 20), 0);
         // Both sides use the whole cluster again.
-        expect_results(&cluster, &noted(&cluster, &folder.path().join("last"), 40, 1)).await;
-        // A cut is not an error that must wake somebody up.
+        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
+        // A partition must not be logged at ERROR level.
         for node in 0..5 {
             let said = auto.process(node).unwrap().output();
             assert!(!said.contains("ERROR") && !said.contains("panicked"), "node {node}: {said}");
@@ -155,14 +155,14 @@ fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_a
 }
 
 /// Runs a job while one direction of all of the leader's links is cut.
-fn a_leader_with_a_one_way_link(name: &str, cut: fn(&Hosts, usize, usize)) {
+fn run_with_one_way_partition(name: &str, cut: fn(&Hosts, usize, usize)) {
     on_hosts(3, 1, async |hosts, auto| {
         let folder = tempfile::tempdir().unwrap();
         let notes = folder.path().join("notes");
         let (leader, term) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
         let cluster = auto.connect().await.unwrap();
-        let job = noted(&cluster, &notes, 200, 20);
+        let job = submit_recorded(&cluster, &notes, 200, 20);
         job[3].wait().await.unwrap();
         let begun = Instant::now();
         (0..4).filter(|host| *host != leader).for_each(|host| cut(hosts, leader, host));
@@ -178,30 +178,30 @@ fn a_leader_with_a_one_way_link(name: &str, cut: fn(&Hosts, usize, usize)) {
         );
         let (now, _) = auto.agreed_leader(&others).await.unwrap();
         assert!(others.contains(&now));
-        // The question comes from the leader's own host, which is cut off, too.
+        // The request comes from the leader's own host, which is cut off, too.
         let there = hosts.runtime_on(leader).unwrap();
-        until_unled(&there, auto, leader).await;
+        wait_until_leaderless(&there, auto, leader).await;
 
         hosts.heal().unwrap();
         let healed = Instant::now();
         wait_for_whole_cluster(auto, &cluster).await;
         eprintln!("{name}: all are together {:?} after the cut was healed", healed.elapsed());
-        expect_results(&cluster, &noted(&cluster, &folder.path().join("last"), 40, 1)).await;
+        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
     });
 }
 
 #[test]
-fn a_leader_that_hears_and_is_not_heard_is_followed_by_one_that_works() {
-    a_leader_with_a_one_way_link("not heard", |hosts, leader, host| hosts.deafen(host, leader).unwrap());
+fn a_leader_that_cannot_send_is_replaced() {
+    run_with_one_way_partition("not heard", |hosts, leader, host| hosts.deafen(host, leader).unwrap());
 }
 
 #[test]
-fn a_leader_that_is_heard_and_does_not_hear_is_followed_by_one_that_works() {
-    a_leader_with_a_one_way_link("deaf", |hosts, leader, host| hosts.deafen(leader, host).unwrap());
+fn a_leader_that_cannot_receive_is_replaced() {
+    run_with_one_way_partition("deaf", |hosts, leader, host| hosts.deafen(leader, host).unwrap());
 }
 
 #[test]
-fn a_job_is_finished_although_the_link_to_a_worker_is_slow_and_loses_much() {
+fn a_job_finishes_over_a_slow_and_lossy_link() {
     on_hosts(3, 1, async |hosts, auto| {
         let folder = tempfile::tempdir().unwrap();
         let notes = folder.path().join("notes");
@@ -215,7 +215,7 @@ fn a_job_is_finished_although_the_link_to_a_worker_is_slow_and_loses_much() {
             }
         };
         let begun = Instant::now();
-        let small = noted(&cluster, &notes, 100, 20);
+        let small = submit_recorded(&cluster, &notes, 100, 20);
         let at = |number: usize| format!("at-{number}");
         // The sums need data from both sides of the slow link.
         let there = cluster.map((0..4_u8).map(|value| tasks::bytes::task(20_000_u64, value).resource(at(slow), 1.0)));
@@ -233,7 +233,7 @@ fn a_job_is_finished_although_the_link_to_a_worker_is_slow_and_loses_much() {
 }
 
 #[test]
-fn a_worker_that_stands_still_for_a_while_comes_back_with_its_data() {
+fn a_suspended_worker_rejoins_with_its_data() {
     on_hosts(3, 1, async |_, auto| {
         let folder = tempfile::tempdir().unwrap();
         let (notes, own_notes) = (folder.path().join("notes"), folder.path().join("own"));
@@ -260,7 +260,7 @@ fn a_worker_that_stands_still_for_a_while_comes_back_with_its_data() {
         let process = Pid::from_raw(auto.process(paused).unwrap().id() as i32);
         kill(process, Signal::SIGSTOP).unwrap();
         let stopped = Instant::now();
-        until("others compute what it had", async || {
+        poll_until("others compute what it had", async || {
             let held = holders().await;
             (held.len() == 12 && held.iter().flatten().all(|node| *node != paused)).then_some(())
         })
@@ -292,30 +292,30 @@ fn a_worker_that_stands_still_for_a_while_comes_back_with_its_data() {
 }
 
 #[test]
-fn a_client_that_is_cut_off_from_the_scheduler_for_a_while_gets_its_results_and_nothing_runs_again() {
+fn a_briefly_partitioned_client_gets_its_results_without_recomputation() {
     on_hosts(3, 1, async |hosts, auto| {
         let folder = tempfile::tempdir().unwrap();
         let notes = folder.path().join("notes");
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let cluster = auto.connect().await.unwrap();
-        let job = noted(&cluster, &notes, 240, 50);
+        let job = submit_recorded(&cluster, &notes, 240, 50);
         job[3].wait().await.unwrap();
         hosts.deafen(before.0, 3).unwrap();
         hosts.deafen(3, before.0).unwrap();
         // The tasks take more than four seconds.
-        until("all have run", async || (tasks::runs(&notes).unwrap().len() == 240).then_some(())).await;
+        poll_until("all have run", async || (tasks::runs(&notes).unwrap().len() == 240).then_some(())).await;
         hosts.heal().unwrap();
         let healed = Instant::now();
         expect_results(&cluster, &job).await;
         eprintln!("all results were there {:?} after the cut was healed", healed.elapsed());
         assert_eq!(repeated_runs(&notes, 240), 0);
-        expect_results(&cluster, &noted(&cluster, &folder.path().join("last"), 40, 1)).await;
+        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });
 }
 
 #[test]
-fn a_client_that_was_taken_for_gone_comes_back_and_gets_its_results() {
+fn a_client_declared_dead_reconnects_and_gets_its_results() {
     on_hosts(3, 2, async |hosts, auto| {
         let folder = tempfile::tempdir().unwrap();
         let notes = folder.path().join("notes");
@@ -327,7 +327,7 @@ fn a_client_that_was_taken_for_gone_comes_back_and_gets_its_results() {
             away.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
         };
         cluster.wait_for_workers(3).await.unwrap();
-        let job = noted(&cluster, &notes, 300, 20);
+        let job = submit_recorded(&cluster, &notes, 300, 20);
         job[3].wait().await.unwrap();
         let is_known = async || {
             let seen = auto.status(before.0).await.unwrap();
@@ -335,9 +335,9 @@ fn a_client_that_was_taken_for_gone_comes_back_and_gets_its_results() {
         };
         assert!(is_known().await);
         hosts.split(&[4]).unwrap();
-        until("the client is taken for gone", async || (!is_known().await).then_some(())).await;
-        // Behind the cut the client can submit, but does not learn how its job goes.
-        let late = noted(&cluster, &folder.path().join("late"), 20, 1);
+        poll_until("the client is taken for gone", async || (!is_known().await).then_some(())).await;
+        // While partitioned, the client can submit, but receives no progress updates.
+        let late = submit_recorded(&cluster, &folder.path().join("late"), 20, 1);
         hosts.heal().unwrap();
         let healed = Instant::now();
         expect_results(&cluster, &job).await;
@@ -348,7 +348,7 @@ fn a_client_that_was_taken_for_gone_comes_back_and_gets_its_results() {
 }
 
 #[test]
-fn a_fetch_over_an_idle_connection_that_the_network_has_forgotten_is_made_over_a_new_one() {
+fn a_fetch_reconnects_when_an_idle_connection_was_silently_dropped() {
     on_hosts(3, 1, async |hosts, auto| {
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let (holder, taker) = ((before.0 + 1) % 3, (before.0 + 2) % 3);

@@ -1,4 +1,4 @@
-//! Outputs in parts: a task receives its part of each output, and only that part is fetched.
+//! Partitioned outputs, as in a shuffle: a task receives its part of each output, and only that part is fetched.
 
 use starling::{Buffer, Cluster, Future, LocalOptions, MemoryConfig, Parts};
 use starling_integration_tests::processes::{ProcessCluster, eventually};
@@ -17,7 +17,7 @@ fn take(cluster: &Cluster, outputs: &[Future<Parts>], millis: u64) -> Vec<Future
     cluster.map((0..PARTS).map(take))
 }
 
-/// Asserts that each task received its part of each output. Returns the number of parts that came alone.
+/// Asserts that each task received its part of each output. Returns the number of parts fetched individually.
 fn check(taken: &[Vec<PartsGiven>], length: usize) -> usize {
     let mut alone = 0;
     assert_eq!(taken.len(), PARTS);
@@ -32,7 +32,7 @@ fn check(taken: &[Vec<PartsGiven>], length: usize) -> usize {
     alone
 }
 
-/// Runs a shuffle. Returns the number of bytes that were only on disk when the tasks took their parts.
+/// Runs a shuffle. Returns the number of bytes that were only on disk when the tasks read their parts.
 async fn shuffle(memory: MemoryConfig, length: u64) -> u64 {
     let cluster = Cluster::local_with(LocalOptions { memory, nthreads: 1, ..LocalOptions::new(3) }).await.unwrap();
     let outputs = split(&cluster, length);
@@ -62,7 +62,7 @@ async fn each_task_gets_its_part_of_each_output_and_only_that_is_fetched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_of_what_was_spilled_are_read_alone() {
+async fn parts_of_spilled_outputs_are_read_individually() {
     const MIB: u64 = 1 << 20;
     // An output is larger than the memory limit, but a part is not.
     let folder = tempfile::tempdir().unwrap();
@@ -72,7 +72,7 @@ async fn parts_of_what_was_spilled_are_read_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn inputs_before_the_first_that_is_taken_in_part_are_whole_as_is_what_is_not_in_parts() {
+async fn leading_and_unpartitioned_inputs_are_passed_in_full() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(2) }).await.unwrap();
     let large = cluster.submit(tasks::bytes::task(1_000_000_u64, 7_u8));
     let output = cluster.submit(tasks::split::task(0_u8, 4_u8, 1_000_u64));
@@ -80,7 +80,7 @@ async fn inputs_before_the_first_that_is_taken_in_part_are_whole_as_is_what_is_n
         let call = tasks::take_after::task(&large, &output, part as u64).part(part, 4, 1);
         let (length, given) = cluster.submit(call).result().await.unwrap();
         assert_eq!((length, given.part), (1_000_000, Some((part as u8, 1_000))));
-        // The first input has no parts, so it is taken whole.
+        // The first input is not partitioned, so it is passed in full.
         let call = tasks::take_after::task(&large, &output, part as u64).part(part, 4, 0);
         let (length, given) = cluster.submit(call).result().await.unwrap();
         assert_eq!((length, given.part), (1_000_000, Some((part as u8, 1_000))));
@@ -92,7 +92,7 @@ async fn inputs_before_the_first_that_is_taken_in_part_are_whole_as_is_what_is_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_of_a_killed_worker_are_computed_again() {
+async fn parts_of_a_killed_worker_are_recomputed() {
     let mut processes = ProcessCluster::start(NODE, 3).unwrap();
     let cluster = processes.connect().await.unwrap();
     let outputs = split(&cluster, 100_000);

@@ -1,4 +1,4 @@
-//! Files of posts with known facts.
+//! Fixtures: files of Stack Exchange posts with known counts.
 
 use std::fs;
 use std::path::Path;
@@ -6,10 +6,10 @@ use std::path::Path;
 /// A file of posts, and the facts in the `counts.json` beside it.
 pub(crate) struct KnownPosts {
     pub(crate) path: String,
-    pub(crate) truths: serde_json::Value,
+    pub(crate) expected: serde_json::Value,
 }
 
-/// The posts in the tests of `collections`, and those of a real site if they lie beside the repository.
+/// The posts in the tests of `collections`, plus a real site's posts if they are found next to the repository.
 pub(crate) fn known_posts() -> Vec<KnownPosts> {
     let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts")];
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
@@ -19,8 +19,8 @@ pub(crate) fn known_posts() -> Vec<KnownPosts> {
         starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
     }
     let known = |folder: &str| {
-        let truths = fs::read(format!("{folder}/counts.json")).unwrap();
-        KnownPosts { path: format!("{folder}/posts.csv"), truths: serde_json::from_slice(&truths).unwrap() }
+        let expected = fs::read(format!("{folder}/counts.json")).unwrap();
+        KnownPosts { path: format!("{folder}/posts.csv"), expected: serde_json::from_slice(&expected).unwrap() }
     };
     folders.into_iter().map(known).collect()
 }

@@ -1,5 +1,4 @@
-//! Clusters of real processes on the loopback address: at work, and with workers that are killed, stopped or asked to
-//! leave.
+//! Multi-process clusters on loopback: normal operation, and workers that are killed, suspended or shut down.
 
 use std::path::Path;
 use std::process::Command;
@@ -37,7 +36,7 @@ async fn three_processes_compute_and_both_workers_take_part() {
 async fn the_answer_is_exact_although_a_worker_is_killed_in_the_middle() {
     let mut processes = ProcessCluster::start(NODE, 3).unwrap();
     let cluster = processes.connect().await.unwrap();
-    // Each worker has some of the large outputs, so the killed one takes some with it.
+    // Each worker holds some of the large outputs, so the kill loses some.
     let parts = cluster.map((0..30_u64).map(|n| tasks::bytes::task(400_000 + n, 1_u8)));
     let sums = cluster.map((0..29).map(|n| tasks::sum_bytes::task(&parts[n], &parts[n + 1])));
     let slow = cluster.map((0..60).map(|value| tasks::slow::task(20_u64, value)));
@@ -56,7 +55,7 @@ async fn the_answer_is_exact_although_a_worker_is_killed_in_the_middle() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_stops_answering_is_noticed_and_its_tasks_run_elsewhere() {
+async fn an_unresponsive_worker_is_detected_and_its_tasks_are_rescheduled() {
     let processes = ProcessCluster::start(NODE, 2).unwrap();
     let cluster = processes.connect().await.unwrap();
     let slow = cluster.map((0..40).map(|value| tasks::slow::task(20_u64, value)));
@@ -70,7 +69,7 @@ async fn a_worker_that_stops_answering_is_noticed_and_its_tasks_run_elsewhere() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_survive_values_however_deeply_they_nest() {
+async fn workers_survive_deeply_nested_values() {
     let mut processes = ProcessCluster::start(NODE, 0).unwrap();
     for name in ["one", "two"] {
         processes.start_worker(&["--name", name]).unwrap();
@@ -92,7 +91,7 @@ async fn workers_survive_values_however_deeply_they_nest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_cancelled_stops_and_the_next_job_has_the_worker_to_itself() {
+async fn cancelled_tasks_stop_and_free_the_worker() {
     let processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -118,7 +117,7 @@ fn press_ctrl_c(process: &ChildProcess) {
     kill(Pid::from_raw(process.id() as i32), Signal::SIGINT).unwrap();
 }
 
-fn has_said(process: &ChildProcess, text: &str) {
+fn wait_for_log(process: &ChildProcess, text: &str) {
     process.wait_for_line(|line| line.contains(text).then_some(())).unwrap();
 }
 
@@ -150,7 +149,7 @@ async fn ctrl_c_on_a_worker_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_of_tasks_do_not_inherit_the_secret() {
+async fn subprocesses_of_tasks_do_not_inherit_the_secret() {
     let processes = ProcessCluster::start(NODE, 0).unwrap();
     let mut command = Command::new(NODE);
     command.args(["--role", "worker", "--join", &processes.addr, "--no-listen", "--threads", "1"]);
@@ -174,13 +173,13 @@ async fn start_with_a_busy_worker(folder: &Path) -> (ProcessCluster, Future<()>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_leaves_is_not_hastened_by_a_second_sigterm() {
+async fn a_second_sigterm_does_not_cut_a_graceful_shutdown_short() {
     let folder = tempfile::tempdir().unwrap();
     let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
     let worker = &mut processes.workers[0];
     for said in ["leaving, once other workers hold all of this worker's outputs", "leaving already"] {
         kill(Pid::from_raw(worker.id() as i32), Signal::SIGTERM).unwrap();
-        has_said(worker, said);
+        wait_for_log(worker, said);
     }
     std::fs::write(folder.path().join("gate"), "").unwrap();
     worker.wait().unwrap();
@@ -192,7 +191,7 @@ async fn a_second_ctrl_c_on_a_worker_that_finishes_its_task_stops_it_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
     press_ctrl_c(&processes.workers[0]);
-    has_said(&processes.workers[0], "leaving, once other workers hold all of this worker's outputs");
+    wait_for_log(&processes.workers[0], "leaving, once other workers hold all of this worker's outputs");
     press_ctrl_c(&processes.workers[0]);
     assert!(processes.workers[0].wait().unwrap().success(), "{}", processes.workers[0].output());
 }
@@ -201,13 +200,13 @@ async fn a_second_ctrl_c_on_a_worker_that_finishes_its_task_stops_it_at_once() {
 async fn ctrl_c_on_a_worker_without_a_scheduler_does_not_wait_for_one() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     processes.scheduler.kill().unwrap();
-    has_said(&processes.workers[0], "the link to the scheduler is closed");
+    wait_for_log(&processes.workers[0], "the link to the scheduler is closed");
     press_ctrl_c(&processes.workers[0]);
     assert!(processes.workers[0].wait().unwrap().success(), "{}", processes.workers[0].output());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_outlives_its_workers_is_given_up_by_name() {
+async fn a_task_that_keeps_losing_its_workers_fails_with_its_name() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -225,7 +224,7 @@ async fn a_task_that_outlives_its_workers_is_given_up_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scheduler_that_stays_away_is_said_to_whoever_waits() {
+async fn a_scheduler_that_does_not_return_is_reported_to_waiting_clients() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let options = ConnectOptions { patience: Some(Duration::from_secs(1)), ..ConnectOptions::default() };
     let cluster = processes.connect_with(options).await.unwrap();

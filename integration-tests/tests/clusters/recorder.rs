@@ -1,4 +1,4 @@
-//! The record of a real scheduler, replayed while the scheduler runs, after it was killed, and after its regular end.
+//! The scheduler's flight recorder, replayed while the scheduler runs, after a kill, and after a clean shutdown.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -37,7 +37,7 @@ fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
+async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
@@ -97,7 +97,7 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
 }
 
 #[test]
-fn a_record_has_an_end_and_the_one_before_is_kept() {
+fn a_record_has_an_end_marker_and_the_previous_record_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
@@ -116,7 +116,7 @@ fn a_record_has_an_end_and_the_one_before_is_kept() {
 }
 
 #[test]
-fn what_is_no_record_is_neither_replayed_nor_replaced() {
+fn other_files_are_neither_replayed_nor_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("notes");
     std::fs::write(&file, "some notes").unwrap();

@@ -1,4 +1,4 @@
-//! Nodes as services: what they tell the service manager, the scheduler file, and the command that waits for a cluster.
+//! Nodes as system services: `sd_notify` messages, the scheduler file, and `node status --wait`.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn manager(folder: &Path) -> UnixDatagram {
 }
 
 /// The next message to the service manager.
-fn heard(manager: &UnixDatagram) -> String {
+fn next_notification(manager: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];
     let length = manager.recv(&mut bytes).unwrap();
     String::from_utf8(bytes[..length].to_vec()).unwrap()
@@ -41,28 +41,28 @@ fn is_ready(process: &ChildProcess) -> bool {
 }
 
 #[test]
-fn the_service_manager_hears_that_a_scheduler_is_ready() {
+fn the_service_manager_is_notified_when_a_scheduler_is_ready() {
     let folder = tempfile::tempdir().unwrap();
     let manager = manager(folder.path());
     let mut command = node(&["--role", "scheduler"]);
     let _scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", folder.path().join("notify"))).unwrap();
-    let said = heard(&manager);
+    let said = next_notification(&manager);
     assert!(said.starts_with("READY=1\nSTATUS=scheduler "), "{said}");
 }
 
 #[test]
-fn the_service_manager_hears_that_a_node_is_leaving() {
+fn the_service_manager_is_notified_when_a_node_is_stopping() {
     let folder = tempfile::tempdir().unwrap();
     let manager = manager(folder.path());
     let mut command = node(&["--role", "scheduler"]);
     let scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", folder.path().join("notify"))).unwrap();
-    heard(&manager);
+    next_notification(&manager);
     terminate(&scheduler);
-    assert_eq!(heard(&manager), "STOPPING=1");
+    assert_eq!(next_notification(&manager), "STOPPING=1");
 }
 
 #[test]
-fn a_service_manager_that_is_gone_stops_no_node() {
+fn a_missing_service_manager_does_not_stop_a_node() {
     let mut command = node(&["--role", "scheduler"]);
     let scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", "/nonexistent/notify")).unwrap();
     assert!(is_ready(&scheduler));
@@ -99,14 +99,14 @@ fn wait_for(cluster: &ProcessCluster, workers: &str, seconds: &str) -> Output {
 }
 
 #[test]
-fn a_command_waits_until_the_workers_are_there() {
+fn status_wait_returns_once_the_workers_have_joined() {
     let cluster = ProcessCluster::start(NODE, 2).unwrap();
     let output = wait_for(&cluster, "2", "60");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
-fn a_command_that_has_waited_in_vain_says_what_is_missing() {
+fn status_wait_reports_what_is_missing_on_timeout() {
     let cluster = ProcessCluster::start(NODE, 1).unwrap();
     let mut errors = String::new();
     // On a busy machine, a short timeout may end before the first answer.

@@ -1,4 +1,4 @@
-//! `node ssh`, with a stand-in for `ssh` that runs each command on this machine, as a server does on another one.
+//! `node ssh`, with a fake `ssh` that runs each remote command on this machine.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,10 +13,10 @@ use tempfile::TempDir;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
-/// Options of workers that listen only here.
+/// Options that make workers listen on loopback only.
 const WORKER: [&str; 5] = ["--", "--threads", "1", "--listen", "/ip4/127.0.0.1/tcp/0"];
 
-/// The machines that the stand-in reaches. It does not reach `broken`.
+/// The hosts behind the fake `ssh`. The host `broken` is unreachable.
 struct Machines {
     folder: TempDir,
 }
@@ -53,7 +53,7 @@ impl Machines {
         self.folder.path().join(".config/starling/secret")
     }
 
-    /// The command line of a machine's node. Empty if the node has ended.
+    /// The command line of a machine's node. Empty if the node has exited.
     fn command_line(&self, host: &str) -> String {
         let pid = std::fs::read_to_string(self.folder.path().join(format!("{host}.pid"))).unwrap();
         std::fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default()
@@ -79,7 +79,7 @@ async fn a_cluster_on_three_machines_runs_tasks() {
 }
 
 #[test]
-fn ctrl_c_ends_the_workers_before_the_scheduler() {
+fn ctrl_c_stops_the_workers_before_the_scheduler() {
     let machines = Machines::new();
     let mut ssh = machines.ssh(&["alpha", "beta"]);
     address_of(&ssh);
@@ -92,7 +92,7 @@ fn ctrl_c_ends_the_workers_before_the_scheduler() {
 }
 
 #[test]
-fn nothing_is_left_when_the_command_is_killed() {
+fn no_node_is_left_running_when_the_command_is_killed() {
     let machines = Machines::new();
     let mut ssh = machines.ssh(&["alpha", "beta"]);
     address_of(&ssh);
@@ -116,7 +116,7 @@ fn the_secret_is_on_no_command_line() {
 }
 
 #[test]
-fn a_machine_that_is_not_reached_ends_all_with_its_name_and_the_reason() {
+fn an_unreachable_host_aborts_the_launch_with_its_name_and_the_reason() {
     let machines = Machines::new();
     let mut ssh = machines.ssh(&["alpha", "beta", "broken"]);
     ssh.wait().unwrap();
@@ -125,7 +125,7 @@ fn a_machine_that_is_not_reached_ends_all_with_its_name_and_the_reason() {
 }
 
 #[test]
-fn a_cluster_can_go_on_without_a_machine() {
+fn a_cluster_can_continue_without_a_host() {
     let machines = Machines::new();
     let ssh = machines.ssh(&["--keep-going", "alpha", "beta", "broken"]);
     let ready = ssh.wait_for_line(|line| line.starts_with("the cluster is ready").then(|| line.to_owned())).unwrap();
@@ -133,7 +133,7 @@ fn a_cluster_can_go_on_without_a_machine() {
 }
 
 #[test]
-fn a_worker_that_ends_is_told() {
+fn a_worker_exit_is_reported() {
     let machines = Machines::new();
     let ssh = machines.ssh(&["alpha", "beta", "gamma"]);
     address_of(&ssh);

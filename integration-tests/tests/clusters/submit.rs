@@ -51,7 +51,7 @@ fn a_result_is_printed_as_json_and_errors_have_their_exit_codes() {
 }
 
 #[test]
-fn ctrl_c_cancels_the_task_and_says_so() {
+fn ctrl_c_cancels_the_task_and_reports_it() {
     let processes = ProcessCluster::start(NODE, 1).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("begun");

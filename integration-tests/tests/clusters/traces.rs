@@ -1,4 +1,4 @@
-//! The traces of tasks, as a collector of OpenTelemetry on the loopback address receives them.
+//! Task traces, as received by an OpenTelemetry collector on loopback.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -81,7 +81,7 @@ fn key(span: &Value) -> (&str, &str) {
     (span["traceId"].as_str().unwrap(), span["spanId"].as_str().unwrap())
 }
 
-/// The names of a span and of those that it belongs to, which must all be in its trace.
+/// The names of a span and of its ancestors, which must all be in its trace.
 fn path(span: &Value, spans: &BTreeMap<(&str, &str), &Value>) -> String {
     let text = |field: &str| span[field].as_str().unwrap();
     match text("parentSpanId") {

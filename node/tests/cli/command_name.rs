@@ -1,4 +1,4 @@
-//! Help texts and messages call the command by the name that it was started by.
+//! Help texts and messages use the name that the command was invoked by (`argv[0]`).
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -54,7 +54,7 @@ fn subcommands(help: &str) -> Vec<&str> {
     names.filter(|name| !name.is_empty() && *name != "help").collect()
 }
 
-/// Checks the short and the long help of a subcommand and of all below it. Returns the number of checked commands.
+/// Checks the short and long help of a subcommand, recursively. Returns the number of checked commands.
 fn check_help_of_starling(alias: &Alias, words: &[&str]) -> usize {
     let usage = format!("Usage: starling {}", words.join(" "));
     let helps = ["-h", "--help"].map(|option| alias.output(&[words, &[option][..]].concat()));
@@ -73,7 +73,7 @@ fn no_help_of_starling_names_the_command_node() {
 }
 
 #[test]
-fn the_version_and_the_examples_have_the_name() {
+fn version_and_examples_use_the_invoked_name() {
     for name in NAMES {
         let alias = Alias::new(name);
         assert_eq!(alias.output(&["--version"]), format!("{name} {}\n", env!("CARGO_PKG_VERSION")));
@@ -85,7 +85,7 @@ fn the_version_and_the_examples_have_the_name() {
 }
 
 #[test]
-fn hints_in_errors_have_the_name() {
+fn error_hints_use_the_invoked_name() {
     let cases: [(&[&str], &str); 4] = [
         (&["cancel", "x"], "jobs"),
         (&["status", "--join", "starling://cut"], "ticket"),
@@ -103,7 +103,7 @@ fn hints_in_errors_have_the_name() {
 }
 
 #[test]
-fn the_ready_line_has_the_name_before_and_after_a_restart() {
+fn the_ready_line_uses_the_invoked_name_across_a_restart() {
     let args = ["--role", "scheduler", "--listen", LOOPBACK, "--no-data-dir", "--lifetime", "2s", "--lifetime-restart"];
     for name in NAMES {
         let alias = Alias::new(name);
@@ -116,7 +116,7 @@ fn the_ready_line_has_the_name_before_and_after_a_restart() {
 }
 
 #[test]
-fn completions_and_manual_pages_have_the_name_or_the_one_of_their_option() {
+fn completions_and_man_pages_use_the_invoked_name_unless_overridden() {
     for (name, option) in [("starling", None), ("node", Some("--name=starling"))] {
         let alias = Alias::new(name);
         let completions = alias.output(&[&["completions", "fish"][..], option.as_slice()].concat());
@@ -143,7 +143,7 @@ fn control_characters_of_the_name_do_not_reach_the_terminal() {
 }
 
 #[test]
-fn only_a_copy_that_ssh_has_made_takes_the_name_of_its_starter() {
+fn only_a_binary_copied_by_ssh_inherits_the_name_of_its_launcher() {
     for (path, expected) in [(".cache/starling/node-0123456789abcdef", "starling "), ("my-node", "my-node ")] {
         let alias = Alias::new(path);
         let mut command = alias.command(&["--version"]);

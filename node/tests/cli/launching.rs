@@ -1,4 +1,4 @@
-//! The options for the process of a node.
+//! Process options of a node: multiple workers, lifetime, pid file and death timeout.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn scheduler(home: &Path) -> (Running, String) {
 }
 
 #[test]
-fn several_workers_have_numbered_names_and_leave_at_one_signal() {
+fn multiple_workers_have_numbered_names_and_stop_on_one_signal() {
     let home = tempfile::tempdir().unwrap();
     let (_scheduler, addr) = scheduler(home.path());
     let args = ["--join", &addr, "--nworkers", "2", "--name", "rack", "--threads", "1", "--no-listen"];
@@ -25,7 +25,7 @@ fn several_workers_have_numbered_names_and_leave_at_one_signal() {
 }
 
 #[test]
-fn a_worker_leaves_in_order_after_its_lifetime() {
+fn a_worker_shuts_down_gracefully_after_its_lifetime() {
     let home = tempfile::tempdir().unwrap();
     let (_scheduler, addr) = scheduler(home.path());
     let mut worker = Running::start(node(home.path(), &["--join", &addr, "--no-listen", "--lifetime", "1s"]));
@@ -34,7 +34,7 @@ fn a_worker_leaves_in_order_after_its_lifetime() {
 }
 
 #[test]
-fn a_worker_starts_again_after_its_lifetime_on_request() {
+fn a_worker_restarts_after_its_lifetime_on_request() {
     let home = tempfile::tempdir().unwrap();
     let (_scheduler, addr) = scheduler(home.path());
     let args = ["--join", &addr, "--no-listen", "--lifetime", "1s", "--lifetime-restart"];
@@ -44,7 +44,7 @@ fn a_worker_starts_again_after_its_lifetime_on_request() {
 }
 
 #[test]
-fn a_file_names_the_process_while_it_runs() {
+fn the_pid_file_exists_while_the_process_runs() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("node.pid");
     let mut running = Running::start(node(home.path(), &["--listen", LOOPBACK, "--pid-file", file.to_str().unwrap()]));
@@ -56,7 +56,7 @@ fn a_file_names_the_process_while_it_runs() {
 }
 
 #[test]
-fn a_worker_with_a_death_timeout_waits_for_its_scheduler_and_no_longer() {
+fn a_worker_waits_for_its_scheduler_until_the_death_timeout() {
     let home = tempfile::tempdir().unwrap();
     let addr = format!("127.0.0.1:{}", starling_testing::reserve_port());
     let worker =

@@ -1,4 +1,4 @@
-//! The `node` command from the outside: plain commands, and errors for wrong input.
+//! End-to-end tests of the `node` command: basic usage, and errors for invalid input.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A `node` command with its own home directory, which then holds the cluster's secret.
 fn node(home: &Path, args: &[&str]) -> Command {
@@ -32,10 +32,10 @@ fn program(home: &Path, name: &str) -> Command {
     command
 }
 
-/// Runs a command until it ends. Gives its exit code and standard error.
+/// Runs a command to completion. Returns its exit code and standard error.
 fn run(home: &Path, args: &[&str]) -> (Option<i32>, String) {
     let mut child = node(home, args).spawn().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while child.try_wait().unwrap().is_none() {
         if Instant::now() > deadline {
             child.kill().unwrap();
@@ -54,7 +54,7 @@ fn error_of((code, text): (Option<i32>, String), expected: i32) -> String {
     text.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_else(|| panic!("no error in:\n{text}")).to_owned()
 }
 
-/// Runs a command that must succeed, and gives its standard output.
+/// Runs a command that must succeed, and returns its standard output.
 fn answer_to(home: &Path, args: &[&str]) -> String {
     let output = node(home, args).stdout(Stdio::piped()).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -71,18 +71,18 @@ impl Running {
     fn start(mut command: Command) -> Running {
         let mut child = command.spawn().unwrap();
         let stderr = child.stderr.take().unwrap();
-        Running::reading(child, BufReader::new(stderr).lines().map_while(Result::ok))
+        Running::from_output(child, BufReader::new(stderr).lines().map_while(Result::ok))
     }
 
-    /// Starts a command that draws on a terminal. The strings between two escape sequences take the place of lines.
+    /// Starts a full-screen terminal command. Its output is split at escape sequences instead of newlines.
     #[cfg(feature = "dashboard")]
-    fn drawing(mut command: Command) -> Running {
+    fn start_full_screen(mut command: Command) -> Running {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let texts = BufReader::new(child.stdout.take().unwrap()).split(b'\x1b').map_while(Result::ok);
-        Running::reading(child, texts.map(|text| String::from_utf8_lossy(&text).into_owned()))
+        Running::from_output(child, texts.map(|text| String::from_utf8_lossy(&text).into_owned()))
     }
 
-    fn reading(child: Child, said: impl Iterator<Item = String> + Send + 'static) -> Running {
+    fn from_output(child: Child, said: impl Iterator<Item = String> + Send + 'static) -> Running {
         let (tx, lines) = sync_channel(10_000);
         std::thread::spawn(move || {
             for line in said {
@@ -93,7 +93,7 @@ impl Running {
     }
 
     fn line_with(&self, text: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let line = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             let line = line.unwrap_or_else(|_| panic!("no line with {text:?} came"));
@@ -109,7 +109,7 @@ impl Running {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
@@ -130,7 +130,7 @@ impl Drop for Running {
 const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0";
 
 #[test]
-fn the_first_scheduler_makes_a_secret_with_which_a_worker_joins_and_both_leave_cleanly() {
+fn the_first_scheduler_creates_a_secret_that_a_worker_joins_with_and_both_exit_cleanly() {
     use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
     let mut scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
@@ -163,7 +163,7 @@ fn the_first_scheduler_makes_a_secret_with_which_a_worker_joins_and_both_leave_c
 }
 
 #[test]
-fn a_node_without_a_secret_is_told_what_to_copy_from_where() {
+fn the_missing_secret_error_says_which_file_to_copy() {
     let home = tempfile::tempdir().unwrap();
     let error = error_of(run(home.path(), &["--join", "127.0.0.1:9"]), 1);
     assert!(error.contains("no cluster secret was found") && error.contains("scp user@scheduler"), "{error}");
@@ -171,11 +171,11 @@ fn a_node_without_a_secret_is_told_what_to_copy_from_where() {
 }
 
 #[test]
-fn a_wrong_secret_is_refused_with_the_remedy() {
+fn a_wrong_secret_is_rejected_with_a_hint() {
     let (home, stranger) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
     let addr = scheduler.line_with("listening on ").replace("listening on ", "");
-    // This makes a secret of another cluster.
+    // This creates the secret of another cluster.
     let own = Running::start(node(stranger.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
     own.line_with("is ready");
     let error = error_of(run(stranger.path(), &["--join", &addr]), 1);
@@ -185,7 +185,7 @@ fn a_wrong_secret_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn an_address_that_nobody_listens_on_is_named() {
+fn an_unreachable_address_is_named_in_the_error() {
     let home = tempfile::tempdir().unwrap();
     let free = starling_testing::reserve_port();
     let error = error_of(run(home.path(), &["--insecure", "--join", &format!("127.0.0.1:{free}")]), 1);
@@ -202,7 +202,7 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn wrong_uses_exit_with_2() {
+fn usage_errors_exit_with_2() {
     let home = tempfile::tempdir().unwrap();
     for args in [
         &["--no-such-option"][..],
@@ -261,7 +261,7 @@ fn a_second_ctrl_c_stops_at_once() {
 }
 
 #[test]
-fn a_wrong_configuration_file_is_one_line_that_does_not_show_the_secret() {
+fn an_invalid_config_file_gives_a_one_line_error_without_the_secret() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("node.toml");
     let config = |text: &str| {
@@ -278,7 +278,7 @@ fn a_wrong_configuration_file_is_one_line_that_does_not_show_the_secret() {
 }
 
 #[test]
-fn a_second_scheduler_stands_by_and_one_directory_has_one_node() {
+fn a_second_scheduler_stands_by_and_a_data_directory_is_exclusive() {
     let home = tempfile::tempdir().unwrap();
     let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
     let addr = scheduler.line_with("listening on ").replace("listening on ", "");
@@ -291,7 +291,7 @@ fn a_second_scheduler_stands_by_and_one_directory_has_one_node() {
 }
 
 #[test]
-fn a_running_cluster_is_asked_about_tasks_and_workers() {
+fn commands_query_the_tasks_and_workers_of_a_running_cluster() {
     let home = tempfile::tempdir().unwrap();
     let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
     let addr = scheduler.line_with("listening on ").replace("listening on ", "");
@@ -351,7 +351,7 @@ fn a_worker_is_retired_by_its_name() {
 
 #[cfg(feature = "dashboard")]
 #[test]
-fn top_shows_figures_turns_pages_and_ends() {
+fn top_shows_metrics_switches_pages_and_quits() {
     use std::io::Write;
 
     let has_script = Command::new("script").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
@@ -367,7 +367,7 @@ fn top_shows_figures_turns_pages_and_ends() {
     let mut command = program(home.path(), "script");
     let top = format!("stty rows 30 cols 100 && exec '{}' top --join {addr}", env!("CARGO_BIN_EXE_node"));
     command.args(["--quiet", "--flush", "--return", "--command", &top, "/dev/null"]).env("TERM", "xterm");
-    let mut top = Running::drawing(command);
+    let mut top = Running::start_full_screen(command);
     let mut keys = top.child.stdin.take().unwrap();
     // The busy threads, and a column of the first page.
     top.line_with("0/3,");
@@ -379,7 +379,7 @@ fn top_shows_figures_turns_pages_and_ends() {
     assert_eq!(top.exit_code(), Some(0));
 }
 
-/// Nothing in `node` names the tasks of arrays, so a linker could leave them out.
+/// Nothing in `node` references the array tasks, so the linker could drop them.
 #[cfg(feature = "array")]
 #[test]
 fn every_node_computes_arrays() {

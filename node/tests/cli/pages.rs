@@ -1,11 +1,11 @@
-//! The commands in the README and in the pages under `docs`: the program takes their arguments, and queries over files
-//! that a page shows print what the page says.
+//! Checks the commands in the README and under `docs`: their arguments parse, and queries over the files shown on a
+//! page print the documented output.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The names by which the pages call the program.
+/// The command names used in the docs.
 const NAMES: [&str; 2] = ["node", "starling"];
 
 /// A code block of a page, with the paragraph before it.
@@ -57,7 +57,7 @@ fn words(command: &str) -> Vec<String> {
 }
 
 #[test]
-fn node_takes_the_arguments_of_every_command_in_the_pages() {
+fn every_documented_command_parses() {
     let mut count = 0;
     let mut refused = Vec::new();
     for (page, blocks) in pages() {
@@ -78,7 +78,7 @@ fn node_takes_the_arguments_of_every_command_in_the_pages() {
 
 #[test]
 #[cfg(feature = "frame")]
-fn queries_over_the_files_of_a_page_print_its_output() {
+fn documented_queries_print_the_documented_output() {
     let mut count = 0;
     for (page, blocks) in pages() {
         let home = tempfile::tempdir().unwrap();

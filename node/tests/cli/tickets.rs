@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 
 /// A scheduler with a data directory. The secret is in `home`, and `guest` is a home without one.
-struct Head {
+struct TestScheduler {
     home: TempDir,
     guest: TempDir,
     running: Running,
@@ -25,13 +25,13 @@ fn scheduler(home: &Path, listen: &str) -> Running {
     Running::start(command)
 }
 
-impl Head {
-    fn start() -> Head {
+impl TestScheduler {
+    fn start() -> TestScheduler {
         let (home, guest) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         // A test starts it again at this address.
         let running = scheduler(home.path(), &format!("127.0.0.1:{}", starling_testing::reserve_port()));
         let addr = running.line_with("listening on ").replace("listening on ", "");
-        Head { home, guest, running, addr }
+        TestScheduler { home, guest, running, addr }
     }
 
     fn answer(&self, args: &[&str]) -> String {
@@ -64,14 +64,14 @@ fn private_file(folder: &Path, name: &str, text: &str) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-/// A part of a ticket that nothing may repeat.
+/// The secret part of a ticket, which must never appear in output.
 fn credential(ticket: &str) -> &str {
     &ticket[40..60]
 }
 
 #[test]
-fn a_restarted_scheduler_has_the_rotated_secret_and_the_revocations() {
-    let mut head = Head::start();
+fn secret_rotation_and_revocations_survive_a_scheduler_restart() {
+    let mut head = TestScheduler::start();
     let folder = head.home.path().join(".config/starling");
     let old = fs::read_to_string(folder.join("secret")).unwrap();
     let (absent, in_file) = (head.ticket("client"), private_file(head.guest.path(), "ticket", &head.ticket("worker")));
@@ -95,8 +95,8 @@ fn a_restarted_scheduler_has_the_rotated_secret_and_the_revocations() {
 }
 
 #[test]
-fn only_a_forced_rotation_shuts_out_a_scheduler_that_is_down() {
-    let mut head = Head::start();
+fn only_a_forced_rotation_locks_out_a_scheduler_that_is_down() {
+    let mut head = TestScheduler::start();
     let worker =
         Running::start(node(head.home.path(), &["--listen", LOOPBACK, "--threads", "1", "--join", &head.addr]));
     head.addr = worker.line_with("listening on ").replace("listening on ", "");
@@ -115,7 +115,7 @@ fn only_a_forced_rotation_shuts_out_a_scheduler_that_is_down() {
 
 #[test]
 fn a_rotation_names_the_file_of_a_secret_that_came_from_the_environment() {
-    let head = Head::start();
+    let head = TestScheduler::start();
     let secret = || fs::read_to_string(head.home.path().join(".config/starling/secret")).unwrap();
     let old = secret();
     let mut command = node(head.guest.path(), &["secret", "rotate", "--join", &head.addr]);
@@ -127,8 +127,8 @@ fn a_rotation_names_the_file_of_a_secret_that_came_from_the_environment() {
 }
 
 #[test]
-fn revoked_workers_end_and_their_arguments_have_no_ticket() {
-    let head = Head::start();
+fn revoked_workers_exit_and_their_arguments_contain_no_ticket() {
+    let head = TestScheduler::start();
     let ticket = head.ticket("worker");
     let mut workers = head.worker(&["--nworkers", "2", "--join", &ticket]);
     head.answer(&["status", "--wait", "2"]);
@@ -144,8 +144,8 @@ fn revoked_workers_end_and_their_arguments_have_no_ticket() {
 }
 
 #[test]
-fn a_viewer_looks_and_does_nothing_else() {
-    let head = Head::start();
+fn a_viewer_ticket_is_read_only() {
+    let head = TestScheduler::start();
     let (ticket, guest) = (head.ticket("viewer"), head.guest.path());
     let _worker = head.worker(&["--join", &head.ticket("worker"), "--name", "beta"]);
     let answer = |args: &[&str]| answer_to(guest, &[args, &["--join", &ticket]].concat());
@@ -169,7 +169,7 @@ fn a_viewer_looks_and_does_nothing_else() {
 }
 
 #[test]
-fn no_message_repeats_a_ticket() {
+fn no_message_leaks_a_ticket() {
     let home = tempfile::tempdir().unwrap();
     let secret = private_file(home.path(), "secret", &"x".repeat(40));
     let args = ["ticket", "--role", "client", "--address", "head.invalid:9", "--secret-file", &secret];
@@ -198,15 +198,15 @@ fn no_message_repeats_a_ticket() {
 
 #[cfg(feature = "dashboard")]
 #[test]
-fn tokens_of_the_dashboard_end_with_their_ticket_and_with_the_secret() {
+fn dashboard_tokens_are_invalidated_with_their_ticket_or_the_secret() {
     use std::io::Write;
 
-    let head = Head::start();
+    let head = TestScheduler::start();
     let port = head.running.line_with("the dashboard is at ").rsplit(':').next().unwrap().to_owned();
     let token_in = |link: String| link.trim().rsplit("#token=").next().unwrap().to_owned();
     let request = |path: &str, token: &str| {
         let mut stream = std::net::TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let head = format!("Host: localhost\r\nVia: 1.1 proxy\r\nAuthorization: Bearer {token}\r\nConnection: close");
         write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
         BufReader::new(stream).lines().map(Result::unwrap)
@@ -220,7 +220,7 @@ fn tokens_of_the_dashboard_end_with_their_ticket_and_with_the_secret() {
     assert!(live.any(|line| line == "x-accel-buffering: no"));
 
     head.answer(&["ticket", "revoke", &ticket]);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     assert!(live.all(|_| Instant::now() < deadline), "the open stream ends");
     assert!(!is_valid(&of_ticket) && is_valid(&of_secret));
     head.answer(&["secret", "rotate"]);

@@ -1,8 +1,8 @@
-//! The commands that look at a cluster, and the dashboard of a node.
+//! Inspection commands (`config`, `doctor`, `top`) and the dashboard of a node.
 
 use super::*;
 
-/// A node that leads and runs three tasks at once, with its address.
+/// Starts a leader with three task threads. Returns it and its address.
 fn cluster(home: &Path, options: &[&str]) -> (Running, String) {
     let args = [&["--listen", LOOPBACK, "--name", "alpha", "--threads", "3"], options].concat();
     let running = Running::start(node(home, &args));
@@ -12,7 +12,7 @@ fn cluster(home: &Path, options: &[&str]) -> (Running, String) {
 }
 
 #[test]
-fn config_tells_where_each_value_comes_from_and_hides_the_secret() {
+fn config_shows_the_source_of_each_value_and_hides_the_secret() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("node.toml");
     std::fs::write(&file, "threads = 2\nspill-limit = '200GB'\n").unwrap();
@@ -30,7 +30,7 @@ fn config_tells_where_each_value_comes_from_and_hides_the_secret() {
 }
 
 #[test]
-fn doctor_asks_the_workers_of_a_cluster() {
+fn doctor_checks_the_workers_of_a_cluster() {
     let home = tempfile::tempdir().unwrap();
     let (_running, addr) = cluster(home.path(), &[]);
     // The exit code also depends on the disk and the limits of this machine.
@@ -57,7 +57,7 @@ fn top_prints_plain_lines_without_a_terminal() {
     let (_running, addr) = cluster(home.path(), &["--no-dashboard"]);
     let mut top = node(home.path(), &["top", "--join", &addr]).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(top.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let line = Running::reading(top, lines).line_with("busy 0/3");
+    let line = Running::from_output(top, lines).line_with("busy 0/3");
     assert!(line.starts_with("alpha leads, workers 1, ") && !line.contains('\x1b'), "{line:?}");
 }
 
@@ -72,7 +72,7 @@ mod dashboard {
         running.line_with("the dashboard is at ").rsplit(':').next().unwrap().to_owned()
     }
 
-    /// The whole answer to a request with these further lines in its head.
+    /// The full HTTP response to a request with these extra headers.
     fn get(port: &str, path: &str, headers: &str) -> String {
         let mut stream = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n").unwrap();
@@ -82,7 +82,7 @@ mod dashboard {
     }
 
     #[test]
-    fn the_link_has_the_token_that_others_need() {
+    fn the_link_contains_the_required_token() {
         let home = tempfile::tempdir().unwrap();
         let (running, addr) = cluster(home.path(), &["--dashboard-address", "127.0.0.1:0"]);
         let port = port_of(&running);
@@ -96,7 +96,7 @@ mod dashboard {
     }
 
     #[test]
-    fn a_port_in_use_is_in_the_log_which_the_dashboard_shows() {
+    fn a_port_conflict_is_logged_and_the_dashboard_shows_the_log() {
         let home = tempfile::tempdir().unwrap();
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let wanted = taken.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! Arrays become data frames, and columns become arrays. The crate of arrays cannot test this, having no query engine.
+//! Conversion between arrays and data frames. The arrays crate has no query engine, so it cannot test this.
 
 use starling::array::{AnyArray, Nulls};
 use starling::frame::Frames;
@@ -6,7 +6,7 @@ use starling::ndarray::Array2;
 use starling::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn columns_of_a_frame_are_arrays_and_come_back() {
+async fn frame_columns_round_trip_through_arrays() {
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
     let whole = Array2::from_shape_fn((10, 3), |(row, column)| (row * 3 + column) as f64);

@@ -1,10 +1,10 @@
-//! Arrays as a program gets them: by the prelude, with the output that their page shows.
+//! Arrays through the prelude, checked against the output shown in `docs/arrays.md`.
 
 use starling::array::random;
 use starling::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_print_what_their_page_shows() {
+async fn examples_print_the_documented_output() {
     let page = include_str!("../../../docs/arrays.md");
     let cluster = Cluster::local(2).await.unwrap();
 
@@ -25,7 +25,7 @@ async fn programs_print_what_their_page_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closures_of_a_program_run_on_blocks() {
+async fn user_closures_run_on_blocks() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::from_ndarray(&cluster, starling::ndarray::arr1(&[1.5, 2.5, 4.0]), [2]);
     let doubled = x.map_blocks(task!(|block: &Block<f64>| Block::from(block.view().mapv(|x| (2.0 * x) as i64))));

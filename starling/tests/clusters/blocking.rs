@@ -60,9 +60,9 @@ fn a_program_without_a_runtime_submits_gathers_scatters_and_cancels() {
 }
 
 #[tokio::test]
-async fn inside_of_a_runtime_it_is_refused_and_does_not_panic() {
+async fn blocking_inside_a_runtime_is_an_error_not_a_panic() {
     assert!(matches!(Cluster::local(1), Err(BlockingError::InsideRuntime)));
-    // The client is made on a thread without a runtime, then used and dropped here.
+    // The client is created on a thread without a runtime, then used and dropped here.
     let cluster = tokio::task::spawn_blocking(|| std::thread::spawn(|| Cluster::local(1).unwrap()).join().unwrap());
     let cluster = cluster.await.unwrap();
     let future = cluster.submit(double::task(4_u64)).unwrap();
@@ -73,7 +73,7 @@ async fn inside_of_a_runtime_it_is_refused_and_does_not_panic() {
     // The future itself can be awaited.
     assert_eq!(future.result().await.unwrap(), 8);
     drop(cluster);
-    // The scheduler ends soon, and the future notices.
+    // The scheduler shuts down soon, and the future notices.
     let deadline = Instant::now() + Duration::from_secs(60);
     assert!(tokio::time::timeout_at(deadline.into(), future.wait()).await.is_ok());
 }

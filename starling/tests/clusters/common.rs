@@ -1,4 +1,4 @@
-//! Nodes, clients and time limits that the tests share.
+//! Shared test helpers: nodes, clients and timeouts.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use starling::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
 use tokio::time::timeout;
 
 /// The longest time that a test waits for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn in_time<T>(what: impl IntoFuture<Output = T>) -> T {
-    timeout(PATIENCE, what.into_future()).await.expect("it ended in time")
+    timeout(TEST_TIMEOUT, what.into_future()).await.expect("it ended in time")
 }
 
 /// Waits until `find` returns a value.

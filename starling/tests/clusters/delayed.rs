@@ -32,7 +32,7 @@ fn chain(start: Delayed<u64>, links: usize) -> Delayed<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_calls_are_computed_when_asked_and_what_they_share_once() {
+async fn delayed_calls_are_lazy_and_shared_inputs_run_once() {
     let cluster = Cluster::local(2).await.unwrap();
     let loaded = load::task(7_u64).delayed().name("seven");
     let branches: Vec<Delayed<u64>> = (0..4).map(|links| chain(loaded.clone(), links)).collect();
@@ -74,7 +74,7 @@ async fn delayed_calls_are_computed_when_asked_and_what_they_share_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_chain_of_delayed_calls_as_long_as_a_job_is_computed() {
+async fn a_very_long_delayed_chain_is_computed() {
     let cluster = Cluster::local(1).await.unwrap();
     let last = chain(load::task(0_u64).delayed(), 20_000);
     assert_eq!(last.compute(&cluster).await.unwrap(), 20_000);

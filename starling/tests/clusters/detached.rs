@@ -1,5 +1,4 @@
-//! Detached jobs and data sets on nodes of one process: another client uses them, also after another node has become
-//! leader.
+//! Detached jobs and published data sets, on in-process nodes: use by another client, and across leader failover.
 
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex};
@@ -12,7 +11,7 @@ use crate::common::{connect, eventually, in_time, node};
 /// The numbers of the open gates.
 static OPEN: (Mutex<BTreeSet<u64>>, Condvar) = (Mutex::new(BTreeSet::new()), Condvar::new());
 
-fn open(gate: u64) {
+fn open_gate(gate: u64) {
     OPEN.0.lock().unwrap().insert(gate);
     OPEN.1.notify_all();
 }
@@ -41,14 +40,14 @@ fn broken() -> Result<u64, String> {
 }
 
 /// Starts a scheduler and a worker.
-async fn two() -> (Node, Node) {
+async fn start_scheduler_and_worker() -> (Node, Node) {
     let scheduler = node(NodeRole::Scheduler, "scheduler", &[]).await;
     let worker = node(NodeRole::Worker, "worker", &scheduler.listen_addrs()).await;
     (scheduler, worker)
 }
 
-/// Starts three nodes that may lead, and waits until all vote. The first of the result is the leader.
-async fn three() -> Vec<Node> {
+/// Starts three nodes that can be elected, and waits until all are voters. The leader comes first in the result.
+async fn start_three_voters() -> Vec<Node> {
     let first = node(NodeRole::Auto, "a", &[]).await;
     let join = first.listen_addrs();
     let mut nodes = vec![first, node(NodeRole::Auto, "b", &join).await, node(NodeRole::Auto, "c", &join).await];
@@ -77,8 +76,8 @@ fn chain() -> Graph {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_goes_on_without_its_client_and_another_one_gets_its_results() {
-    let (scheduler, _worker) = two().await;
+async fn a_detached_job_outlives_its_client_and_another_client_gets_the_results() {
+    let (scheduler, _worker) = start_scheduler_and_worker().await;
     let first = connect(&scheduler).await;
     let calls = [behind::task(1, 20).priority(3), plus::task(1, 2).retries(1)];
     let detached = in_time(first.submit_all_detached(calls)).await.unwrap();
@@ -92,9 +91,9 @@ async fn a_job_goes_on_without_its_client_and_another_one_gets_its_results() {
     assert!(job(&second, of_client).await.is_none());
     let results = second.detached::<u64>(detached.job()).await.unwrap();
     assert_eq!(in_time(results[1].result()).await, Ok(3));
-    open(1);
+    open_gate(1);
     assert_eq!(in_time(second.gather(&results)).await, Ok(vec![20, 3]));
-    // Kept results can be arguments. Dropping or cancelling their futures does not forget the job.
+    // Detached results can be arguments. Dropping or cancelling their futures does not release the job.
     assert_eq!(in_time(second.submit(plus::task(&results[0], 1)).result()).await, Ok(21));
     results.iter().for_each(starling::Future::cancel);
     drop(results);
@@ -110,8 +109,8 @@ async fn a_job_goes_on_without_its_client_and_another_one_gets_its_results() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_detached_graph_has_its_large_results_fetched_and_its_failures_told() {
-    let (scheduler, _worker) = two().await;
+async fn a_large_detached_graph_returns_large_results_and_reports_failures() {
+    let (scheduler, _worker) = start_scheduler_and_worker().await;
     let cluster = connect(&scheduler).await;
     let detached = in_time(cluster.submit_graph_detached::<u64>(chain(), ["4999", "7", "4999"])).await.unwrap();
     let results = cluster.detached::<u64>(detached.job()).await.unwrap();
@@ -134,8 +133,8 @@ async fn a_large_detached_graph_has_its_large_results_fetched_and_its_failures_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_set_is_there_for_every_client_until_it_is_taken_back() {
-    let (scheduler, _worker) = two().await;
+async fn a_data_set_is_visible_to_every_client_until_unpublished() {
+    let (scheduler, _worker) = start_scheduler_and_worker().await;
     let first = connect(&scheduler).await;
     let parts = first.map([plus::task(1, 2), plus::task(3, 4)]);
     let sum = first.submit(plus::task(&parts[0], &parts[1]));
@@ -161,8 +160,8 @@ async fn a_data_set_is_there_for_every_client_until_it_is_taken_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn detached_jobs_and_data_sets_survive_the_node_that_held_the_scheduler() {
-    let mut nodes = three().await;
+async fn detached_jobs_and_data_sets_survive_leader_loss() {
+    let mut nodes = start_three_voters().await;
     let first = connect(&nodes[1]).await;
     in_time(first.wait_for_workers(3)).await.unwrap();
     let calls = [behind::task(2, 20), plus::task(1, 2)];
@@ -176,7 +175,7 @@ async fn detached_jobs_and_data_sets_survive_the_node_that_held_the_scheduler() 
     let second = connect(&nodes[1]).await;
     let results = in_time(second.detached::<u64>(detached)).await.unwrap();
     assert_eq!(in_time(results[1].result()).await, Ok(3));
-    open(2);
+    open_gate(2);
     assert_eq!(in_time(results[0].result()).await, Ok(20));
     let answer = in_time(second.data_set::<u64>("answer")).await.unwrap();
     assert_eq!(in_time(answer[0].result()).await, Ok(42));
@@ -188,8 +187,8 @@ async fn detached_jobs_and_data_sets_survive_the_node_that_held_the_scheduler() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_waits_for_kept_results_gets_them_from_the_next_scheduler() {
-    let mut nodes = three().await;
+async fn a_client_waiting_for_detached_results_gets_them_after_failover() {
+    let mut nodes = start_three_voters().await;
     let cluster = connect(&nodes[1]).await;
     in_time(cluster.wait_for_workers(3)).await.unwrap();
     let own = cluster.submit(behind::task(3, 1));
@@ -202,7 +201,7 @@ async fn a_client_that_waits_for_kept_results_gets_them_from_the_next_scheduler(
     in_time(nodes.remove(0).shutdown()).await;
     // The request waits for the next scheduler.
     let second = in_time(cluster.submit_detached(plus::task(1, 2))).await.unwrap().job();
-    open(3);
+    open_gate(3);
     assert_eq!(in_time(waiting).await.unwrap(), Ok(2));
     assert_eq!(in_time(own.result()).await, Ok(1));
     let results = in_time(cluster.detached::<u64>(second)).await.unwrap();
@@ -214,9 +213,9 @@ async fn a_client_that_waits_for_kept_results_gets_them_from_the_next_scheduler(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_detached_while_the_scheduler_is_lost_is_kept_by_the_next_one_and_once() {
+async fn jobs_detached_during_failover_are_stored_exactly_once() {
     const JOBS: u64 = 40;
-    let mut nodes = three().await;
+    let mut nodes = start_three_voters().await;
     let cluster = connect(&nodes[1]).await;
     let detaching: Vec<_> = (0..JOBS)
         .map(|number| {

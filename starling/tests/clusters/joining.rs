@@ -1,4 +1,4 @@
-//! Nodes that keep trying to join.
+//! Retries when a node joins a cluster.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn start_worker(join: &[Multiaddr], secret: Option<ClusterSecret>, timeout
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_tries_again_until_its_scheduler_answers_or_its_death_timeout_is_over() {
+async fn a_worker_retries_until_the_scheduler_answers_or_the_death_timeout_expires() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addrs = vec![parse_addr(&listener.local_addr().unwrap().to_string()).unwrap()];
     let late_scheduler = async {

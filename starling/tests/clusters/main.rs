@@ -1,4 +1,4 @@
-//! Tests with clusters inside this process. They are one program, since each program takes seconds to link.
+//! Tests with in-process clusters. They share one binary, since each binary takes seconds to link.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 

@@ -23,7 +23,7 @@ fn count(values: &[u64]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_report_has_the_transfers_and_the_memory_of_its_work() {
+async fn a_report_includes_transfers_and_memory() {
     let cluster = Cluster::local(2).await.unwrap();
     let transfer = || async {
         let made = cluster.submit(numbers::task().workers(["worker-0"]));
@@ -40,7 +40,7 @@ async fn a_report_has_the_transfers_and_the_memory_of_its_work() {
     let data: serde_json::Value = serde_json::from_str(data.split_once("</script>").unwrap().0).unwrap();
     let transfer = &data["overview"]["transfers"][0];
     assert_eq!([&transfer["from"], &transfer["to"]], ["worker-0", "worker-1"]);
-    // Each number takes 10 bytes on its way. The transfer before the work does not count.
+    // Each number is encoded in 10 bytes. The transfer before the recording does not count.
     assert!((800_000..1_100_000).contains(&transfer["nbytes"].as_u64().unwrap()), "{transfer}");
     let last = data["overview"]["history"].as_array().unwrap().last().unwrap();
     assert!(last["memory"].as_u64().unwrap() >= 800_000, "{last}");
@@ -48,7 +48,7 @@ async fn a_report_has_the_transfers_and_the_memory_of_its_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recording_tells_what_ran_in_it_and_the_report_shows_it() {
+async fn a_recording_and_its_report_list_the_tasks_that_ran() {
     let cluster = Cluster::local(2).await.unwrap();
     cluster.gather(&cluster.map((100..110).map(work::task))).await.unwrap();
 

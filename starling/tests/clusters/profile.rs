@@ -7,10 +7,10 @@ use starling::{ClientError, Cluster, LocalOptions, Profile, ProfileError};
 
 use crate::common::in_time;
 
-/// The time of each profile.
+/// The duration of each profile.
 const SECONDS: f32 = 0.1;
 
-/// Computes until it is told to stop.
+/// Spins until the flag is set.
 #[inline(never)]
 fn turn_the_crank(is_over: &AtomicBool) {
     while !is_over.load(Ordering::Relaxed) {
@@ -31,7 +31,7 @@ async fn cluster() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_profile_names_the_function_that_takes_the_time_of_a_busy_worker() {
+async fn a_profile_names_the_hot_function_of_a_busy_worker() {
     let cluster = cluster().await;
     let grinding = cluster.submit(grind::task());
     let profile = in_time(async {

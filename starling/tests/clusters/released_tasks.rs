@@ -1,5 +1,5 @@
-//! The kind of a task is a hash of its name. Published data sets store kinds, and jobs name them across an
-//! upgrade. So built-in tasks keep the names that they were released with, wherever their code moves.
+//! Stability of built-in task names. A task's kind is a hash of its name; published data sets store kinds, and running
+//! jobs refer to them across an upgrade. So built-in tasks keep their released names, wherever their code moves.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Actors on other nodes: messages, answers, refusals and losses.
+//! Remote actors: messages, replies, backpressure and failures.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use starling::{
 };
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 struct Counter {
@@ -50,7 +50,7 @@ impl Handler<Seen> for Counter {
     }
 }
 
-/// Its answer comes later, from another actor.
+/// A message whose reply is asynchronous and comes from another actor.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Result<u64, String>")]
 #[remote(Counter)]
@@ -92,7 +92,7 @@ impl Handler<Do> for Counter {
     }
 }
 
-/// It is never answered.
+/// A message that never gets a reply.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Result<(), String>")]
 #[remote(Counter)]
@@ -167,22 +167,22 @@ async fn nodes() -> Nodes {
     Nodes { here, there }
 }
 
-async fn wait_until(mut is_so: impl FnMut() -> bool) {
+async fn wait_until(mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.expect("the condition became true in time");
+    timeout(TEST_TIMEOUT, waiting).await.expect("the condition became true in time");
 }
 
-/// Starts an actor on an arbiter of its own, which a panic may end.
+/// Starts an actor on its own arbiter, since a panic may stop the arbiter.
 fn start() -> Addr<Counter> {
     Counter::start_in_arbiter(&starling::actix::Arbiter::new().handle(), |_| Counter::default())
 }
 
 #[starling::actix::test]
-async fn an_actor_is_found_by_its_name_and_answers_from_another_node() {
+async fn an_actor_is_looked_up_by_name_and_replies_from_another_node() {
     let Nodes { here, there } = nodes().await;
     let registered = here.register("hits", start()).await.unwrap();
     let counter = there.lookup::<Counter>("hits").await.unwrap();
@@ -191,7 +191,7 @@ async fn an_actor_is_found_by_its_name_and_answers_from_another_node() {
 
     assert_eq!(counter.send(Add(1)).await, Ok(1));
     assert_eq!(registered.send(Add(2)).await, Ok(3));
-    // The answer needs an actor on the asking node.
+    // The reply needs an actor on the sender's node.
     let back = there.register("back", start()).await.unwrap();
     assert_eq!(counter.send(AddAt { other: back.clone(), number: 40 }).await, Ok(Ok(40)));
     assert_eq!(back.send(Seen).await, Ok(vec![40]));
@@ -200,7 +200,7 @@ async fn an_actor_is_found_by_its_name_and_answers_from_another_node() {
 }
 
 #[starling::actix::test]
-async fn messages_of_one_sender_are_handled_in_their_order_whatever_their_kind() {
+async fn messages_of_one_sender_are_handled_in_order_across_types() {
     let Nodes { here, there } = nodes().await;
     here.register("hits", start()).await.unwrap();
     let counter = there.lookup::<Counter>("hits").await.unwrap();
@@ -218,7 +218,7 @@ async fn messages_of_one_sender_are_handled_in_their_order_whatever_their_kind()
 }
 
 #[starling::actix::test]
-async fn a_sender_that_is_too_far_ahead_is_refused_or_waits_and_nothing_is_lost() {
+async fn backpressure_rejects_or_blocks_a_fast_sender_without_losing_messages() {
     let Nodes { here, there } = nodes().await;
     here.register("hits", start()).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -237,13 +237,13 @@ async fn a_sender_that_is_too_far_ahead_is_refused_or_waits_and_nothing_is_lost(
             }
         };
         assert_eq!(error, RemoteError::Full { actor: "hits".to_owned(), window: 4096 });
-        // The sender may not have received all confirmations yet.
+        // The sender may not have received all acknowledgements yet.
         assert!((4095 - 64..=4095).contains(&sent), "{sent}");
         let waiting = counter.tell(Add(sent));
         tokio::pin!(waiting);
         assert!(timeout(Duration::from_millis(50), &mut waiting).await.is_err());
         std::fs::write(&go, "").unwrap();
-        timeout(PATIENCE, waiting).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap();
         assert_eq!(counter.send(Seen).await.unwrap()[before..], (0..=sent).collect::<Vec<_>>());
     }
 }
@@ -256,8 +256,8 @@ async fn a_receiver_that_dies_between_send_and_reply_is_an_error() {
     let stopped = RemoteError::Stopped { actor: "hits".to_owned() };
     // The actor panics while it handles the message.
     assert_eq!(counter.send(Do::Panic).await, Err(stopped.clone()));
-    assert_eq!(timeout(PATIENCE, counter.ended()).await.unwrap(), Ok(Ended::Stopped));
-    // The address continues with the next actor of the same name.
+    assert_eq!(timeout(TEST_TIMEOUT, counter.ended()).await.unwrap(), Ok(Ended::Stopped));
+    // The address resolves to the next actor of the same name.
     here.register("hits", start()).await.unwrap();
     assert_eq!(counter.send(Add(5)).await, Ok(5));
 
@@ -272,16 +272,16 @@ async fn a_receiver_that_dies_between_send_and_reply_is_an_error() {
         async move { counter.ended().await }
     });
     here.shutdown().await;
-    let lost = timeout(PATIENCE, asking).await.unwrap().unwrap().unwrap_err();
+    let lost = timeout(TEST_TIMEOUT, asking).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(lost, RemoteError::NodeLost { .. } | RemoteError::Stopped { .. }), "{lost}");
-    let ended = timeout(PATIENCE, watching).await.unwrap().unwrap();
+    let ended = timeout(TEST_TIMEOUT, watching).await.unwrap().unwrap();
     assert!(matches!(ended, Ok(Ended::NodeLost | Ended::Stopped)), "{ended:?}");
     let refused = counter.do_send(Add(1)).unwrap_err().error;
     assert!(matches!(refused, RemoteError::NodeLost { .. } | RemoteError::Stopped { .. }), "{refused}");
 }
 
 #[starling::actix::test]
-async fn messages_that_were_queued_for_an_actor_that_ends_are_told_as_lost_once() {
+async fn messages_queued_for_a_stopped_actor_are_reported_lost_once() {
     let Nodes { here, there } = nodes().await;
     let folder = tempfile::tempdir().unwrap();
     let go = folder.path().join("go");
@@ -294,17 +294,17 @@ async fn messages_that_were_queued_for_an_actor_that_ends_are_told_as_lost_once(
         counter.do_send(Add(number)).unwrap();
     }
     std::fs::write(&go, "").unwrap();
-    let error = timeout(PATIENCE, counter.flush()).await.unwrap().unwrap_err();
+    let error = timeout(TEST_TIMEOUT, counter.flush()).await.unwrap().unwrap_err();
     assert!(matches!(error, RemoteError::Undelivered { messages: 10, .. }), "{error}");
     wait_until(|| !addr.connected()).await;
 }
 
 #[starling::actix::test]
-async fn what_cannot_be_sent_says_why() {
+async fn send_errors_name_their_cause() {
     let Nodes { here, there } = nodes().await;
     here.register("hits", start()).await.unwrap();
     let counter = there.lookup::<Counter>("hits").await.unwrap();
-    // Wrong and taken names.
+    // Unknown names and names in use.
     let nobody = there.lookup::<Counter>("nobody").await.unwrap_err();
     assert_eq!(nobody, RemoteError::NotHeld { name: "nobody".to_owned(), problem: None });
     let wrong = there.lookup::<other::Old>("hits").await.unwrap_err();
@@ -312,13 +312,13 @@ async fn what_cannot_be_sent_says_why() {
     let taken = there.register("hits", start()).await.unwrap_err();
     assert_eq!(taken, RegisterError::NameTaken { name: "hits".to_owned(), node: here.id() });
     assert_eq!(here.register("", start()).await.unwrap_err(), RegisterError::BadName(0));
-    // Messages and answers that are too large.
+    // Oversized messages and replies.
     let large = counter.send(Bytes(vec![0; 17 << 20], 0)).await.unwrap_err();
     assert!(matches!(large, RemoteError::TooLarge { max: 16_777_216, .. }), "{large}");
     let large = counter.send(Bytes(Vec::new(), 17 << 20)).await.unwrap_err();
     assert!(matches!(large, RemoteError::TooLarge { max: 16_777_216, .. }), "{large}");
     assert_eq!(counter.send(Bytes(vec![1; 1 << 20], 10 << 20)).await.unwrap().len(), 10 << 20);
-    // A deadline that passes.
+    // An expired deadline.
     let late = counter.send(Never).deadline(Duration::from_millis(20)).await.unwrap_err();
     assert!(matches!(late, RemoteError::Deadline { .. }), "{late}");
     // An address without a node.
@@ -330,7 +330,7 @@ async fn what_cannot_be_sent_says_why() {
 }
 
 #[starling::actix::test]
-async fn an_actor_that_is_not_registered_any_more_is_let_go_although_others_have_its_address() {
+async fn an_unregistered_actor_is_dropped_despite_remote_addresses() {
     let Nodes { here, there } = nodes().await;
     let addr = start();
     let weak = addr.downgrade();

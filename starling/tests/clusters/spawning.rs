@@ -38,7 +38,7 @@ impl RemoteActor for Counter {
 
 #[derive(Clone, Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "u64")]
-#[remote(Counter, Saved, Own)]
+#[remote(Counter, SnapshotCounter, LocalCounter)]
 struct Add(u64);
 
 impl Handler<Add> for Counter {
@@ -69,21 +69,21 @@ impl Handler<End> for Counter {
     }
 }
 
-/// Asks for the id and name of the actor's node, and the name of the actor.
+/// Requests the id and name of the actor's node, and the name of the actor.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "(NodeId, String, String)")]
-#[remote(Counter, Saved)]
-struct Place;
+#[remote(Counter, SnapshotCounter)]
+struct GetLocation;
 
-fn place_of(env: &ActorEnv) -> (NodeId, String, String) {
+fn location_of(env: &ActorEnv) -> (NodeId, String, String) {
     (env.node(), env.node_name().to_owned(), env.name().to_owned())
 }
 
-impl Handler<Place> for Counter {
-    type Result = starling::actix::MessageResult<Place>;
+impl Handler<GetLocation> for Counter {
+    type Result = starling::actix::MessageResult<GetLocation>;
 
-    fn handle(&mut self, _: Place, _: &mut Context<Counter>) -> Self::Result {
-        starling::actix::MessageResult(place_of(&self.env))
+    fn handle(&mut self, _: GetLocation, _: &mut Context<Counter>) -> Self::Result {
+        starling::actix::MessageResult(location_of(&self.env))
     }
 }
 
@@ -92,7 +92,7 @@ fn square(number: u64) -> u64 {
     number * number
 }
 
-/// Asks for a sum of squares, which tasks on the actor's cluster compute.
+/// Requests a sum of squares, which the actor computes by submitting tasks.
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "Result<u64, String>")]
 #[remote(Counter)]
@@ -113,25 +113,25 @@ impl Handler<SquareAll> for Counter {
 }
 
 /// An actor that counts and keeps its total in snapshots.
-struct Saved {
+struct SnapshotCounter {
     total: u64,
     env: ActorEnv,
 }
 
-impl Actor for Saved {
-    type Context = Context<Saved>;
+impl Actor for SnapshotCounter {
+    type Context = Context<SnapshotCounter>;
 }
 
 #[starling::actor(snapshot)]
-impl RemoteActor for Saved {
+impl RemoteActor for SnapshotCounter {
     type Args = u64;
 
-    fn create(from: u64, env: &ActorEnv) -> Result<Saved, BoxError> {
-        Ok(Saved { total: from, env: env.clone() })
+    fn create(from: u64, env: &ActorEnv) -> Result<SnapshotCounter, BoxError> {
+        Ok(SnapshotCounter { total: from, env: env.clone() })
     }
 }
 
-impl Snapshot for Saved {
+impl Snapshot for SnapshotCounter {
     type State = u64;
 
     const EVERY: Duration = Duration::from_millis(20);
@@ -140,46 +140,46 @@ impl Snapshot for Saved {
         self.total
     }
 
-    fn restore(_: u64, total: u64, env: &ActorEnv) -> Result<Saved, BoxError> {
-        Ok(Saved { total, env: env.clone() })
+    fn restore(_: u64, total: u64, env: &ActorEnv) -> Result<SnapshotCounter, BoxError> {
+        Ok(SnapshotCounter { total, env: env.clone() })
     }
 }
 
-impl Handler<Add> for Saved {
+impl Handler<Add> for SnapshotCounter {
     type Result = u64;
 
-    fn handle(&mut self, Add(number): Add, _: &mut Context<Saved>) -> u64 {
+    fn handle(&mut self, Add(number): Add, _: &mut Context<SnapshotCounter>) -> u64 {
         self.total += number;
         self.total
     }
 }
 
-impl Handler<Place> for Saved {
-    type Result = starling::actix::MessageResult<Place>;
+impl Handler<GetLocation> for SnapshotCounter {
+    type Result = starling::actix::MessageResult<GetLocation>;
 
-    fn handle(&mut self, _: Place, _: &mut Context<Saved>) -> Self::Result {
-        starling::actix::MessageResult(place_of(&self.env))
+    fn handle(&mut self, _: GetLocation, _: &mut Context<SnapshotCounter>) -> Self::Result {
+        starling::actix::MessageResult(location_of(&self.env))
     }
 }
 
-/// An actor that nodes register themselves.
-struct Own(u64);
+/// An actor that a node registers directly, rather than spawning it through the cluster.
+struct LocalCounter(u64);
 
-impl Actor for Own {
-    type Context = Context<Own>;
+impl Actor for LocalCounter {
+    type Context = Context<LocalCounter>;
 }
 
-impl Handler<Add> for Own {
+impl Handler<Add> for LocalCounter {
     type Result = u64;
 
-    fn handle(&mut self, Add(number): Add, _: &mut Context<Own>) -> u64 {
+    fn handle(&mut self, Add(number): Add, _: &mut Context<LocalCounter>) -> u64 {
         self.0 += number;
         self.0
     }
 }
 
-fn own() -> Addr<Own> {
-    Own::start_in_arbiter(&Arbiter::new().handle(), |_| Own(0))
+fn start_local_counter() -> Addr<LocalCounter> {
+    LocalCounter::start_in_arbiter(&Arbiter::new().handle(), |_| LocalCounter(0))
 }
 
 /// Starts a scheduler and service nodes with these names.
@@ -197,13 +197,13 @@ async fn status(node: &Node, name: &str) -> Option<ActorStatus> {
 }
 
 #[starling::actix::test]
-async fn an_actor_is_made_on_a_node_of_the_cluster_and_found_by_its_name() {
+async fn a_spawned_actor_is_placed_on_a_node_and_found_by_name() {
     let cluster = Cluster::local(2).await.unwrap();
     let counter = in_time(cluster.spawn::<Counter>("hits", 40)).await.unwrap();
     assert_eq!(in_time(counter.send(Add(2))).await, Ok(42));
     let found = in_time(cluster.nodes()[0].lookup::<Counter>("hits")).await.unwrap();
     assert_eq!(found, counter);
-    let (id, node_name, name) = in_time(found.send(Place)).await.unwrap();
+    let (id, node_name, name) = in_time(found.send(GetLocation)).await.unwrap();
     assert!(node_name.starts_with("worker-") && name == "hits" && id == counter.node());
     // The second actor goes to the node with fewer actors.
     let other = in_time(cluster.spawn::<Counter>("other", 0)).await.unwrap();
@@ -228,13 +228,13 @@ async fn an_actor_is_made_on_a_node_of_the_cluster_and_found_by_its_name() {
 }
 
 #[starling::actix::test]
-async fn what_cannot_be_spawned_says_why() {
+async fn spawn_errors_name_their_cause() {
     let nodes = services(&["a"]).await;
     let node = &nodes[1];
     in_time(node.spawn::<Counter>("hits", 0)).await.unwrap();
     let taken = in_time(node.spawn::<Counter>("hits", 0)).await.unwrap_err();
     assert_eq!(taken, SpawnError::NameTaken { name: "hits".to_owned(), node: node.id() });
-    let taken = in_time(node.register("hits", own())).await.unwrap_err();
+    let taken = in_time(node.register("hits", start_local_counter())).await.unwrap_err();
     assert_eq!(taken, RegisterError::NameTaken { name: "hits".to_owned(), node: node.id() });
     let problem = async |name: &str, from: u64, placement: Placement| {
         let error = in_time(node.spawn::<Counter>(name, from).placement(placement)).await.unwrap_err();
@@ -245,7 +245,7 @@ async fn what_cannot_be_spawned_says_why() {
     assert_eq!(problem("x", 14, Placement::Any).await, "it panicked");
     assert_eq!(problem("x", 0, Placement::Node("b".to_owned())).await, "no node that hosts actors is called b");
     assert!(problem("", 0, Placement::Any).await.contains("1 to 256 bytes"));
-    let registered = in_time(node.register("own", own())).await.unwrap();
+    let registered = in_time(node.register("own", start_local_counter())).await.unwrap();
     let refused = in_time(node.stop_actor("own")).await.unwrap_err();
     assert!(
         matches!(&refused, ActorsError::Refused(problem) if problem.contains("registered by its node")),
@@ -259,7 +259,7 @@ async fn what_cannot_be_spawned_says_why() {
 }
 
 #[starling::actix::test]
-async fn an_actor_that_panics_is_made_anew_until_that_is_too_often() {
+async fn a_panicking_actor_is_restarted_up_to_the_restart_limit() {
     let nodes = services(&["a", "b"]).await;
     let restart = Restart::OnFailure { max: 2, within: Duration::from_secs(600) };
     let counter = in_time(nodes[1].spawn::<Counter>("hits", 5).restart(restart)).await.unwrap();
@@ -286,11 +286,11 @@ async fn an_actor_that_panics_is_made_anew_until_that_is_too_often() {
     });
     assert!(given_up.await.contains("failed 3 times"));
     // The name is free again.
-    in_time(nodes[1].register("hits", own())).await.unwrap();
+    in_time(nodes[1].register("hits", start_local_counter())).await.unwrap();
 }
 
 #[starling::actix::test]
-async fn an_actor_that_ends_by_itself_is_made_anew_only_if_it_always_is() {
+async fn an_actor_that_stops_itself_is_restarted_only_under_the_always_policy() {
     let nodes = services(&["a"]).await;
     let once = in_time(nodes[1].spawn::<Counter>("once", 0)).await.unwrap();
     let always = in_time(nodes[1].spawn::<Counter>("always", 7).restart(Restart::Always)).await.unwrap();
@@ -303,13 +303,13 @@ async fn an_actor_that_ends_by_itself_is_made_anew_only_if_it_always_is() {
 }
 
 #[starling::actix::test]
-async fn an_actor_whose_node_is_lost_goes_on_on_another_with_the_state_that_it_had() {
+async fn an_actor_is_restored_on_another_node_after_node_loss() {
     let mut nodes = services(&["a", "b", "c"]).await;
     let on = nodes[2].id();
     let near = Placement::Near(on);
-    in_time(nodes[1].spawn::<Saved>("saved", 100).placement(near.clone())).await.unwrap();
+    in_time(nodes[1].spawn::<SnapshotCounter>("saved", 100).placement(near.clone())).await.unwrap();
     in_time(nodes[1].spawn::<Counter>("counter", 100).placement(near)).await.unwrap();
-    let saved = in_time(nodes[1].lookup::<Saved>("saved")).await.unwrap();
+    let saved = in_time(nodes[1].lookup::<SnapshotCounter>("saved")).await.unwrap();
     let counter = in_time(nodes[1].lookup::<Counter>("counter")).await.unwrap();
     assert_eq!((saved.node(), counter.node()), (on, on));
     assert_eq!(in_time(saved.send(Add(11))).await, Ok(111));
@@ -330,7 +330,7 @@ async fn an_actor_whose_node_is_lost_goes_on_on_another_with_the_state_that_it_h
     let at = nodes.iter().position(|node| node.id() == on).unwrap();
     drop(nodes.remove(at));
     let found = eventually(async || {
-        let found = nodes[1].lookup::<Saved>("saved").await.ok();
+        let found = nodes[1].lookup::<SnapshotCounter>("saved").await.ok();
         found.filter(|found| found.node() != on)
     })
     .await;
@@ -338,7 +338,7 @@ async fn an_actor_whose_node_is_lost_goes_on_on_another_with_the_state_that_it_h
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_actor_survives_the_leader_when_that_is_its_own_node() {
+async fn an_actor_on_the_leader_survives_failover() {
     let first = node(NodeRole::Auto, "a", &[]).await;
     let join = first.listen_addrs();
     let mut nodes = vec![first, node(NodeRole::Auto, "b", &join).await, node(NodeRole::Auto, "c", &join).await];
@@ -350,12 +350,14 @@ async fn an_actor_survives_the_leader_when_that_is_its_own_node() {
     let leader = eventually(async || nodes[0].status().leader).await;
     nodes.sort_by_key(|node| node.id() != leader);
     let cluster = connect(&nodes[1]).await;
-    let saved = in_time(cluster.spawn::<Saved>("saved", 1).placement(Placement::Near(leader))).await.unwrap();
+    let saved = in_time(cluster.spawn::<SnapshotCounter>("saved", 1).placement(Placement::Near(leader))).await.unwrap();
     assert_eq!(saved.node(), leader);
     assert_eq!(in_time(saved.send(Add(1))).await, Ok(2));
     in_time(nodes.remove(0).shutdown()).await;
-    let found =
-        eventually(async || cluster.actor::<Saved>("saved").await.ok().filter(|found| found.node() != leader)).await;
+    let found = eventually(async || {
+        cluster.actor::<SnapshotCounter>("saved").await.ok().filter(|found| found.node() != leader)
+    })
+    .await;
     assert_eq!(in_time(found.send(Add(1))).await, Ok(3));
     // The next leader knows the spawned actors.
     let listed = in_time(cluster.actors_list()).await.unwrap();
@@ -365,7 +367,7 @@ async fn an_actor_survives_the_leader_when_that_is_its_own_node() {
 }
 
 #[starling::actix::test]
-async fn an_actor_that_must_be_on_a_node_waits_for_it() {
+async fn a_pinned_actor_waits_for_its_node() {
     let mut nodes = services(&["a", "b"]).await;
     let placement = Placement::Node("b".to_owned());
     let counter = in_time(nodes[1].spawn::<Counter>("hits", 3).placement(placement)).await.unwrap();
@@ -384,28 +386,28 @@ async fn an_actor_that_must_be_on_a_node_waits_for_it() {
 }
 
 #[starling::actix::test]
-async fn of_nodes_that_register_a_name_at_once_one_has_it() {
+async fn concurrent_registrations_of_a_name_have_one_winner() {
     let nodes = services(&["a", "b", "c"]).await;
     for round in 0..10 {
         let name = format!("name-{round}");
-        let claims = nodes.iter().map(|node| node.register(name.as_str(), own()));
+        let claims = nodes.iter().map(|node| node.register(name.as_str(), start_local_counter()));
         let claimed = in_time(futures::future::join_all(claims)).await;
         assert_eq!(claimed.iter().filter(|claimed| claimed.is_ok()).count(), 1, "{claimed:?}");
         let winner = claimed.iter().position(Result::is_ok).unwrap();
         for node in &nodes {
-            let found = in_time(node.lookup::<Own>(name.as_str())).await.unwrap();
+            let found = in_time(node.lookup::<LocalCounter>(name.as_str())).await.unwrap();
             assert_eq!(found.node(), nodes[winner].id());
         }
         assert!(nodes[winner].actors().unregister(&name));
-        eventually(async || nodes[0].register(name.as_str(), own()).await.ok()).await;
+        eventually(async || nodes[0].register(name.as_str(), start_local_counter()).await.ok()).await;
     }
 }
 
 #[starling::actix::test]
-async fn an_actor_whose_node_reaches_no_leader_answers_nobody_until_it_does() {
+async fn an_actor_does_not_reply_while_its_node_cannot_reach_a_leader() {
     let nodes = services(&["a", "b"]).await;
-    let counter = in_time(nodes[1].register("hits", own())).await.unwrap();
-    let there = in_time(nodes[2].lookup::<Own>("hits")).await.unwrap();
+    let counter = in_time(nodes[1].register("hits", start_local_counter())).await.unwrap();
+    let there = in_time(nodes[2].lookup::<LocalCounter>("hits")).await.unwrap();
     assert_eq!(in_time(there.send(Add(1))).await, Ok(1));
     nodes[1].actors().suspend(true);
     for addr in [&counter, &there] {
@@ -419,18 +421,19 @@ async fn an_actor_whose_node_reaches_no_leader_answers_nobody_until_it_does() {
 }
 
 #[starling::actix::test]
-async fn a_node_hosts_as_many_actors_as_it_may_have_and_says_so_when_there_are_more() {
-    const MOST: u64 = 1024;
+async fn spawning_beyond_the_actor_limit_of_a_node_is_an_error() {
+    const ACTORS_MAX: u64 = 1024;
     let nodes = services(&["a"]).await;
     let spawn = |number: u64| nodes[1].spawn::<Counter>(format!("counter-{number}"), 1_000 + number).into_future();
     let begun = std::time::Instant::now();
-    let counters: Vec<_> = futures::stream::iter(0..MOST).map(spawn).buffer_unordered(32).try_collect().await.unwrap();
-    eprintln!("{MOST} actors were spawned in {:?}", begun.elapsed());
+    let counters: Vec<_> =
+        futures::stream::iter(0..ACTORS_MAX).map(spawn).buffer_unordered(32).try_collect().await.unwrap();
+    eprintln!("{ACTORS_MAX} actors were spawned in {:?}", begun.elapsed());
     assert!(counters.iter().all(|counter| counter.node() == nodes[1].id()));
     let totals = futures::future::join_all(counters.iter().map(|counter| counter.send(Add(1)).into_future()));
     let mut totals: Vec<u64> = in_time(totals).await.into_iter().map(Result::unwrap).collect();
     totals.sort_unstable();
-    assert_eq!(totals, (1_001..=1_000 + MOST).collect::<Vec<_>>());
-    let error = in_time(spawn(MOST)).await.unwrap_err();
+    assert_eq!(totals, (1_001..=1_000 + ACTORS_MAX).collect::<Vec<_>>());
+    let error = in_time(spawn(ACTORS_MAX)).await.unwrap_err();
     assert!(error.to_string().contains("has reached the limit of 1024 spawned actors"), "{error}");
 }

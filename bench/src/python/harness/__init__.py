@@ -1,1 +1,1 @@
-"""What `compare.py` measures the workloads with."""
+"""The measurement harness of `compare.py`."""

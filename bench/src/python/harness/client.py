@@ -1,8 +1,8 @@
 """The process that starts one system's local cluster, and runs workloads as its client.
 
-Its argument is the file descriptor of a connection to a `Session`. It gets a `Setup`, and replies with None when the
-cluster is ready. For each run it gets a function's name and replies with the seconds, then gets None and replies with
-the answer. After an exception it replies with a `RunFailed` and ends. It also ends when the connection closes.
+Its argument is the file descriptor of a connection to a `Session`. It receives a `Setup`, and replies with None when
+the cluster is ready. For each run it receives a function name and replies with the seconds, then receives None and
+replies with the answer. It exits after replying to an exception with a `RunFailed`, or when the connection closes.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
 
 
 def import_everywhere(client: Any, setup: Setup) -> list[int]:
-    """Imports the group's libraries here and in each process that runs tasks, and returns the ids of those."""
+    """Imports the group's libraries here and in each task process, and returns the pids of the task processes."""
     threads = setup.workers * setup.threads
     processes = threads if setup.package == "starling" else setup.workers
     pids: set[int] = set()

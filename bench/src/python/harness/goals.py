@@ -15,7 +15,7 @@ CASES = [group.name_case(function) for group in GROUPS for function in group.fun
 
 @dataclass(frozen=True)
 class Goal:
-    """Lower bounds for the other system's figure divided by Starling's, over the cases whose name has a prefix."""
+    """Lower bounds on the ratio of another system's value to Starling's, for the cases with a given name prefix."""
 
     prefix: str
     other: str
@@ -41,7 +41,7 @@ GOALS = (
 
 
 def format_goals(results: Iterable[Result]) -> str:
-    """A table in Markdown: the goals, then the other ratios. Of repeated results the last one counts."""
+    """A Markdown table of the goals, then the other ratios. For repeated results the last one counts."""
     latest = {(result.case, result.system): result for result in results}
     others = dict.fromkeys(system for _, system in latest if system != "starling")
     with_goal = {(goal.prefix, goal.other) for goal in GOALS}

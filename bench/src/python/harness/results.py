@@ -16,13 +16,13 @@ FLOAT32_TOLERANCE = 1e-4
 
 @dataclass
 class Result:
-    """A line of the output. One of a workload that failed has no seconds."""
+    """One line of the output. A failed workload has no seconds."""
 
     case: str
     system: str
     size: float
     seconds: list[float] = field(default_factory=list)
-    # The figures of `Meter`, as means over the runs.
+    # The metrics of `Meter`, averaged over the runs.
     usage: dict[str, float] = field(default_factory=dict)
     # True if the answer differs from the first one that the workload gave.
     wrong: bool = False
@@ -37,7 +37,7 @@ class Result:
         return statistics.median(self.seconds)
 
     def describe(self) -> str:
-        """The line for people."""
+        """A human-readable summary."""
         figures = "FAILED"
         if self.seconds:
             cpu_s = self.usage["cpu_s"]

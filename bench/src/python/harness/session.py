@@ -1,4 +1,4 @@
-"""A client process with its cluster, which is measured from outside, and killed if it does not answer."""
+"""Supervision of a client process and its cluster: measures them from outside, and kills them on timeout."""
 
 from __future__ import annotations
 

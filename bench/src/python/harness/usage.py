@@ -19,7 +19,7 @@ def list_tree(root: psutil.Process) -> list[psutil.Process]:
 
 
 def read_shared_bytes() -> int:
-    """The shared memory of the whole machine. A process's own figures miss what it holds and has not mapped."""
+    """System-wide shared memory. Per-process metrics miss segments that a process holds but has not mapped."""
     return int(psutil.virtual_memory().shared)
 
 
@@ -34,7 +34,7 @@ def wait_until_idle(root: psutil.Process) -> None:
 
 
 def read_counters(processes: list[psutil.Process]) -> dict[str, float]:
-    """Totals since the processes started, with their children that have ended. The first process is the client."""
+    """Totals since the processes started, including exited children. The first process is the client."""
     totals = dict.fromkeys(["cpu_s", "kernel_s", "client_s", "nodes_s", "written_mb"], 0.0)
     for process in processes:
         with suppress(psutil.Error):
@@ -70,7 +70,7 @@ class Meter:
         self._peak_bytes = max(self._peak_bytes, self._read_memory())
 
     def stop(self) -> dict[str, float]:
-        """The figures by their names in the output."""
+        """Returns the metrics, keyed by their output names."""
         self.sample()
         after = read_counters(list_tree(self._root))
         used = {name: max(0.0, after[name] - before) for name, before in self._before.items()}

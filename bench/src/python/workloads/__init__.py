@@ -1,4 +1,4 @@
-"""Programs of the kinds that Dask's users run, and their data. They know nothing of the system that runs them.
+"""Typical Dask user workloads, and their data. They are independent of the system that runs them.
 
 A workload is a function from a :class:`Context` to its answer. One that writes files returns a function that reads the
 answer from them, which is not timed. Sizes in docstrings are those at size 1.
@@ -16,7 +16,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Context:
-    """What a workload gets. `client` is also the default scheduler of Dask's collections."""
+    """The input of a workload. `client` is also the default scheduler of Dask's collections."""
 
     client: Any
     as_completed: Callable[[Iterable[Any]], Iterator[Any]]
@@ -24,7 +24,7 @@ class Context:
     pids: list[int]
     size: float
     data: Path
-    # A path at which the workload may make a folder.
+    # A path at which the workload may create a directory.
     output: Path
 
     def scale(self, count: int, minimum: int = 2, dimensions: int = 1) -> int:

@@ -17,7 +17,7 @@ from . import Context
 
 
 def warm_up(context: Context) -> None:
-    """A tiny computation, which loads what a system loads for its first array."""
+    """A tiny computation that triggers a system's lazy imports for arrays."""
     da.arange(8, chunks=1).sum().compute()
 
 
@@ -27,7 +27,7 @@ def sum_blocks(matrix: da.Array) -> np.ndarray:
 
 
 def quadratic_mean(context: Context) -> np.ndarray:
-    """The means over time of the products of two fields of 1.4 GB."""
+    """The time means of the products of two fields of 1.4 GB."""
     random = da.random.default_rng(1)
     shape = (10 * context.scale(120), 300, 480)
     wind = xr.Dataset({name: (("time", "y", "x"), random.random(shape, chunks=(10, -1, -1))) for name in "uv"})

@@ -1,4 +1,4 @@
-"""The files that the workloads read. Each data set is a folder, which appears only when it is complete."""
+"""Input data for the workloads. Each data set is a directory, created atomically."""
 
 from __future__ import annotations
 

@@ -21,12 +21,12 @@ def read_table(context: Context, name: str) -> dd.DataFrame:
 
 
 def warm_up(context: Context) -> None:
-    """A query over 25 rows, which loads what a system loads for its first frame."""
+    """A query over 25 rows that triggers a system's lazy imports for dataframes."""
     read_table(context, "nation").groupby("n_regionkey").n_nationkey.sum().compute()
 
 
 def run_query(name: str, context: Context) -> Any:
-    """A query of TPC-H. The labels of its rows depend on the partitions, and are not part of the answer."""
+    """A TPC-H query. The index depends on the partitioning, and is not part of the answer."""
     answer = QUERIES[name](partial(read_table, context)).compute()
     return answer.reset_index(drop=True) if isinstance(answer, pd.DataFrame) else answer
 

@@ -13,7 +13,7 @@ from . import Context
 
 
 def warm_up(context: Context) -> None:
-    """A tiny computation, which loads what a system loads for its first graph."""
+    """A tiny computation that triggers a system's lazy imports for graphs."""
     dask.compute(*map(dask.delayed(increment), range(8)))
 
 
@@ -59,7 +59,7 @@ def take_last(signal: np.ndarray) -> float:
 
 
 def pipeline(context: Context) -> list[float]:
-    """60 values of 32 MB pass through three tasks each. When one is ready, a task takes a number of it."""
+    """60 values of 32 MB pass through three tasks each. As each completes, a task extracts one number from it."""
     stage: Any = range(context.scale(60))
     for step in (load_signal, amplify, amplify):
         stage = context.client.map(step, stage)

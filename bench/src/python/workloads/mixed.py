@@ -25,7 +25,7 @@ def join_function(context: Context) -> pd.DataFrame:
 
 
 def persisted(context: Context) -> tuple[pd.Series, ...]:
-    """Persists 6 million rows, and asks three questions of them, as in a notebook. The last has a function."""
+    """Persists 6 million rows and runs three queries on them, as in a notebook. The last uses a Python function."""
     items = read_table(context, "lineitem")[["l_suppkey", "l_shipmode", "l_quantity", "l_extendedprice"]].persist()
     questions = (
         items.groupby("l_shipmode").l_quantity.mean(),
@@ -41,7 +41,7 @@ def simulate_payments(seed: int, rows: int, customers: int) -> pd.DataFrame:
 
 
 def generated(context: Context) -> pd.DataFrame:
-    """A function makes 10 million rows, which are joined with a table and grouped."""
+    """A function generates 10 million rows, which are joined with a table and grouped."""
     sizes = {"rows": context.scale(500_000), "customers": context.scale(150_000)}
     payments = dd.from_map(simulate_payments, range(20), **sizes, meta=simulate_payments(0, rows=0, customers=1))
     payments = payments[payments.amount > 10].merge(read_table(context, "customer"), on="c_custkey")

@@ -15,7 +15,7 @@ const PYTHON_PACKAGES: &[&str] = &["moto[s3]==5.2.7", "flask", "flask-cors", "fa
 /// A running emulator with the buckets or containers `one` and `two`.
 pub(super) struct Emulator {
     process: Child,
-    /// The environment variables that lead to it.
+    /// The environment variables that point a client at the emulator.
     pub(super) variables: Vec<(&'static str, String)>,
 }
 
@@ -46,7 +46,7 @@ impl Emulator {
         Some(Emulator::start(&mut command, &port, vec![("STORAGE_EMULATOR_HOST", host)]))
     }
 
-    /// An emulator of S3 in the place of GCS, whose XML API has the same uploads. Requests carry the machine's token.
+    /// An S3 emulator standing in for GCS, whose XML API has the same uploads. Requests carry the instance token.
     pub(super) fn moto() -> Option<Emulator> {
         let (programs, port) = (install_python_packages()?, reserve_port().to_string());
         let endpoint = format!("http://127.0.0.1:{port}");
@@ -72,13 +72,13 @@ impl Emulator {
 
 impl Drop for Emulator {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Starts a stand-in for a cloud's metadata service, which gives a token to everybody. Returns its address.
+/// Starts a mock cloud metadata service, which issues a token for every request. Returns its address.
 pub(super) fn serve_tokens() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,5 @@
-//! A worker process whose memory holds a quarter of the data. Queries and groupings must finish with the right answers.
+//! Out-of-core execution: a worker process whose memory holds a quarter of the data. Queries and groupbys must finish
+//! with correct results.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -26,7 +27,7 @@ const ROW_BYTES: u64 = 1024;
 const FILES: u64 = 64;
 
 /// An odd factor, which permutes the numbers below a power of two.
-const SHUFFLED: u64 = 0x9e37_79b1;
+const SHUFFLE_FACTOR: u64 = 0x9e37_79b1;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn four_times_the_data_is_queried_in_64_mib() {
@@ -94,11 +95,11 @@ impl LimitedWorker {
         LimitedWorker { processes, cluster, folder }
     }
 
-    fn peak(&self) -> Peak {
-        Peak::watch(self.processes.workers[0].id())
+    fn peak(&self) -> PeakMemory {
+        PeakMemory::watch(self.processes.workers[0].id())
     }
 
-    async fn leaves_no_files(&self) {
+    async fn assert_no_spill_files(&self) {
         assert!(is_empty_soon(&self.cluster, &self.folder.path().join("spilled")).await, "files are left");
     }
 }
@@ -129,13 +130,13 @@ async fn queries_finish_within(limit: u64) {
             frames.sql(query).await.unwrap().collect().await.unwrap_or_else(|error| panic!("{name}: {error}"));
         let answer = [0, 1].map(|column| batches[0].column(column).as_primitive::<Int64Type>().value(0));
         assert_eq!(answer, expected, "{name}");
-        peak.tell(name, begun);
+        peak.print_peak(name, begun);
     }
 
     let begun = Instant::now();
-    assert_eq!(sorted(&frames).await, rows);
-    peak.tell("a sort", begun);
-    worker.leaves_no_files().await;
+    assert_eq!(count_sorted_rows(&frames).await, rows);
+    peak.print_peak("a sort", begun);
+    worker.assert_no_spill_files().await;
 }
 
 async fn groupby_finishes_within(limit: u64) {
@@ -144,12 +145,12 @@ async fn groupby_finishes_within(limit: u64) {
     let groups = tasks::group_texts(&worker.cluster, rows, FILES as usize, ROW_BYTES).await.unwrap();
     assert_eq!(groups.len() as u64, tasks::GROUPS);
     assert!(groups.iter().all(|group| *group == (group.0, rows / tasks::GROUPS, rows / tasks::GROUPS * ROW_BYTES)));
-    peak.tell("a bag's groupby", begun);
-    worker.leaves_no_files().await;
+    peak.print_peak("a bag's groupby", begun);
+    worker.assert_no_spill_files().await;
 }
 
 /// Reads all rows in the order of their strings. Returns their number.
-async fn sorted(frames: &Frames) -> u64 {
+async fn count_sorted_rows(frames: &Frames) -> u64 {
     let frame = frames.sql("SELECT t FROM d ORDER BY t").await.unwrap();
     let mut batches = frame.execute_stream().await.unwrap();
     let (mut last, mut count) = (String::new(), 0);
@@ -165,13 +166,13 @@ async fn sorted(frames: &Frames) -> u64 {
     count
 }
 
-/// Writes rows of a number and a string. The strings have another order than the numbers.
+/// Writes rows of a number and a string. The strings sort in a different order than the numbers.
 fn write_rows(folder: &Path, rows: u64) {
     fs::create_dir(folder).unwrap();
     let padding = "x".repeat(ROW_BYTES as usize - 32);
     for file in 0..FILES {
         let numbers = (file * rows / FILES)..((file + 1) * rows / FILES);
-        let texts = numbers.clone().map(|n| format!("{:016}{padding}", n * SHUFFLED % rows));
+        let texts = numbers.clone().map(|n| format!("{:016}{padding}", n * SHUFFLE_FACTOR % rows));
         let texts = StringArray::from_iter_values(texts);
         let numbers: Int64Array = numbers.map(|n| Some(n as i64)).collect();
         let batch = RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef), ("t", Arc::new(texts))]).unwrap();
@@ -199,14 +200,14 @@ async fn is_empty_soon(cluster: &Cluster, spilled: &Path) -> bool {
 }
 
 /// The peak memory of a process, without the files that it reads.
-struct Peak {
+struct PeakMemory {
     bytes: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Peak {
-    fn watch(process: u32) -> Peak {
-        let peak = Peak { bytes: Arc::default(), is_over: Arc::default() };
+impl PeakMemory {
+    fn watch(process: u32) -> PeakMemory {
+        let peak = PeakMemory { bytes: Arc::default(), is_over: Arc::default() };
         let (bytes, is_over) = (Arc::clone(&peak.bytes), Arc::clone(&peak.is_over));
         std::thread::spawn(move || {
             while !is_over.load(Ordering::Relaxed)
@@ -222,13 +223,13 @@ impl Peak {
     }
 
     /// Prints the peak since the last call.
-    fn tell(&self, what: &str, begun: Instant) {
+    fn print_peak(&self, what: &str, begun: Instant) {
         let peak = self.bytes.swap(0, Ordering::Relaxed);
         eprintln!("{what}: {:.1} s, at most {} MiB", begun.elapsed().as_secs_f64(), peak / MIB);
     }
 }
 
-impl Drop for Peak {
+impl Drop for PeakMemory {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Workers with little memory. They spill what does not fit, and fail the tasks whose results have no room.
+//! Workers with low memory limits: they spill, and fail tasks whose results fit neither in memory nor on disk.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -72,7 +72,7 @@ async fn a_job_with_four_times_the_memory_in_intermediate_data_finishes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_larger_than_the_limit_goes_through_the_disk() {
+async fn a_result_larger_than_the_limit_is_spilled() {
     let (cluster, folder) = cluster(1, MemoryConfig::limited(MIB)).await;
     let large = cluster.submit(tasks::bytes::task(8 * MIB, 7_u8));
     assert_eq!(large.result().await.unwrap(), Buffer::from(vec![7; 8 << 20]));
@@ -83,7 +83,7 @@ async fn a_result_larger_than_the_limit_goes_through_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_larger_than_the_store_may_hold_fails_its_task_with_the_remedy() {
+async fn a_result_larger_than_the_store_fails_its_task_with_a_hint() {
     let (cluster, _folder) = cluster(1, MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(MIB) }).await;
     let failed = cluster.submit(tasks::bytes::task(8 * MIB, 7_u8)).result().await.unwrap_err();
     assert!(failed.to_string().contains("--memory-limit"), "{failed}");
@@ -93,7 +93,7 @@ async fn a_result_larger_than_the_store_may_hold_fails_its_task_with_the_remedy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_fails_the_tasks_whose_results_have_no_place_and_no_others() {
+async fn a_full_disk_fails_only_the_tasks_whose_results_do_not_fit() {
     let memory = MemoryConfig { spill_limit: Some(2 * MIB), ..MemoryConfig::limited(4 * MIB) };
     let (cluster, folder) = cluster(1, memory).await;
     let parts = cluster.map((0..10).map(|n| tasks::bytes::task(MIB, n)));
@@ -122,7 +122,7 @@ async fn a_full_disk_fails_the_tasks_whose_results_have_no_place_and_no_others()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_whose_memory_is_short_begins_nothing_until_it_is_not() {
+async fn a_worker_pauses_under_memory_pressure_and_resumes() {
     let (cluster, _folder) = cluster(1, MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(MIB) }).await;
     let mut tries = 0;
     let mut large = cluster.submit(tasks::bytes::task(900_000_u64, 1_u8));
@@ -136,7 +136,7 @@ async fn a_worker_whose_memory_is_short_begins_nothing_until_it_is_not() {
         tokio::time::sleep(Duration::from_millis(20)).await;
         tries += 1;
         if tries % 100 == 0 {
-            // The worker gives up a pause that frees no memory, perhaps before the test sees it.
+            // The worker abandons a pause that frees no memory, possibly before the test observes it.
             drop(large);
             large = cluster.submit(tasks::bytes::task(900_000_u64, 1_u8));
         }
@@ -146,7 +146,7 @@ async fn a_worker_whose_memory_is_short_begins_nothing_until_it_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_output_whose_file_is_damaged_is_computed_again_for_who_fetches_it() {
+async fn an_output_with_a_corrupt_spill_file_is_recomputed_on_fetch() {
     let (cluster, folder) = cluster(1, MemoryConfig::limited(MIB)).await;
     let part = cluster.submit(tasks::bytes::task(4 * MIB, 3_u8));
     part.wait().await.unwrap();
@@ -158,7 +158,7 @@ async fn an_output_whose_file_is_damaged_is_computed_again_for_who_fetches_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_input_that_is_damaged_on_disk_is_computed_again() {
+async fn an_input_with_a_corrupt_spill_file_is_recomputed() {
     let (cluster, folder) = cluster(1, MemoryConfig::limited(MIB)).await;
     let part = cluster.submit(tasks::bytes::task(4 * MIB, 3_u8));
     part.wait().await.unwrap();
@@ -168,7 +168,7 @@ async fn an_input_that_is_damaged_on_disk_is_computed_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_that_fails_to_encode_stays_in_memory_and_is_an_error_for_who_fetches_it() {
+async fn an_unserializable_result_stays_in_memory_and_fails_on_fetch() {
     let (cluster, folder) = cluster(1, MemoryConfig::limited(MIB)).await;
     let numbers = cluster.submit(tasks::late_numbers::task(100_000_u32));
     // A task on the same worker takes the value without encoding.
@@ -187,7 +187,7 @@ async fn a_result_that_fails_to_encode_stays_in_memory_and_is_an_error_for_who_f
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_spill_as_their_options_say_and_clean_up_after_one_that_was_killed() {
+async fn workers_follow_their_spill_options_and_clean_up_after_a_killed_worker() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().to_str().unwrap().to_owned();
     let args = ["--memory-limit", "256MiB", "--memory-target", "0.02", "--spill-directory", &directory];

@@ -9,7 +9,7 @@ starling_binary: >-
 starling_master_address: ""
 starling_port: 8786
 
-# The cluster's secret. Without one, the first run makes it in the file.
+# The cluster's secret. Without one, the first run generates it and stores it in the file.
 starling_secret: ""
 starling_secret_file: "{{ inventory_dir }}/starling-secret"
 
@@ -25,19 +25,19 @@ starling_users: "{{ [ansible_user | default('root')] | difference(['root']) }}"
 starling_node_command: true
 
 # Whether systemd runs the services. Otherwise Debian's start-stop-daemon starts the commands of the same units, with
-# their logs in /var/log. Nothing then confines them, or starts them again after a crash or a reboot, but site.yml.
+# their logs in /var/log. They are then not sandboxed, and only site.yml restarts them after a crash or a reboot.
 starling_systemd: true
 
 # The longest time to wait for all workers, in seconds.
 starling_wait_seconds: 120
 
-# Whether upgrade.yml stops the whole cluster, which a program that cannot work with the running one needs.
+# Whether upgrade.yml stops the whole cluster. This is needed if the new binary is incompatible with the running one.
 starling_stop_all: false
 
 # Set by upgrade.yml, which alone may replace an installed program.
 starling_upgrades: false
 
-# The file that data.yml brings to all machines.
+# The file that data.yml copies to all machines.
 starling_data_url: ""
 starling_data_checksum: ""
 starling_data_directory: /srv/starling

@@ -4,7 +4,7 @@
     gather_subset: ["!all", min, network]
   register: starling_seen
   ignore_unreachable: true
-  # Otherwise the play would end here for all machines, without a word.
+  # Otherwise the play would silently end here for all machines.
   any_errors_fatal: false
 
 - name: Check that the machine can be reached
@@ -43,5 +43,5 @@
     quiet: true
   vars:
     starling_bytes: "{{ starling_header.stdout.split() }}"
-    # The machine's number in the header of an ELF file.
+    # The e_machine value in the ELF header.
     starling_machines: {x86_64: 3e, aarch64: b7, riscv64: f3}

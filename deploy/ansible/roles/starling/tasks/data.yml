@@ -35,7 +35,7 @@
     get_checksum: false
   register: starling_data
 
-# Bags take copies for the same file only if their times are the same, too.
+# Bags treat copies as the same file only if their modification times match, too.
 - name: Give all copies the master's time
   ansible.builtin.command:
     argv: [touch, "--date=@{{ starling_data_time }}", "{{ starling_data_file }}"]

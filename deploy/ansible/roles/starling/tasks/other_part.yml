@@ -1,5 +1,5 @@
 ---
-# A machine that was moved from one group to the other still has the service of its earlier one.
+# Removes the service of the previous role from a machine that was moved to the other group.
 
 - name: Look for the other service
   ansible.builtin.stat:
@@ -24,7 +24,7 @@
         - "/etc/systemd/system/starling-{{ starling_other_part }}.service"
         - "/etc/starling/{{ starling_other_part }}.toml"
 
-    # As a scheduler again, the machine would look for the cluster that it had.
+    # If it became a scheduler again, the machine would try to rejoin its old cluster.
     - name: Put the data of an earlier scheduler aside
       ansible.builtin.command:
         argv: [mv, /var/lib/starling/scheduler, "/var/lib/starling/scheduler-until-{{ now(fmt='%Y%m%dT%H%M%S') }}"]

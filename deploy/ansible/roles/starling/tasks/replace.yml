@@ -1,5 +1,5 @@
 ---
-# A worker that stops hands its outputs to the others, and a scheduler finds its jobs in its data directory again.
+# A stopping worker hands its outputs to the others, and a scheduler recovers its jobs from its data directory.
 
 - name: Replace the program
   when: starling_differs
@@ -15,7 +15,7 @@
         argv: [mv, "{{ starling_staged }}", "{{ starling_program }}"]
         removes: "{{ starling_staged }}"
 
-# An earlier run may have ended between the new program and its start.
+# An earlier run may have been interrupted between installing the new binary and starting it.
 - name: Start the node
   ansible.builtin.include_tasks: start.yml
   vars:

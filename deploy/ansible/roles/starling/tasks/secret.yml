@@ -1,5 +1,5 @@
 ---
-# The secret is the given one, that of the file beside the hosts file, that of a master which has one, or a new one.
+# The secret comes from the variable, the file next to the hosts file, or the master, in this order. Or it is generated.
 
 - name: Look for the secret's file here
   ansible.builtin.stat:
@@ -40,5 +40,5 @@
   no_log: true
   register: starling_secret_installed
   vars:
-    # If the file is missing, the lookup makes it, and only its owner can read it.
+    # If the file is missing, the lookup creates it, readable only by its owner.
     starling_chars: [ascii_letters, digits]

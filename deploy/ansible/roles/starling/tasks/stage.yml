@@ -1,5 +1,5 @@
 ---
-# Copies the program beside the installed one if they differ, and refuses what the playbook must not replace.
+# Stages the binary next to the installed one if they differ, and fails if this playbook must not replace it.
 
 - name: Look at the given program
   ansible.builtin.stat:

@@ -27,7 +27,7 @@ starling_differs: "{{ starling_given.stat.checksum != starling_installed.stat.ch
 starling_new: "{{ starling_new_release.stdout | default('') | split | last | default('0') }}"
 starling_old: "{{ starling_old_release.stdout | default('') | split | last | default('0') }}"
 
-# Why the program must not be installed, or nothing. The first reason that holds counts.
+# Why the binary must not be installed, or empty. The first applicable reason is used.
 starling_refusal: "{{ starling_reasons | selectattr('holds') | map(attribute='remedy') | first | default('') }}"
 starling_reasons:
   - holds: "{{ starling_new_release.rc | default(0) != 0 }}"

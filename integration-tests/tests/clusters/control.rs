@@ -1,4 +1,4 @@
-//! Requests of a client besides running tasks: explaining, cancelling, retiring workers. And a client that vanishes.
+//! Client control requests (explain, cancel, retire, replicate), submission backpressure, and client loss.
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ async fn is_cancelled<T: starling::Data>(future: &Future<T>) -> bool {
 }
 
 /// Waits until the explanation of a task is as expected.
-async fn eventually_explained(cluster: &Cluster, task: TaskId, is_so: impl Fn(&Why) -> bool) {
+async fn eventually_explained(cluster: &Cluster, task: TaskId, condition: impl Fn(&Why) -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
         let explanation = cluster.explain_task(task).await.unwrap();
-        if is_so(&explanation.why) {
+        if condition(&explanation.why) {
             return;
         }
         assert!(tokio::time::Instant::now() < deadline, "the explanation did not change: {explanation}");
@@ -39,7 +39,7 @@ async fn eventually_explained(cluster: &Cluster, task: TaskId, is_so: impl Fn(&W
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_no_worker_may_run_is_explained_by_what_each_lacks() {
+async fn an_unschedulable_task_is_explained_by_what_each_worker_lacks() {
     let cluster = cluster(1).await;
     let future = cluster.submit(tasks::add::task(1, 2).resource("gpu", 1.0));
     let explanation = cluster.explain(&future).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_task_that_no_worker_may_run_is_explained_by_what_each_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn options_out_of_bounds_fail_the_future_and_nothing_else() {
+async fn out_of_range_options_fail_only_their_future() {
     let cluster = cluster(1).await;
     let bad = cluster.submit(tasks::add::task(1, 2).timeout(Duration::ZERO));
     assert!(matches!(bad.result().await, Err(ClientError::BadOptions { .. })));
@@ -75,9 +75,9 @@ async fn options_out_of_bounds_fail_the_future_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_tasks_and_what_needs_them_say_so_and_the_others_go_on() {
+async fn cancellation_reaches_dependents_and_spares_other_tasks() {
     let cluster = cluster(1).await;
-    // Only the first five end by themselves.
+    // Only the first five finish without being cancelled.
     let millis = |value: i64| if value < 5 { 50_u64 } else { 600_000 };
     let slow = cluster.map((0..20_i64).map(|value| tasks::sleep_then::task(millis(value), value)));
     let after = cluster.submit(tasks::add::task(&slow[19], 1));
@@ -98,7 +98,7 @@ async fn cancelled_tasks_and_what_needs_them_say_so_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_future_of_another_cluster_is_neither_explained_nor_copied_and_is_cancelled_at_home() {
+async fn a_foreign_future_is_not_explained_or_replicated_and_is_cancelled_on_its_own_cluster() {
     let (ours, theirs) = (cluster(1).await, cluster(1).await);
     let foreign = theirs.submit(tasks::slow::task(50_u64, 0).resource("gpu", 1.0));
     assert_eq!(ours.explain(&foreign).await.unwrap_err(), ClientError::ForeignFuture(foreign.task()));
@@ -108,7 +108,7 @@ async fn a_future_of_another_cluster_is_neither_explained_nor_copied_and_is_canc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retired_worker_stops_by_itself_once_its_data_is_elsewhere() {
+async fn a_retired_worker_stops_once_its_data_has_moved() {
     let cluster = cluster(2).await;
     let make_part = |value: u8| tasks::bytes::task(100_000_u64, value).workers([format!("worker-{}", value % 2)]);
     let parts = cluster.map((1..=6_u8).map(make_part));
@@ -134,7 +134,7 @@ async fn a_retired_worker_stops_by_itself_once_its_data_is_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn outputs_are_copied_to_as_many_workers_as_there_are() {
+async fn replication_is_capped_at_the_number_of_workers() {
     let cluster = cluster(3).await;
     let parts = cluster.map((1..=4_u8).map(|value| tasks::bytes::task(100_000_u64, value)));
     assert_eq!(in_time(cluster.replicate(&parts, 2)).await.unwrap(), 4);
@@ -148,7 +148,7 @@ async fn outputs_are_copied_to_as_many_workers_as_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn very_many_tasks_are_submitted_as_fast_as_they_are_taken() {
+async fn submission_of_many_tasks_follows_backpressure() {
     let cluster = cluster(1).await;
     // The tasks wait for a worker with a GPU, which does not exist, so the test measures only their submission.
     let calls = (0..100_000).map(|x| tasks::add::task(x, 1).resource("gpu", 1.0));
@@ -160,7 +160,7 @@ async fn very_many_tasks_are_submitted_as_fast_as_they_are_taken() {
 }
 
 /// A scheduler and a worker with one thread, without a secret.
-async fn open_nodes() -> (Node, Node) {
+async fn start_insecure_nodes() -> (Node, Node) {
     let loopback = vec![mesh::parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()];
     let config = |role| NodeConfig { listen: loopback.clone(), nthreads: 1, ..NodeConfig::new(role) };
     let scheduler = Node::start(config(NodeRole::Scheduler)).await.unwrap();
@@ -170,7 +170,7 @@ async fn open_nodes() -> (Node, Node) {
 }
 
 async fn connect(scheduler: &Node) -> Cluster {
-    // Less than the time that the tests allow: a client may miss the goodbye of a scheduler.
+    // Shorter than the test timeout: a client may miss the scheduler's shutdown notice.
     let patience = Some(Duration::from_secs(20));
     let options = ConnectOptions { insecure: true, patience, ..ConnectOptions::default() };
     let cluster = Cluster::connect_any(&scheduler.listen_addrs(), options).await.unwrap();
@@ -179,8 +179,8 @@ async fn connect(scheduler: &Node) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_vanishes_while_it_submits_is_forgotten_and_the_cluster_goes_on() {
-    let (scheduler, worker) = open_nodes().await;
+async fn a_client_lost_during_submission_is_cleaned_up() {
+    let (scheduler, worker) = start_insecure_nodes().await;
     let other = connect(&scheduler).await;
     let vanishing = connect(&scheduler).await;
     let submitted = vanishing.map((0..150_000).map(|value| tasks::slow::task(1_u64, value)));
@@ -188,7 +188,7 @@ async fn a_client_that_vanishes_while_it_submits_is_forgotten_and_the_cluster_go
     let held = submitted[0].clone().await.unwrap();
     eventually_explained(&other, first, |why| !matches!(why, Why::Forgotten)).await;
 
-    // The client sends no farewell, as if its machine had lost power.
+    // The client disconnects without notice, as if its machine had lost power.
     vanishing.mesh().close();
     eventually_explained(&other, first, |why| matches!(why, Why::Forgotten)).await;
     assert!(matches!(other.explain_task(last).await.unwrap().why, Why::Forgotten));
@@ -200,12 +200,12 @@ async fn a_client_that_vanishes_while_it_submits_is_forgotten_and_the_cluster_go
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_to_a_lost_scheduler_fail_instead_of_waiting() {
-    let (scheduler, worker) = open_nodes().await;
+async fn requests_to_a_lost_scheduler_fail_instead_of_hanging() {
+    let (scheduler, worker) = start_insecure_nodes().await;
     let cluster = connect(&scheduler).await;
     let future = cluster.submit(tasks::add::task(1, 2));
     future.wait().await.unwrap();
-    // The scheduler leaves, and no other node may take its place.
+    // The scheduler shuts down, and no other node can take over.
     scheduler.shutdown().await;
     let explained = in_time(async {
         // The requests succeed until the client notices the loss.
@@ -221,7 +221,7 @@ async fn questions_to_a_lost_scheduler_fail_instead_of_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scheduler_that_is_full_takes_the_rest_when_there_is_room_and_loses_nothing() {
+async fn a_full_scheduler_accepts_the_remaining_tasks_as_capacity_frees_up() {
     const TASKS: i64 = 9_000;
     let options = LocalOptions { nthreads: 1, tasks_max: 3_000, ..LocalOptions::new(2) };
     let cluster = Cluster::local_with(options).await.unwrap();

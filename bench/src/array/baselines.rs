@@ -1,4 +1,4 @@
-//! The same computations in one process: loops over its own memory, with as many threads as the cluster has.
+//! Single-process baselines: the same computations as in-memory loops, with as many threads as the cluster.
 
 use std::ops::Range;
 
@@ -9,76 +9,78 @@ use starling_kernels::{
     Chunk, DType, Kernel, KernelError, Op, Operand, ProgramBuilder, Reduction, Region, Scalar, Src,
 };
 
-use super::numbers::{self, ROUNDING, Truth, for_each_row};
+use super::numbers::{self, ExpectedAnswer, ROUNDING, for_each_row};
 use super::{ArrayCase, BENCH};
 use crate::measure::{BenchPlan, Repeat};
 use crate::report::{BenchReport, ResultLine, SIZE, eprint_line};
 
 /// The number of rows that a kernel gets at once.
 const ROWS: usize = 256;
-/// Sums that run side by side, so that vector instructions and their delays are used.
+/// The number of independent accumulators, which allows SIMD and hides instruction latency.
 const LANES: usize = 32;
 
-/// A way to do a case without a cluster.
+/// A baseline implementation of a case, without a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Floor {
-    /// Only reads the elements, and adds them: the speed of the memory.
+pub(super) enum Baseline {
+    /// Only reads and sums the elements, which measures memory bandwidth.
     ReadOnly,
-    /// A loop that is written for this case.
+    /// A loop specialized for this case.
     Handwritten,
-    /// The kernels that arrays use, on whole rows.
+    /// The array kernels, applied to full rows.
     Kernels,
 }
 
-/// The floors of a case.
-pub(super) fn floors(case: ArrayCase) -> &'static [Floor] {
+/// The baselines of a case.
+pub(super) fn baselines(case: ArrayCase) -> &'static [Baseline] {
     match case {
-        ArrayCase::ChainSum => &[Floor::ReadOnly, Floor::Handwritten, Floor::Kernels],
-        ArrayCase::SinCos | ArrayCase::TransposeMean | ArrayCase::MeanStd | ArrayCase::NormalMean => &[Floor::Kernels],
+        ArrayCase::ChainSum => &[Baseline::ReadOnly, Baseline::Handwritten, Baseline::Kernels],
+        ArrayCase::SinCos | ArrayCase::TransposeMean | ArrayCase::MeanStd | ArrayCase::NormalMean => {
+            &[Baseline::Kernels]
+        }
         _ => &[],
     }
 }
 
-impl Floor {
+impl Baseline {
     /// The name in the output.
     fn name(self) -> &'static str {
         match self {
-            Floor::ReadOnly => "read-only",
-            Floor::Handwritten => "handwritten",
-            Floor::Kernels => "kernels",
+            Baseline::ReadOnly => "read-only",
+            Baseline::Handwritten => "handwritten",
+            Baseline::Kernels => "kernels",
         }
     }
 
-    /// The right answer.
-    pub(super) fn truth(self, case: ArrayCase, size: usize) -> Truth {
+    /// The expected answer.
+    pub(super) fn expected(self, case: ArrayCase, size: usize) -> ExpectedAnswer {
         match self {
-            Floor::ReadOnly => Truth { values: vec![numbers::sum(size, |x| x)], difference: ROUNDING },
-            _ => numbers::truth(case, size),
+            Baseline::ReadOnly => ExpectedAnswer { values: vec![numbers::sum(size, |x| x)], difference: ROUNDING },
+            _ => numbers::expected(case, size),
         }
     }
 }
 
-/// Measures the floors of a case.
+/// Measures the baselines of a case.
 pub(super) fn measure(plan: &BenchPlan, case: ArrayCase, report: &mut BenchReport) -> anyhow::Result<()> {
-    if floors(case).is_empty() {
+    if baselines(case).is_empty() {
         return Ok(());
     }
     let (size, threads) = (case.size(plan.quick), plan.parallelism() as usize);
-    let loops = Loops::new(case, size, threads)?;
-    for floor in floors(case) {
-        eprint_line(format_args!("{BENCH}: {} by {}", case.name(), floor.name()));
-        let truth = floor.truth(case, size);
-        // The first run does not count, as for the cluster.
-        let mut is_right = truth.allows(&loops.run(*floor)?);
+    let loops = BaselineInput::new(case, size, threads)?;
+    for baseline in baselines(case) {
+        eprint_line(format_args!("{BENCH}: {} by {}", case.name(), baseline.name()));
+        let expected = baseline.expected(case, size);
+        // The first run is a warm-up, as for the cluster.
+        let mut is_right = expected.allows(&loops.run(*baseline)?);
         let mut repeat = Repeat::start(plan.runs, plan.budget());
         while repeat.wants_more() {
             let started = std::time::Instant::now();
-            let answer = loops.run(*floor)?;
+            let answer = loops.run(*baseline)?;
             repeat.add(started.elapsed().as_secs_f64());
-            is_right &= truth.allows(&answer);
+            is_right &= expected.allows(&answer);
         }
         report.push(
-            ResultLine::new(BENCH, case.name(), floor.name(), case.unit(), &repeat.finish())
+            ResultLine::new(BENCH, case.name(), baseline.name(), case.unit(), &repeat.finish())
                 .with(SIZE, size)
                 .wrong(!is_right)
                 .note(if is_right { "" } else { "the answer is wrong" })
@@ -89,15 +91,15 @@ pub(super) fn measure(plan: &BenchPlan, case: ArrayCase, report: &mut BenchRepor
 }
 
 /// The input of a case in this process.
-pub(super) struct Loops {
+pub(super) struct BaselineInput {
     case: ArrayCase,
     size: usize,
     threads: usize,
     matrix: Chunk,
 }
 
-impl Loops {
-    pub(super) fn new(case: ArrayCase, size: usize, threads: usize) -> anyhow::Result<Loops> {
+impl BaselineInput {
+    pub(super) fn new(case: ArrayCase, size: usize, threads: usize) -> anyhow::Result<BaselineInput> {
         let mut elements = Vec::new();
         if case != ArrayCase::NormalMean {
             elements.reserve_exact(size * size);
@@ -106,17 +108,17 @@ impl Loops {
                 Ok::<(), KernelError>(())
             })?;
         }
-        // Random numbers are made while they are added.
+        // Random numbers are generated while they are summed.
         let rows = if elements.is_empty() { 0 } else { size };
-        Ok(Loops { case, size, threads, matrix: Chunk::new::<f64>(&[rows, size], elements)? })
+        Ok(BaselineInput { case, size, threads, matrix: Chunk::new::<f64>(&[rows, size], elements)? })
     }
 
     /// Runs the case once.
-    pub(super) fn run(&self, floor: Floor) -> anyhow::Result<Vec<f64>> {
-        match floor {
-            Floor::ReadOnly => self.sum(|x| x),
-            Floor::Handwritten => self.sum(|x| (x * 2.0 + 1.0) * x - 0.5),
-            Floor::Kernels => self.by_kernels(),
+    pub(super) fn run(&self, baseline: Baseline) -> anyhow::Result<Vec<f64>> {
+        match baseline {
+            Baseline::ReadOnly => self.sum(|x| x),
+            Baseline::Handwritten => self.sum(|x| (x * 2.0 + 1.0) * x - 0.5),
+            Baseline::Kernels => self.by_kernels(),
         }
     }
 
@@ -173,7 +175,7 @@ impl Loops {
         Ok(values.map(|value| value.map(|value| value.get::<f64>())).collect::<Result<_, _>>()?)
     }
 
-    /// The operations of the case on each element, with the same output several times.
+    /// The case's elementwise kernel, with its output repeated `outputs` times.
     fn kernel(&self, outputs: usize) -> Result<Kernel, KernelError> {
         let mut program = ProgramBuilder::new();
         let x = program.input(DType::Float64)?;
