@@ -11,9 +11,9 @@ use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, Tic
 
 use super::ask::resolve_connection;
 use super::connection::{ConnectionOptions, secret};
-use super::listing::printable;
 use super::parse::{parse_addrs, parse_duration};
-use super::running::is_loopback;
+use super::run_loop::is_loopback;
+use super::table_format::sanitize;
 use super::{CliError, block_on, eprint_line, print, scheduler_file, units};
 
 const ISSUING: &str = "issuing a ticket";
@@ -122,13 +122,13 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
         if id.expires_at() <= SystemTime::now() {
             return print(format_args!("ticket {id} has expired already"));
         }
-        print(format_args!("ticket {id} is revoked on {}", counted(&confirmation)))?;
+        print(format_args!("ticket {id} is revoked on {}", format_confirmed(&confirmation)))?;
         if !access.stores_revocations() {
             warn(
                 "no running node has a data directory, so the ticket may be valid again after the nodes with the secret have restarted",
             );
         }
-        warn_of(&confirmation.not_saved, "check the files of these nodes before they restart");
+        warn_about_members(&confirmation.not_saved, "check the files of these nodes before they restart");
         check_confirmed(&confirmation, "run this command again once they answer")
     })
 }
@@ -142,14 +142,14 @@ pub(super) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> 
     with_cluster(&options.connection, "rotating the secret", async |access| {
         let rotation = access.rotate_secret(rotate).await?;
         let file = rotation.file.display();
-        print(format_args!("the secret is rotated on {}", counted(&rotation.confirmation)))?;
+        print(format_args!("the secret is rotated on {}", format_confirmed(&rotation.confirmation)))?;
         if rotation.is_in_place {
             print(format_args!("the new secret is in {file}, and the old one beside it in a file named *.previous"))?;
         } else {
             print(format_args!("the new secret is in {file}: put it wherever the old one came from"))?;
         }
         let remedy = "give these nodes the new secret, or a new ticket, before they restart";
-        warn_of(&rotation.confirmation.not_saved, remedy);
+        warn_about_members(&rotation.confirmation.not_saved, remedy);
         check_confirmed(&rotation.confirmation, "restart them with the new secret, or a new ticket")
     })
 }
@@ -184,20 +184,20 @@ fn require_secret<'a>(secret: Option<&'a ClusterSecret>, what: &'static str) -> 
     if secret.ticket().is_some() { Err(CliError::NeedsSecret(what)) } else { Ok(secret) }
 }
 
-fn counted(confirmation: &Confirmation) -> String {
+fn format_confirmed(confirmation: &Confirmation) -> String {
     format!("{} of {} nodes", confirmation.confirmed, confirmation.confirmed + confirmation.unconfirmed.len())
 }
 
 fn check_confirmed(confirmation: &Confirmation, remedy: &'static str) -> Result<(), CliError> {
     match &confirmation.unconfirmed[..] {
         [] => Ok(()),
-        members => Err(CliError::Unconfirmed { members: printable(&MemberProblem::list(members)), remedy }),
+        members => Err(CliError::Unconfirmed { members: sanitize(&MemberProblem::list(members)), remedy }),
     }
 }
 
-fn warn_of(members: &[MemberProblem], what: &str) {
+fn warn_about_members(members: &[MemberProblem], what: &str) {
     if !members.is_empty() {
-        warn(&format!("{what}: {}", printable(&MemberProblem::list(members))));
+        warn(&format!("{what}: {}", sanitize(&MemberProblem::list(members))));
     }
 }
 

@@ -6,7 +6,7 @@ use starling_actors::{ActorState, ActorStatus};
 
 use super::ask::connect;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, ListFormat, table};
+use super::table_format::{Align, ListFormat, table};
 use super::{CliError, block_on, print_text};
 
 /// The options of `node actors`.
@@ -137,7 +137,7 @@ b     my::Counter           waiting        12  it\u{fffd}panicked
     }
 
     #[test]
-    fn no_actors_are_a_sentence_for_people_and_nothing_for_programs() {
+    fn an_empty_actor_list_prints_a_message_or_no_json() {
         assert_eq!(show(&[], ListFormat::Table).unwrap(), "no actor holds a name\n");
         assert_eq!(show(&[], ListFormat::Json).unwrap(), "");
     }

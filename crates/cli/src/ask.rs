@@ -6,7 +6,7 @@ use clap::Args;
 use starling_actors::{Cluster, ConnectOptions};
 use starling_core::ids::TaskId;
 
-use super::connection::{ConnectionOptions, Entry, secret};
+use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::parse::{parse_addrs, parse_task};
 use super::scheduler_file;
 use super::{CliError, block_on, print};
@@ -75,8 +75,8 @@ pub(super) async fn resolve_connection(
     let secret = secret(options, &file, false)?;
     let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
     let addrs = match entry {
-        Entry::Addresses(addrs) => addrs,
-        Entry::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
+        JoinTarget::Addresses(addrs) => addrs,
+        JoinTarget::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
     };
     Ok((addrs, connect))
 }

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::ask::connect_as;
 use super::connection::ConnectionOptions;
 use super::parse::parse_duration;
-use super::signals::Interrupts;
+use super::signals::StopSignals;
 use super::{CliError, block_on, eprint_line};
 
 /// The environment variable that passes the group's name to a command.
@@ -29,7 +29,7 @@ const GROUP_ENV: &str = "STARLING_GROUP";
 const UP_GRACE: Duration = Duration::from_secs(10);
 const DOWN_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay before each attempt of `--down`, in seconds.
-const DOWN_PAUSES: [u64; 3] = [0, 2, 20];
+const DOWN_RETRY_DELAYS: [u64; 3] = [0, 2, 20];
 
 /// The options of `node autoscale`.
 #[derive(Debug, Args)]
@@ -94,7 +94,7 @@ pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect_as(&options.connection, Some("autoscale".to_owned())).await?;
         cluster.mesh().access().require(Access::Client, "scaling a cluster")?;
-        let mut interrupts = Interrupts::listen()?;
+        let mut interrupts = StopSignals::listen()?;
         let mut launcher = Launcher::new(options, InheritedSecret::of(cluster.mesh()));
         eprint_line(format_args!("keeping {} to {} groups of workers", options.minimum, options.maximum));
         let outcome = tokio::select! {
@@ -116,7 +116,7 @@ struct Launcher<'a> {
     autoscaler: Autoscaler,
     origin: Instant,
     /// The `--up` commands that still run, by group.
-    ups: BTreeMap<String, Child>,
+    up_commands: BTreeMap<String, Child>,
     stopping: JoinSet<()>,
     secret: InheritedSecret,
 }
@@ -146,7 +146,14 @@ impl Launcher<'_> {
         policy.start_timeout = Some(options.start_timeout);
         // Start numbering at random, since machines of an earlier run may still use their names.
         let autoscaler = Autoscaler::new(&options.prefix, rand::random_range(100_000..900_000), policy);
-        Launcher { options, autoscaler, origin: Instant::now(), ups: BTreeMap::new(), stopping: JoinSet::new(), secret }
+        Launcher {
+            options,
+            autoscaler,
+            origin: Instant::now(),
+            up_commands: BTreeMap::new(),
+            stopping: JoinSet::new(),
+            secret,
+        }
     }
 
     fn clock(&self) -> impl Fn() -> Time + use<> {
@@ -173,7 +180,7 @@ impl Launcher<'_> {
                 self.wind_down(cluster, &Demand::default());
                 for group in self.autoscaler.group_names() {
                     eprint_line(format_args!(
-                        "warning: {group} may have results and stays: stop it if the cluster is gone"
+                        "warning: {group} may hold results and was left running: stop it if the cluster is gone"
                     ));
                 }
                 break;
@@ -196,16 +203,16 @@ impl Launcher<'_> {
     fn start(&mut self, group: String) {
         eprint_line(format_args!("starting {group}"));
         match spawn(&self.options.up, &group, &self.secret) {
-            Ok(up) => drop(self.ups.insert(group, up)),
+            Ok(up) => drop(self.up_commands.insert(group, up)),
             Err(error) => self.on_up_failed(group, &error),
         }
     }
 
     fn reap_commands(&mut self) {
         while self.stopping.try_join_next().is_some() {}
-        for (group, mut up) in std::mem::take(&mut self.ups) {
+        for (group, mut up) in std::mem::take(&mut self.up_commands) {
             match up.try_wait().transpose().map(|status| status.and_then(check_status)) {
-                None => drop(self.ups.insert(group, up)),
+                None => drop(self.up_commands.insert(group, up)),
                 Some(Ok(())) => {}
                 Some(Err(error)) => self.on_up_failed(group, &error),
             }
@@ -220,11 +227,11 @@ impl Launcher<'_> {
 
     fn stop(&mut self, group: String) {
         eprint_line(format_args!("stopping {group}"));
-        let (up, down, secret) = (self.ups.remove(&group), self.options.down.clone(), self.secret.clone());
+        let (up, down, secret) = (self.up_commands.remove(&group), self.options.down.clone(), self.secret.clone());
         self.stopping.spawn(async move {
             if let Some(up) = up {
                 // Its exit status no longer matters.
-                let _ = wait_or_end(up, UP_GRACE).await;
+                let _ = wait_or_terminate(up, UP_GRACE).await;
             }
             if let Some(down) = down {
                 run_down(&down, &group, &secret).await;
@@ -234,14 +241,14 @@ impl Launcher<'_> {
 }
 
 async fn run_down(command: &str, group: &str, secret: &InheritedSecret) {
-    for pause in DOWN_PAUSES {
+    for pause in DOWN_RETRY_DELAYS {
         sleep(Duration::from_secs(pause)).await;
-        match async { check_status(wait_or_end(spawn(command, group, secret)?, DOWN_TIMEOUT).await?) }.await {
+        match async { check_status(wait_or_terminate(spawn(command, group, secret)?, DOWN_TIMEOUT).await?) }.await {
             Ok(()) => return,
             Err(error) => eprint_line(format_args!("warning: --down has failed for {group}: {error}")),
         }
     }
-    eprint_line(format_args!("warning: giving up on {group}: check that nothing of it is left"));
+    eprint_line(format_args!("warning: giving up on {group}: check that its resources were freed"));
 }
 
 /// Starts a command in its own process group, so that Ctrl-C does not reach it.
@@ -257,7 +264,7 @@ fn spawn(command: &str, group: &str, secret: &InheritedSecret) -> io::Result<Chi
 }
 
 /// Waits for a command to exit, and terminates it after `limit`.
-async fn wait_or_end(mut command: Child, limit: Duration) -> io::Result<ExitStatus> {
+async fn wait_or_terminate(mut command: Child, limit: Duration) -> io::Result<ExitStatus> {
     for (limit, signal) in [(limit, Signal::TERM), (UP_GRACE, Signal::KILL)] {
         if let Ok(status) = timeout(limit, command.wait()).await {
             return status;

@@ -72,25 +72,25 @@ impl ConfigFile {
 
     /// Like [`load`](ConfigFile::load), but falls back to the system-wide file, which specifies the default cluster for
     /// this machine's users. For commands that need a cluster and were not given one.
-    pub(super) fn load_or_machines(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
-        ConfigFile::load_or(named, default_path(), Some(Path::new(MACHINE_FOLDER)))
+    pub(super) fn load_or_system(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
+        ConfigFile::load_or(named, default_path(), Some(Path::new(SYSTEM_CONFIG_DIR)))
     }
 
     fn load_or(
         named: Option<&Path>,
         own: Option<PathBuf>,
-        of_machine: Option<&Path>,
+        read_system_config: Option<&Path>,
     ) -> Result<ConfigFile, ConfigError> {
-        match (named.map(Path::to_owned).or(own.filter(|path| path.exists())), of_machine) {
+        match (named.map(Path::to_owned).or(own.filter(|path| path.exists())), read_system_config) {
             (Some(path), _) => ConfigFile::read(path),
-            (None, Some(folder)) => ConfigFile::of_machine(folder),
+            (None, Some(folder)) => ConfigFile::read_system_config(folder),
             (None, None) => Ok(ConfigFile::default()),
         }
     }
 
     /// Reads the system-wide configuration in this directory, if there is one. Unless it specifies another secret, the
     /// secret file next to it is used, even for users who have their own.
-    fn of_machine(folder: &Path) -> Result<ConfigFile, ConfigError> {
+    fn read_system_config(folder: &Path) -> Result<ConfigFile, ConfigError> {
         let (path, secret) = (folder.join("node.toml"), folder.join("secret"));
         if !path.exists() {
             return Ok(ConfigFile::default());
@@ -123,23 +123,23 @@ impl ConfigFile {
     }
 
     pub(super) fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
-        parsed("memory-limit", self.memory_limit.as_deref(), parse_memory_limit)
+        parse_field("memory-limit", self.memory_limit.as_deref(), parse_memory_limit)
     }
 
     pub(super) fn spill_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
-        parsed("spill-limit", self.spill_limit.as_deref(), parse_size)
+        parse_field("spill-limit", self.spill_limit.as_deref(), parse_size)
     }
 
     pub(super) fn resources(&self) -> Result<Option<Resources>, ConfigError> {
-        parsed("resources", self.resources.as_deref(), parse_resources)
+        parse_field("resources", self.resources.as_deref(), parse_resources)
     }
 
     pub(super) fn record_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
-        parsed("record-limit", self.record_limit.as_deref(), parse_record_limit)
+        parse_field("record-limit", self.record_limit.as_deref(), parse_record_limit)
     }
 }
 
-fn parsed<T>(
+fn parse_field<T>(
     option: &'static str,
     text: Option<&str>,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -148,7 +148,7 @@ fn parsed<T>(
 }
 
 /// The directory of the system-wide configuration and secret.
-const MACHINE_FOLDER: &str = "/etc/starling";
+const SYSTEM_CONFIG_DIR: &str = "/etc/starling";
 
 /// The path of `starling/node.toml` in the user's configuration directory.
 fn default_path() -> Option<PathBuf> {
@@ -174,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn the_machines_configuration_is_for_users_without_their_own() {
+    fn the_system_configuration_is_the_fallback() {
         let folder = folder();
         let file = ConfigFile::load_or(None, Some(folder.path().join("none")), Some(&folder.path().join("machine")));
         assert_eq!(file.unwrap().join, ["machine"]);
     }
 
     #[test]
-    fn a_users_own_configuration_goes_before_the_machines() {
+    fn the_user_configuration_overrides_the_system_one() {
         let folder = folder();
         let own = folder.path().join("own/node.toml");
         let file = ConfigFile::load_or(None, Some(own), Some(&folder.path().join("machine")));
@@ -189,11 +189,11 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_beside_the_machines_configuration_belongs_to_it() {
+    fn the_system_configuration_uses_the_secret_next_to_it() {
         let folder = folder();
         let secret = folder.path().join("machine/secret");
         std::fs::write(&secret, "").unwrap();
-        let file = ConfigFile::of_machine(&folder.path().join("machine")).unwrap();
+        let file = ConfigFile::read_system_config(&folder.path().join("machine")).unwrap();
         assert_eq!(file.secret_file, Some(secret));
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct ConnectionOptions {
 
 /// How a node or command locates its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Entry<'a> {
+pub(super) enum JoinTarget<'a> {
     /// The addresses of nodes, at least one.
     Addresses(Vec<String>),
     /// A file with the addresses of nodes.
@@ -73,7 +73,7 @@ pub(super) fn secret(
         }
         return Ok(Some(find_secret(options.secret_file.as_deref(), file)?));
     }
-    let (secret, made) = find_or_make_secret(options.secret_file.as_deref(), file)?;
+    let (secret, made) = find_or_create_secret(options.secret_file.as_deref(), file)?;
     if let Some(path) = made {
         eprint_line(format_args!(
             "made a secret for this cluster in {}; copy it to every other machine:\n\n    \
@@ -88,7 +88,7 @@ pub(super) fn secret(
 
 /// Finds the secret for a new cluster, or creates one in the user's default file and also returns its path. The
 /// system-wide secret is ignored, since anyone who can read it could then run code as this user.
-pub(super) fn find_or_make_secret(
+pub(super) fn find_or_create_secret(
     named: Option<&Path>,
     file: &ConfigFile,
 ) -> Result<(ClusterSecret, Option<PathBuf>), CliError> {
@@ -143,19 +143,19 @@ impl ConnectionOptions {
 
     /// The configuration file of a client command. The system-wide file is used if nothing else specifies a cluster.
     pub(super) fn config_file(&self) -> Result<ConfigFile, ConfigError> {
-        let load = if self.names_cluster() { ConfigFile::load } else { ConfigFile::load_or_machines };
+        let load = if self.names_cluster() { ConfigFile::load } else { ConfigFile::load_or_system };
         load(self.config.as_deref())
     }
 
     /// How to locate the cluster, for every role but a scheduler. `None` if no option specifies one. A ticket used as
     /// the secret also specifies a cluster.
-    pub(super) fn entry<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<Entry<'a>>, CliError> {
+    pub(super) fn entry<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<JoinTarget<'a>>, CliError> {
         let scheduler_file = if self.names_cluster() { &self.scheduler_file } else { &file.scheduler_file };
         Ok(match (self.join_or(file), scheduler_file) {
             ([_, ..], Some(_)) if self.names_cluster() => return Err(CliError::TwoEntries),
-            (join @ [_, ..], _) => Some(Entry::Addresses(addresses(join)?)),
-            ([], Some(path)) => Some(Entry::SchedulerFile(path)),
-            ([], None) => self.ticket_for_secret(file).map(|ticket| Entry::Addresses(addresses_of(&ticket))),
+            (join @ [_, ..], _) => Some(JoinTarget::Addresses(addresses(join)?)),
+            ([], Some(path)) => Some(JoinTarget::SchedulerFile(path)),
+            ([], None) => self.ticket_for_secret(file).map(|ticket| JoinTarget::Addresses(addresses_of(&ticket))),
         })
     }
 
@@ -209,19 +209,19 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduler_file_on_the_command_line_goes_before_addresses_in_the_configuration() {
+    fn a_scheduler_file_option_overrides_configured_addresses() {
         let (options, file) = (options(&[], Some("here")), file(&["10.12.0.10"], None));
-        assert_eq!(options.entry(&file).unwrap(), Some(Entry::SchedulerFile(Path::new("here"))));
+        assert_eq!(options.entry(&file).unwrap(), Some(JoinTarget::SchedulerFile(Path::new("here"))));
     }
 
     #[test]
-    fn an_address_on_the_command_line_goes_before_a_scheduler_file_in_the_configuration() {
+    fn a_join_option_overrides_a_configured_scheduler_file() {
         let (options, file) = (options(&["10.12.0.10"], None), file(&[], Some("there")));
-        assert_eq!(options.entry(&file).unwrap(), Some(Entry::Addresses(vec!["10.12.0.10".to_owned()])));
+        assert_eq!(options.entry(&file).unwrap(), Some(JoinTarget::Addresses(vec!["10.12.0.10".to_owned()])));
     }
 
     #[test]
-    fn an_address_beside_a_scheduler_file_is_a_wrong_use() {
+    fn join_with_a_scheduler_file_is_a_usage_error() {
         let refused = options(&["10.12.0.10"], Some("here")).entry(&ConfigFile::default()).unwrap_err();
         assert_eq!(refused.exit_code(), super::super::USAGE);
     }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_option_there_is_no_entry() {
+    fn without_options_there_is_no_join_target() {
         assert_eq!(options(&[], None).entry(&ConfigFile::default()).unwrap(), None);
     }
 }

@@ -21,8 +21,8 @@ use super::{CliError, block_on, eprint_line, print, scheduler_file};
 pub(super) struct DashboardOptions {
     /// The address of the dashboard: 8787, or 10.12.0.10:8787. The default is port 8787 where the node listens. If the
     /// port is in use, the next free one is taken.
-    #[arg(long, value_name = "ADDRESS", value_parser = parse_place)]
-    dashboard_address: Option<DashboardPlace>,
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    dashboard_address: Option<PartialAddress>,
 
     /// Serve no dashboard.
     #[arg(long, conflicts_with = "dashboard_address")]
@@ -42,23 +42,23 @@ pub(super) struct LinkOptions {
 
 /// A dashboard address, in which the IP and the port are both optional.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct DashboardPlace {
+struct PartialAddress {
     ip: Option<IpAddr>,
     port: u16,
 }
 
 /// Parses `8787`, `:8787`, `10.12.0.10` or `10.12.0.10:8787`.
-fn parse_place(text: &str) -> Result<DashboardPlace, String> {
+fn parse_address(text: &str) -> Result<PartialAddress, String> {
     let text = text.replace("localhost", "127.0.0.1");
     if let Ok(port) = text.strip_prefix(':').unwrap_or(&text).parse() {
-        return Ok(DashboardPlace { ip: None, port });
+        return Ok(PartialAddress { ip: None, port });
     }
     if let Ok(ip) = text.parse() {
-        return Ok(DashboardPlace { ip: Some(ip), port: PORT_DEFAULT });
+        return Ok(PartialAddress { ip: Some(ip), port: PORT_DEFAULT });
     }
     let addr: SocketAddr =
         text.parse().map_err(|_| format!("{text} is not an address of this machine: write 8787 or 10.12.0.10:8787"))?;
-    Ok(DashboardPlace { ip: Some(addr.ip()), port: addr.port() })
+    Ok(PartialAddress { ip: Some(addr.ip()), port: addr.port() })
 }
 
 /// The resolved dashboard configuration of a node.
@@ -72,14 +72,14 @@ impl DashboardOptions {
     /// The options for a dashboard at this address, or for none.
     pub(super) fn at(address: Option<&str>) -> Result<DashboardOptions, CliError> {
         let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
-        let dashboard_address = address.map(parse_place).transpose().map_err(wrong)?;
+        let dashboard_address = address.map(parse_address).transpose().map_err(wrong)?;
         Ok(DashboardOptions { dashboard_address, no_dashboard: address.is_none() })
     }
 
     /// Resolves the dashboard configuration. A node that opens no port gets a dashboard only on explicit request.
     pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
         let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
-        let in_file = file.dashboard_address.as_deref().map(parse_place).transpose().map_err(wrong)?;
+        let in_file = file.dashboard_address.as_deref().map(parse_address).transpose().map_err(wrong)?;
         let place = self.dashboard_address.or(in_file);
         let is_off = self.no_dashboard || (file.no_dashboard && self.dashboard_address.is_none());
         let own = node.listen.iter().find_map(ip_of);
@@ -115,7 +115,7 @@ impl DashboardPlan {
         match Dashboard::start(node.handle(), self.config(listen)).await {
             Ok(dashboard) => {
                 let addr = dashboard.addr();
-                let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { host_text(addr.ip()) };
+                let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { url_host(addr.ip()) };
                 eprint_line(format_args!("the dashboard is at http://{host}:{}", addr.port()));
                 Some(dashboard)
             }
@@ -134,7 +134,7 @@ pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
         let status = ask_first(&addrs, &connect).await?;
         let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
         let ip = leader.ok_or(CliError::NoLeader).map(reachable_ip)?;
-        let host = ip.map_or_else(|| "localhost".to_owned(), host_text);
+        let host = ip.map_or_else(|| "localhost".to_owned(), url_host);
         let token = match &connect.secret {
             Some(secret) if secret.ticket().is_some() => token_of_ticket(&addrs, connect).await?,
             secret => secret.as_ref().map(|secret| Token::of(secret).to_string()),
@@ -167,7 +167,7 @@ fn ip_of(addr: &Multiaddr) -> Option<IpAddr> {
 }
 
 /// Formats an IP address as the host of a URL.
-fn host_text(ip: IpAddr) -> String {
+fn url_host(ip: IpAddr) -> String {
     if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     fn listen(address: Option<&str>, node: &[&str]) -> Option<SocketAddr> {
-        let dashboard_address = address.map(|text| parse_place(text).unwrap());
+        let dashboard_address = address.map(|text| parse_address(text).unwrap());
         let options = DashboardOptions { dashboard_address, no_dashboard: false };
         let listen = node.iter().map(|addr| parse_addr(addr).unwrap()).collect();
         let node = NodeConfig { listen, ..NodeConfig::new(NodeRole::Auto) };
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_none_is_named() {
-        assert!(parse_place("there:x").unwrap_err().starts_with("there:x is not an address"));
+    fn an_invalid_address_is_named_in_the_error() {
+        assert!(parse_address("there:x").unwrap_err().starts_with("there:x is not an address"));
     }
 }

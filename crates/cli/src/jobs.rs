@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 
 use super::ask::connect;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, ListFormat, table};
 use super::parse::parse_job;
+use super::table_format::{Align, ListFormat, table};
 use super::{CliError, block_on, print, print_text};
 
 /// The options of `node jobs`.
@@ -82,7 +82,7 @@ pub(super) struct ForgetOptions {
 }
 
 /// The results of a detached job, or its progress.
-pub(super) enum Results {
+pub(super) enum JobResults {
     /// There is no detached job with this id.
     NoJob,
     /// Some results are missing.
@@ -103,7 +103,7 @@ pub(super) trait JobsClient {
     /// The cluster's jobs in order of their ids.
     async fn jobs(&self) -> Result<Vec<JobSummary>, CliError>;
     /// The results of a detached job. With `wait` it waits for missing ones. A failed task is an error.
-    async fn results(&self, job: JobId, wait: bool) -> Result<Results, CliError>;
+    async fn results(&self, job: JobId, wait: bool) -> Result<JobResults, CliError>;
     /// Deletes a detached job and its results. Returns false if there is no such job.
     async fn forget(&self, job: JobId) -> Result<bool, CliError>;
 }
@@ -166,10 +166,10 @@ impl JobsClient for Cluster {
         Ok(jobs)
     }
 
-    async fn results(&self, job: JobId, wait: bool) -> Result<Results, CliError> {
+    async fn results(&self, job: JobId, wait: bool) -> Result<JobResults, CliError> {
         let futures = match self.detached::<Value>(job).await {
             Ok(futures) => futures,
-            Err(ClientError::NoSuchJob(_)) => return Ok(Results::NoJob),
+            Err(ClientError::NoSuchJob(_)) => return Ok(JobResults::NoJob),
             Err(error) => return Err(error.into()),
         };
         if wait {
@@ -188,13 +188,13 @@ impl JobsClient for Cluster {
         }
         // A result may have been lost since it was counted. The cluster then computes it again.
         if done < futures.len() && !wait {
-            return Ok(Results::Unfinished { done, of: futures.len() });
+            return Ok(JobResults::Unfinished { done, of: futures.len() });
         }
         let mut results = Vec::with_capacity(futures.len());
         for (name, future) in names.into_iter().zip(&futures) {
             results.push((name, future.value().await?));
         }
-        Ok(Results::All(results))
+        Ok(JobResults::All(results))
     }
 
     async fn forget(&self, job: JobId) -> Result<bool, CliError> {
@@ -275,9 +275,9 @@ async fn show_results(
     output: ResultOutput,
 ) -> Result<String, CliError> {
     let results = match cluster.results(job, wait).await? {
-        Results::NoJob => return Err(CliError::NoSuchJob(job)),
-        Results::Unfinished { done, of } => return Err(CliError::Unfinished { job, done, of }),
-        Results::All(results) => results,
+        JobResults::NoJob => return Err(CliError::NoSuchJob(job)),
+        JobResults::Unfinished { done, of } => return Err(CliError::Unfinished { job, done, of }),
+        JobResults::All(results) => results,
     };
     let shown = results.iter().map(|(task, value)| Ok((task.as_str(), Tasks::linked().find(task)?.show(value)?)));
     let shown = shown.collect::<Result<Vec<_>, CliError>>()?;
@@ -332,13 +332,13 @@ mod tests {
 
     /// A cluster with these jobs, of which job 7 is detached and has `done` of its 2 results.
     #[derive(Default)]
-    struct Fake {
+    struct FakeCluster {
         jobs: Vec<JobSummary>,
         done: usize,
         asked: RefCell<Vec<String>>,
     }
 
-    impl JobsClient for Fake {
+    impl JobsClient for FakeCluster {
         async fn detach(&self, call: Call<Value>) -> Result<JobId, CliError> {
             self.asked.borrow_mut().push(call.def().name.to_owned());
             Ok(JobId(7))
@@ -348,13 +348,13 @@ mod tests {
             Ok(self.jobs.clone())
         }
 
-        async fn results(&self, job: JobId, wait: bool) -> Result<Results, CliError> {
+        async fn results(&self, job: JobId, wait: bool) -> Result<JobResults, CliError> {
             let results = || [4_u64, 6].map(|result| (DOUBLED.to_owned(), Value::live(result))).to_vec();
             match (job, self.done) {
-                (JobId(7), 2) => Ok(Results::All(results())),
-                (JobId(7), _) if wait => Ok(Results::All(results())),
-                (JobId(7), done) => Ok(Results::Unfinished { done, of: 2 }),
-                _ => Ok(Results::NoJob),
+                (JobId(7), 2) => Ok(JobResults::All(results())),
+                (JobId(7), _) if wait => Ok(JobResults::All(results())),
+                (JobId(7), done) => Ok(JobResults::Unfinished { done, of: 2 }),
+                _ => Ok(JobResults::NoJob),
             }
         }
 
@@ -404,7 +404,7 @@ mod tests {
             JobSummary { is_detached: true, erred: 1, no_worker: 4, ..summary(3_141_592_653, "a\nb") },
             JobSummary { data_sets: vec!["x".to_owned(), "y".to_owned()], ..summary(9, "") },
         ];
-        let cluster = Fake { jobs, ..Fake::default() };
+        let cluster = FakeCluster { jobs, ..FakeCluster::default() };
         let expected = "       \
        JOB  NAME     STATE        WAITING  QUEUED  NO WORKER  RUNNING  DONE  FAILED  DATA SETS
          7  nightly  client here       12       3          0        2  1000       0
@@ -419,14 +419,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_jobs_are_a_sentence_for_people_and_nothing_for_programs() {
-        assert_eq!(show_jobs(&Fake::default(), ListFormat::Table).await.unwrap(), "there are no jobs\n");
-        assert_eq!(show_jobs(&Fake::default(), ListFormat::Json).await.unwrap(), "");
+    async fn an_empty_job_list_prints_a_message_or_no_json() {
+        assert_eq!(show_jobs(&FakeCluster::default(), ListFormat::Table).await.unwrap(), "there are no jobs\n");
+        assert_eq!(show_jobs(&FakeCluster::default(), ListFormat::Json).await.unwrap(), "");
     }
 
     #[tokio::test]
     async fn results_are_shown_by_the_program_that_has_their_tasks() {
-        let cluster = Fake { done: 2, ..Fake::default() };
+        let cluster = FakeCluster { done: 2, ..FakeCluster::default() };
         let lines = show_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap();
         assert_eq!(lines, "4\n6\n");
         let object = show_results(&cluster, JobId(7), false, ResultOutput::Json).await.unwrap();
@@ -438,8 +438,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_job_that_is_not_done_or_not_there_is_a_failure_that_says_which() {
-        let cluster = Fake { done: 1, ..Fake::default() };
+    async fn unfinished_and_unknown_jobs_give_distinct_errors() {
+        let cluster = FakeCluster { done: 1, ..FakeCluster::default() };
         let error = show_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap_err();
         assert_eq!(error.to_string(), "job 7 has 1 of its 2 results: give --wait to wait for the others");
         assert_eq!(error.exit_code(), FAILURE);
@@ -453,8 +453,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_detached_is_told_by_its_number_and_can_be_forgotten() {
-        let cluster = Fake::default();
+    async fn a_detached_job_prints_its_id_and_can_be_forgotten() {
+        let cluster = FakeCluster::default();
         let (printed, told) = detach(&cluster, Call::from_json("tests::doubled", "[2]").unwrap()).await.unwrap();
         assert_eq!(printed, "7");
         assert_eq!(told, "job 7 continues without this client; its result: node result 7 --wait");

@@ -28,25 +28,25 @@ mod connection;
 mod dashboard;
 mod data;
 mod doctor;
+mod fault_tolerance;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod help;
 mod jobs;
+mod key_suggestion;
 mod launch;
 mod lifeline;
-mod listing;
 mod local_secret;
 mod log;
 #[cfg(feature = "manual")]
 mod manual;
 mod memory;
-mod near_key;
 mod parse;
 mod profile;
 mod progress;
 mod replay;
-mod resumed;
-mod running;
+mod resume_message;
+mod run_loop;
 mod scheduler_file;
 mod serve;
 mod service_manager;
@@ -61,7 +61,7 @@ mod ssh;
 mod startup_pages;
 mod status;
 mod submit;
-mod survival;
+mod table_format;
 mod terminal;
 mod ticket_text;
 #[cfg(feature = "dashboard")]
@@ -184,7 +184,7 @@ impl NodeCommand {
 /// An error that ends the command.
 #[derive(Debug, thiserror::Error)]
 enum CliError {
-    #[error("{}", near_key::explained(.0))]
+    #[error("{}", key_suggestion::describe_error(.0))]
     Config(#[from] ConfigError),
     #[error(transparent)]
     Launch(#[from] launch::LaunchError),
@@ -236,7 +236,7 @@ enum CliError {
     TwoCredentials(&'static str),
     #[error("{0} needs the cluster's secret, and this command has only a ticket")]
     NeedsSecret(&'static str),
-    #[error("{}", listing::printable(&.0.to_string()))]
+    #[error("{}", table_format::sanitize(&.0.to_string()))]
     Access(#[from] AccessError),
     #[cfg(feature = "dashboard")]
     #[error(transparent)]
@@ -490,7 +490,7 @@ fn print(text: std::fmt::Arguments<'_>) -> Result<(), CliError> {
 fn print_text(text: &str) -> Result<(), CliError> {
     use std::io::Write;
     let text = terminal::escape_controls(text);
-    progress::aside(|| std::io::stdout().write_all(text.as_bytes())).map_err(CliError::Print)
+    progress::suspend_bar(|| std::io::stdout().write_all(text.as_bytes())).map_err(CliError::Print)
 }
 
 /// The number of threads that read and write the mesh's streams: one for every 4 cores, from 1 to 8. One thread

@@ -10,14 +10,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// The keep-alive timeout.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for a graceful shutdown after the input closes or times out.
-const LEAVING_MAX: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A watchdog on a node's standard input.
 pub(super) struct Lifeline {
     /// Receives a message for each read. `None` if the watchdog is disabled.
-    signs: Option<mpsc::Receiver<()>>,
+    keep_alives: Option<mpsc::Receiver<()>>,
     /// Dropped when the node has left.
     node: Arc<()>,
 }
@@ -27,13 +27,13 @@ impl Lifeline {
     /// node can block on writing its log if no one reads it any more.
     pub(super) fn new(is_used: bool) -> Lifeline {
         if !is_used {
-            return Lifeline { signs: None, node: Arc::default() };
+            return Lifeline { keep_alives: None, node: Arc::default() };
         }
         let (heard, guarded) = sync_channel(1);
         let lifeline = Lifeline::read(std::io::stdin(), heard);
         let node = Arc::downgrade(&lifeline.node);
         std::thread::spawn(move || {
-            if is_stuck(&guarded, &node, SILENCE_MAX, LEAVING_MAX) {
+            if is_stuck(&guarded, &node, KEEP_ALIVE_TIMEOUT, SHUTDOWN_TIMEOUT) {
                 std::process::exit(1);
             }
         });
@@ -42,7 +42,7 @@ impl Lifeline {
 
     /// Reads the input until EOF on a dedicated thread, which may stay blocked until the process exits.
     fn read(mut input: impl Read + Send + 'static, heard: SyncSender<()>) -> Lifeline {
-        let (signs, received) = mpsc::channel(1);
+        let (keep_alives, received) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut bytes = [0; 64];
             loop {
@@ -50,7 +50,7 @@ impl Lifeline {
                     Ok(0) => return,
                     // If a keep-alive is already pending, this one can be dropped.
                     Ok(_) => {
-                        let _ = signs.try_send(());
+                        let _ = keep_alives.try_send(());
                         let _ = heard.try_send(());
                     }
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -58,13 +58,13 @@ impl Lifeline {
                 }
             }
         });
-        Lifeline { signs: Some(received), node: Arc::default() }
+        Lifeline { keep_alives: Some(received), node: Arc::default() }
     }
 
     /// Waits until the input closes or times out.
     pub(super) async fn ends(&mut self) {
-        match &mut self.signs {
-            Some(signs) => while let Ok(Some(())) = timeout(SILENCE_MAX, signs.recv()).await {},
+        match &mut self.keep_alives {
+            Some(keep_alives) => while let Ok(Some(())) = timeout(KEEP_ALIVE_TIMEOUT, keep_alives.recv()).await {},
             None => std::future::pending().await,
         }
     }
@@ -87,29 +87,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lifeline_ends_with_its_input() {
+    async fn the_watchdog_fires_when_the_input_closes() {
         let mut lifeline = lifeline(&b"\n\n"[..]);
-        let ended = timeout(SILENCE_MAX / 2, lifeline.ends()).await;
+        let ended = timeout(KEEP_ALIVE_TIMEOUT / 2, lifeline.ends()).await;
         assert!(ended.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lifeline_ends_with_a_long_silence() {
+    async fn the_watchdog_fires_after_the_keep_alive_timeout() {
         let (input, _open) = std::io::pipe().unwrap();
         let mut lifeline = lifeline(input);
-        let ended = timeout(SILENCE_MAX * 2, lifeline.ends()).await;
+        let ended = timeout(KEEP_ALIVE_TIMEOUT * 2, lifeline.ends()).await;
         assert!(ended.is_ok());
     }
 
     #[test]
-    fn a_node_that_is_there_long_after_its_input_is_stuck() {
+    fn a_node_still_running_after_the_shutdown_timeout_is_stuck() {
         let (node, heard) = (Arc::new(()), sync_channel(1).1);
-        assert!(is_stuck(&heard, &Arc::downgrade(&node), SILENCE_MAX, Duration::ZERO));
+        assert!(is_stuck(&heard, &Arc::downgrade(&node), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
     }
 
     #[test]
     fn a_node_that_has_left_is_not_stuck() {
         let heard = sync_channel(1).1;
-        assert!(!is_stuck(&heard, &Weak::new(), SILENCE_MAX, Duration::ZERO));
+        assert!(!is_stuck(&heard, &Weak::new(), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
     }
 }

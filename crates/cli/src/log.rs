@@ -13,7 +13,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::progress::{StderrAside, aside};
+use super::progress::{SuspendingStderr, suspend_bar};
 use super::terminal::{EscapingWriter, escape_controls};
 
 /// The environment variable that selects the log format: `text` (the default) or `json`.
@@ -41,14 +41,14 @@ const OWN_MESSAGES: &str = "starling_cli::log=info";
 
 /// The level of a message, derived from its first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Importance {
+enum MessageLevel {
     Error,
     Warning,
     Info,
 }
 
 /// Log targets that also cover other crates.
-const PARTS: [(&str, &str); 8] = [
+const TARGET_ALIASES: [(&str, &str); 8] = [
     ("starling_actors::client", "starling_client"),
     ("starling_actors::link", "starling_link"),
     ("starling_collections::bag", "starling_bag"),
@@ -61,11 +61,11 @@ const PARTS: [(&str, &str); 8] = [
 
 /// Repeats each filter directive for its target's [`TARGET_ALIASES`]. The copies come first, so that an explicit
 /// directive for an alias overrides them.
-fn with_parts(filter: &str) -> String {
+fn expand_aliases(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (path, part) in PARTS {
+        for (path, part) in TARGET_ALIASES {
             if let Some(module) = target.strip_prefix(path) {
                 directives.push(format!("{part}{module}{level}"));
             } else if path.split_once("::").is_some_and(|(whole, _)| whole == target) {
@@ -84,17 +84,17 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
         // A program that runs several commands keeps the first format, just as it keeps the first subscriber.
         let _ = FORMAT.set(format);
     }
-    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(with_parts(&chosen)).ok());
-    let filter = chosen.unwrap_or_else(|| EnvFilter::new(with_parts(default)));
+    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(expand_aliases(&chosen)).ok());
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(expand_aliases(default)));
     // Otherwise a failed write (full disk, closed terminal) would be reported on standard error too, and panic.
-    let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| StderrAside).with_target(false);
+    let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| SuspendingStderr).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
         let filter = match OWN_MESSAGES.parse() {
             Ok(own) => filter.add_directive(own),
             Err(_) => filter,
         };
-        let log = log.with_writer(|| EscapingWriter::new(StderrAside));
+        let log = log.with_writer(|| EscapingWriter::new(SuspendingStderr));
         log.json().with_env_filter(filter).finish().with(KeepWarnings).try_init()
     } else {
         let log = log.fmt_fields(EscapedFields);
@@ -121,9 +121,9 @@ impl<S: Subscriber> Layer<S> for KeepWarnings {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         if level <= Level::WARN {
-            let mut line = Line::default();
+            let mut line = EventText::default();
             event.record(&mut line);
-            let Line { message, fields } = line;
+            let EventText { message, fields } = line;
             let text = if fields.is_empty() { message } else { format!("{message} ({})", fields.join(", ")) };
             NodeLog::keep(level == Level::ERROR, &text);
         }
@@ -132,12 +132,12 @@ impl<S: Subscriber> Layer<S> for KeepWarnings {
 
 /// The text of an event.
 #[derive(Default)]
-struct Line {
+struct EventText {
     message: String,
     fields: Vec<String>,
 }
 
-impl Visit for Line {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         match field.name() {
             "message" => self.message = format!("{value:?}"),
@@ -153,27 +153,27 @@ fn is_json() -> bool {
 /// Prints a user-facing message, as text or as a JSON log event.
 pub(super) fn say(text: std::fmt::Arguments<'_>) {
     let whole = text.to_string();
-    let (importance, text) = importance(&whole);
+    let (importance, text) = split_level(&whole);
     if !is_json() {
-        if importance != Importance::Info {
-            NodeLog::keep(importance == Importance::Error, text);
+        if importance != MessageLevel::Info {
+            NodeLog::keep(importance == MessageLevel::Error, text);
         }
         // A closed terminal is no reason to stop a node.
-        let _ = aside(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
+        let _ = suspend_bar(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
         return;
     }
     match importance {
-        Importance::Error => tracing::error!("{text}"),
-        Importance::Warning => tracing::warn!("{text}"),
-        Importance::Info => tracing::info!("{text}"),
+        MessageLevel::Error => tracing::error!("{text}"),
+        MessageLevel::Warning => tracing::warn!("{text}"),
+        MessageLevel::Info => tracing::info!("{text}"),
     }
 }
 
 /// Splits a message into its level and the remaining text.
-fn importance(text: &str) -> (Importance, &str) {
-    let marks = [("error: ", Importance::Error), ("warning: ", Importance::Warning)];
+fn split_level(text: &str) -> (MessageLevel, &str) {
+    let marks = [("error: ", MessageLevel::Error), ("warning: ", MessageLevel::Warning)];
     let marked = marks.into_iter().find_map(|(mark, importance)| Some((importance, text.strip_prefix(mark)?)));
-    marked.unwrap_or((Importance::Info, text))
+    marked.unwrap_or((MessageLevel::Info, text))
 }
 
 #[cfg(test)]
@@ -182,30 +182,30 @@ mod tests {
 
     #[test]
     fn the_first_word_of_a_message_is_its_level() {
-        assert_eq!(importance("warning: no secret"), (Importance::Warning, "no secret"));
+        assert_eq!(split_level("warning: no secret"), (MessageLevel::Warning, "no secret"));
     }
 
     #[test]
-    fn the_environment_names_a_form_in_any_case() {
+    fn the_log_format_variable_is_case_insensitive() {
         assert_eq!(LogFormat::named(Some("JSON")), LogFormat::Json);
     }
 
     #[test]
-    fn other_messages_are_for_information() {
-        assert_eq!(importance("node 7 is ready"), (Importance::Info, "node 7 is ready"));
+    fn other_messages_have_the_info_level() {
+        assert_eq!(split_level("node 7 is ready"), (MessageLevel::Info, "node 7 is ready"));
     }
 
     #[test]
-    fn a_target_stands_for_its_parts_unless_they_have_a_level_of_their_own() {
-        let filter = with_parts("warn,starling_actors=debug,starling_link=off");
+    fn a_directive_covers_its_aliases_unless_they_have_their_own() {
+        let filter = expand_aliases("warn,starling_actors=debug,starling_link=off");
         assert_eq!(filter, "starling_client=debug,starling_link=debug,warn,starling_actors=debug,starling_link=off");
-        assert!(with_parts("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
+        assert!(expand_aliases("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
         let read = EnvFilter::try_new(filter).unwrap().to_string();
         assert!(read.contains("starling_link=off") && !read.contains("starling_link=debug"), "{read}");
     }
 
     #[test]
-    fn own_messages_have_a_filter_that_is_understood() {
+    fn the_filter_for_own_messages_parses() {
         assert!(OWN_MESSAGES.parse::<tracing_subscriber::filter::Directive>().is_ok());
     }
 }

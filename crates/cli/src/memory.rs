@@ -67,7 +67,7 @@ impl fmt::Display for WorkerMemory {
             Some((bytes, by)) if bytes < self.config.limit => {
                 write!(
                     f,
-                    "warning: memory limit {size}, which is more than {by} ({}): nodes that use it up are killed",
+                    "warning: memory limit {size}, which is more than {by} ({}): the node is killed at that limit",
                     units::bytes(bytes)
                 )
             }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_told_with_who_sets_it() {
+    fn the_limit_is_printed_with_its_source() {
         let told = |limit, system| WorkerMemory { config: MemoryConfig::limited(limit), system }.to_string();
         assert_eq!(told(4 << 30, None), "memory limit 4.0 GiB");
         assert_eq!(told(0, None), "no memory limit: nothing goes to disk");

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_are_read_and_what_is_wrong_is_named() {
+    fn resources_are_parsed_and_errors_name_the_bad_part() {
         let resources = parse_resources("gpu=1, disk = 0.5").unwrap();
         let expected = [("disk".to_owned(), Amount(500)), ("gpu".to_owned(), Amount::whole(1))];
         assert_eq!(resources, Resources::from(expected));

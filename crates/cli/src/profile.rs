@@ -8,7 +8,7 @@ use starling_actors::{Cluster, Profile, ProfileStack};
 
 use super::ask::connect;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, printable, table};
+use super::table_format::{Align, sanitize, table};
 use super::{CliError, block_on, print, print_text};
 
 /// The maximum number of functions in the table.
@@ -45,26 +45,26 @@ fn parse_seconds(text: &str) -> Result<f32, String> {
 pub(super) fn profile(options: &ProfileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let profile = take(&cluster, options).await;
+        let profile = take_profile(&cluster, options).await;
         cluster.shutdown().await;
         let profile = profile?;
         let Some(path) = &options.output else { return print_text(&summary(&profile)) };
-        let written = std::fs::write(path, folded(&profile));
+        let written = std::fs::write(path, format_folded(&profile));
         written.map_err(|source| CliError::WriteProfile { path: path.clone(), source })?;
         print(format_args!("{}: {} samples, {} stacks", path.display(), profile.samples, profile.stacks.len()))
     })
 }
 
-async fn take(cluster: &Cluster, options: &ProfileOptions) -> Result<Profile, CliError> {
+async fn take_profile(cluster: &Cluster, options: &ProfileOptions) -> Result<Profile, CliError> {
     let node = options.node.as_deref().map(|name| cluster.find_worker(name)).transpose()?;
     Ok(cluster.profile(node, options.seconds).await?)
 }
 
 /// The folded stack format: one line per stack, with semicolon-separated frames and a sample count.
-fn folded(profile: &Profile) -> String {
+fn format_folded(profile: &Profile) -> String {
     let line = |stack: &ProfileStack| {
         let names = std::iter::once(&stack.function).chain(&stack.frames);
-        let names: Vec<String> = names.map(|name| printable(name).replace(';', ",")).collect();
+        let names: Vec<String> = names.map(|name| sanitize(name).replace(';', ",")).collect();
         format!("{} {}\n", names.join(";"), stack.samples)
     };
     profile.stacks.iter().map(line).collect()
@@ -91,10 +91,10 @@ fn summary(profile: &Profile) -> String {
         }
     }
     let mut rows: Vec<[String; 4]> = Vec::new();
-    let functions = hottest(functions, |function| function.samples);
+    let functions = sort_by_samples(functions, |function| function.samples);
     for (name, function) in functions.iter().take(FUNCTIONS_SHOWN) {
         let mut first = [percent(function.samples, profile.samples), (*name).to_owned()];
-        let frames = hottest(function.frames.clone(), |samples| *samples);
+        let frames = sort_by_samples(function.frames.clone(), |samples| *samples);
         let shown =
             frames.iter().take(FRAMES_SHOWN).map(|(frame, samples)| (percent(*samples, function.samples), *frame));
         let shown = shown.chain(frames.is_empty().then(|| (String::new(), "")));
@@ -113,7 +113,7 @@ fn summary(profile: &Profile) -> String {
 }
 
 /// The entries with the most samples first.
-fn hottest<T>(entries: BTreeMap<&str, T>, samples: impl Fn(&T) -> u64) -> Vec<(&str, T)> {
+fn sort_by_samples<T>(entries: BTreeMap<&str, T>, samples: impl Fn(&T) -> u64) -> Vec<(&str, T)> {
     let mut entries: Vec<(&str, T)> = entries.into_iter().collect();
     // The sort is stable, so ties stay in name order.
     entries.sort_by_key(|(_, entry)| std::cmp::Reverse(samples(entry)));
@@ -140,14 +140,14 @@ mod tests {
     #[test]
     fn a_folded_line_has_the_stack_from_the_function_inwards() {
         assert_eq!(
-            folded(&profile(&[("my::count", &["my::count", "my::split"], 7)])),
+            format_folded(&profile(&[("my::count", &["my::count", "my::split"], 7)])),
             "my::count;my::count;my::split 7\n"
         );
     }
 
     #[test]
     fn a_name_with_a_semicolon_stays_one_frame() {
-        assert_eq!(folded(&profile(&[("f", &["sum<[u8; 4]>"], 1)])), "f;sum<[u8, 4]> 1\n");
+        assert_eq!(format_folded(&profile(&[("f", &["sum<[u8; 4]>"], 1)])), "f;sum<[u8, 4]> 1\n");
     }
 
     #[test]
@@ -173,7 +173,7 @@ TIME  FUNCTION   OF IT  IN
     }
 
     #[test]
-    fn an_empty_profile_is_a_sentence() {
+    fn an_empty_profile_prints_a_message() {
         assert_eq!(summary(&Profile::default()), "no task ran\n");
     }
 

@@ -24,7 +24,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const TEMPLATES: [&str; 2] = ["{spinner} {msg}, {elapsed}", "{bar:30} {msg}, {elapsed}"];
 
 /// The active progress bar. There is at most one.
-static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
+static ACTIVE_BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// A progress bar that is shown until it is dropped.
 pub(super) struct ActiveBar {
@@ -40,14 +40,14 @@ impl ActiveBar {
         if lines.is_none() {
             bar.enable_steady_tick(REDRAW_INTERVAL);
         }
-        *SHOWN.lock() = Some(bar.clone());
+        *ACTIVE_BAR.lock() = Some(bar.clone());
         ActiveBar { bar, _lines: lines }
     }
 }
 
 impl Drop for ActiveBar {
     fn drop(&mut self) {
-        *SHOWN.lock() = None;
+        *ACTIVE_BAR.lock() = None;
         self.bar.finish_and_clear();
     }
 }
@@ -86,7 +86,7 @@ pub(super) fn during<T>(what: &'static str, command: impl FnOnce() -> T) -> T {
 /// Awaits a file copy, and shows its progress in the active bar.
 pub(super) async fn copying<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
     let mut copy = Box::pin(copy);
-    let Some(bar) = shown() else { return copy.await };
+    let Some(bar) = active_bar() else { return copy.await };
     let mut drawings = tokio::time::interval(REDRAW_INTERVAL);
     loop {
         tokio::select! {
@@ -109,24 +109,24 @@ fn show_bytes(bar: &ProgressBar, copied: u64, size: u64) {
     bar.set_message(format!("{} of {} copied", units::bytes(copied), units::bytes(size)));
 }
 
-fn shown() -> Option<ProgressBar> {
-    SHOWN.lock().clone()
+fn active_bar() -> Option<ProgressBar> {
+    ACTIVE_BAR.lock().clone()
 }
 
 /// Runs a write with the progress bar suspended.
-pub(super) fn aside<T>(write: impl FnOnce() -> T) -> T {
-    match shown() {
+pub(super) fn suspend_bar<T>(write: impl FnOnce() -> T) -> T {
+    match active_bar() {
         Some(bar) => bar.suspend(write),
         None => write(),
     }
 }
 
 /// A writer to standard error that suspends the progress bar.
-pub(super) struct StderrAside;
+pub(super) struct SuspendingStderr;
 
-impl Write for StderrAside {
+impl Write for SuspendingStderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        aside(|| io::stderr().write(bytes))
+        suspend_bar(|| io::stderr().write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_shown_as_a_date() {
+    fn a_timestamp_is_formatted_as_a_date() {
         for (millis, date) in [
             (0, "1970-01-01 00:00:00 UTC"),
             (951_782_399_999, "2000-02-28 23:59:59 UTC"),

@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Debug, Deserialize, Serialize)]
-struct Content {
+struct FileContent {
     addresses: Vec<String>,
     /// The id of the scheduler. Earlier releases and clients write none.
     node: Option<String>,
@@ -49,7 +49,7 @@ impl WrittenFile {
         addrs: impl IntoIterator<Item = &'a Multiaddr>,
     ) -> Result<WrittenFile, CliError> {
         let content =
-            Content { addresses: addrs.into_iter().map(ToString::to_string).collect(), node: Some(node.hex()) };
+            FileContent { addresses: addrs.into_iter().map(ToString::to_string).collect(), node: Some(node.hex()) };
         let failed = |source| CliError::WriteSchedulerFile { path: path.to_owned(), source };
         let text = serde_json::to_string(&content).map_err(|error| failed(error.into()))? + "\n";
         whole_file::write(path, text.as_bytes()).map_err(failed)?;
@@ -95,7 +95,7 @@ pub(super) async fn find_cluster(
     loop {
         let within = begun.elapsed().min(deadline.saturating_duration_since(Instant::now()));
         let problem = match read(path) {
-            Ok(addrs) => match answering(addrs, connect, within.clamp(ANSWER_TIMEOUT, WAIT_TIMEOUT)).await {
+            Ok(addrs) => match find_responsive(addrs, connect, within.clamp(ANSWER_TIMEOUT, WAIT_TIMEOUT)).await {
                 Ok(addrs) => return Ok(addrs),
                 Err(problem) => problem,
             },
@@ -115,7 +115,7 @@ pub(super) async fn find_cluster(
 /// True if the file exists and names a connected node as its writer. Membership is not enough, since a killed scheduler
 /// remains a member for a while.
 pub(super) fn is_written_by_member(path: &Path, mesh: &Mesh) -> bool {
-    let content = read_text(path).ok().and_then(|text| serde_json::from_str::<Content>(&text).ok());
+    let content = read_text(path).ok().and_then(|text| serde_json::from_str::<FileContent>(&text).ok());
     let is_connected = |node: String| mesh.peers().iter().any(|peer| peer.hex() == node);
     content.is_some_and(|content| content.node.is_none_or(is_connected))
 }
@@ -137,13 +137,17 @@ fn read_text(path: &Path) -> Result<String, String> {
 
 /// Like [`read`], for the text of the file.
 pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
-    let content: Content =
+    let content: FileContent =
         serde_json::from_str(text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }
 }
 
 /// Probes all addresses concurrently, and moves the first that answers to the front.
-async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions, within: Duration) -> Result<Vec<String>, String> {
+async fn find_responsive(
+    mut addrs: Vec<String>,
+    connect: &ConnectOptions,
+    within: Duration,
+) -> Result<Vec<String>, String> {
     let mut asked = JoinSet::new();
     for (at, addr) in addrs.iter().cloned().enumerate() {
         let connect = connect.clone();
@@ -188,7 +192,7 @@ mod tests {
     }
 
     /// The address of a server that closes each connection, like an unrelated program on a former scheduler's port.
-    fn stranger() -> Multiaddr {
+    fn unrelated_server() -> Multiaddr {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         std::thread::spawn(move || listener.incoming().for_each(drop));
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_ends_with_its_scheduler() {
+    fn the_file_is_removed_with_its_scheduler() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
         drop(WrittenFile::write(&path, NodeId::default(), [&addr(8786)]).unwrap());
@@ -237,8 +241,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_address_that_answers_comes_first() {
         let node = scheduler().await;
-        let (stranger, live) = (stranger().to_string(), node.listen_addrs()[0].to_string());
-        let found = answering(vec![stranger.clone(), live.clone()], &insecure(), ANSWER_TIMEOUT).await.unwrap();
+        let (stranger, live) = (unrelated_server().to_string(), node.listen_addrs()[0].to_string());
+        let found = find_responsive(vec![stranger.clone(), live.clone()], &insecure(), ANSWER_TIMEOUT).await.unwrap();
         assert_eq!(found, [live, stranger]);
     }
 
@@ -246,7 +250,7 @@ mod tests {
     async fn a_stale_file_is_read_again_until_the_next_scheduler_has_written_it() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
-        let _stale = WrittenFile::write(&path, NodeId::default(), [&stranger()]).unwrap();
+        let _stale = WrittenFile::write(&path, NodeId::default(), [&unrelated_server()]).unwrap();
         let begin = async {
             let node = scheduler().await;
             let written = WrittenFile::write(&path, NodeId::default(), &node.listen_addrs()).unwrap();
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_never_comes_is_named() {
+    async fn the_timeout_error_names_the_missing_file() {
         let path = Path::new("/nonexistent/scheduler.json");
         let error = find_cluster(path, &insecure(), Duration::ZERO).await.unwrap_err();
         assert!(error.to_string().contains("/nonexistent/scheduler.json"), "{error}");

@@ -12,11 +12,11 @@ use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
 use super::config::ConfigFile;
-use super::connection::{ConnectionOptions, Entry, secret};
+use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::dashboard::DashboardOptions;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
-use super::running::{Ended, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
+use super::run_loop::{ExitReason, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
 use super::scheduler_file::cluster_label;
 use super::ticket_text::addresses;
 use super::traces::TraceOptions;
@@ -129,7 +129,7 @@ pub(super) enum RoleOption {
 }
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
-pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
+pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
     let scheduler_file = scheduler_file(options, &file, &config)?;
@@ -173,7 +173,7 @@ fn scheduler_file(
 ) -> Result<Option<SchedulerFileUse>, CliError> {
     if config.role != NodeRole::Scheduler {
         return Ok(match options.connection.entry(file)? {
-            Some(Entry::SchedulerFile(path)) => Some(SchedulerFileUse::Join(path.to_owned())),
+            Some(JoinTarget::SchedulerFile(path)) => Some(SchedulerFileUse::Join(path.to_owned())),
             _ => None,
         });
     }
@@ -197,13 +197,13 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     let role = options.role.or(file.role);
     let entry = match role {
         // A scheduler writes the scheduler file, and joins others only by their addresses.
-        Some(RoleOption::Scheduler) => Some(Entry::Addresses(addresses(options.connection.join_or(file))?)),
+        Some(RoleOption::Scheduler) => Some(JoinTarget::Addresses(addresses(options.connection.join_or(file))?)),
         _ => options.connection.entry(file)?,
     };
     let (join, is_first) = match entry {
-        Some(Entry::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
+        Some(JoinTarget::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
         // The addresses are read when the node starts.
-        Some(Entry::SchedulerFile(_)) => (Vec::new(), false),
+        Some(JoinTarget::SchedulerFile(_)) => (Vec::new(), false),
         None => (Vec::new(), true),
     };
     let role = match role {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_options_are_read_checked_and_go_before_the_file() {
+    fn memory_options_are_validated_and_override_the_file() {
         let memory = |args: &[&'static str], text: &str| {
             let all = ["node", "--insecure", "--join", "10.12.0.10"].into_iter().chain(args.iter().copied());
             node_config(&options(all), &file(text)).map(|config| config.memory)
@@ -418,14 +418,14 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_without_a_node_to_join_is_a_wrong_use() {
+    fn a_worker_without_a_join_address_is_a_usage_error() {
         let options = options(["node", "--insecure", "--role", "worker"]);
         let error = node_config(&options, &ConfigFile::default()).unwrap_err();
         assert_eq!(error.exit_code(), USAGE);
     }
 
     #[test]
-    fn a_scheduler_file_is_joined_by_everybody_but_a_scheduler() {
+    fn every_role_but_scheduler_joins_through_the_scheduler_file() {
         let role = |args: &[&'static str]| {
             let all =
                 ["node", "--insecure", "--scheduler-file", "cluster.json"].into_iter().chain(args.iter().copied());
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_of_the_other_role_has_is_refused_on_the_command_line_and_passed_over_in_a_file() {
+    fn options_of_another_role_are_rejected_as_arguments_but_ignored_in_the_file() {
         let error = |args: &[&str]| {
             let mut all = vec!["node", "--insecure"];
             all.extend(args);
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_file() {
+    fn the_command_line_overrides_the_file() {
         let file = file("insecure = true\nallowed-failures = 7\nrecord = 'log'\nrecord-limit = '1GiB'\n");
         let args =
             ["node", "--saturation-ms", "3", "--allowed-failures", "0", "--record", "other", "--record-limit", "2MiB"];

@@ -49,29 +49,29 @@ impl ServiceManager {
     }
 
     /// Notifies the manager that the node is ready. `status` is human-readable.
-    pub(super) fn say_ready(&self, status: &str) {
-        self.say(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
+    pub(super) fn notify_ready(&self, status: &str) {
+        self.notify(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
     }
 
     /// Notifies the manager that the node is stopping.
-    pub(super) fn say_stopping(&self) {
-        self.say("STOPPING=1");
+    pub(super) fn notify_stopping(&self) {
+        self.notify("STOPPING=1");
     }
 
     /// Awaits `work`, extending the manager's timeout until it completes.
     pub(super) async fn extend<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
-            self.say(EXTEND);
+            self.notify(EXTEND);
             if let Ok(done) = timeout(EXTEND_INTERVAL, work.as_mut()).await {
                 return done;
             }
         }
     }
 
-    fn say(&self, state: &str) {
+    fn notify(&self, state: &str) {
         if let Err(error) = self.send(state) {
-            tracing::warn!(%error, "the service manager was not sent {}", state.lines().next().unwrap_or_default());
+            tracing::warn!(%error, "cannot send {} to the service manager", state.lines().next().unwrap_or_default());
         }
     }
 
@@ -98,41 +98,41 @@ fn abstract_addr(_: &[u8]) -> io::Result<SocketAddr> {
 mod tests {
     use super::*;
 
-    fn heard(socket: &UnixDatagram) -> String {
+    fn receive(socket: &UnixDatagram) -> String {
         let mut bytes = [0; 256];
         let length = socket.recv(&mut bytes).unwrap();
         String::from_utf8(bytes[..length].to_vec()).unwrap()
     }
 
     #[test]
-    fn readiness_goes_to_a_path() {
+    fn readiness_is_sent_to_a_socket_path() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
-        ServiceManager::at(path.as_os_str()).unwrap().say_ready("one\ntwo");
-        assert_eq!(heard(&socket), "READY=1\nSTATUS=one two");
+        ServiceManager::at(path.as_os_str()).unwrap().notify_ready("one\ntwo");
+        assert_eq!(receive(&socket), "READY=1\nSTATUS=one two");
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn the_end_goes_to_an_abstract_name() {
+    fn stopping_is_sent_to_an_abstract_socket() {
         let name = format!("starling-test-{}", std::process::id());
         let socket = UnixDatagram::bind_addr(&abstract_addr(name.as_bytes()).unwrap()).unwrap();
-        ServiceManager::at(format!("@{name}").as_ref()).unwrap().say_stopping();
-        assert_eq!(heard(&socket), "STOPPING=1");
+        ServiceManager::at(format!("@{name}").as_ref()).unwrap().notify_stopping();
+        assert_eq!(receive(&socket), "STOPPING=1");
     }
 
     #[tokio::test]
-    async fn work_that_takes_long_has_time_asked_for() {
+    async fn long_work_extends_the_timeout() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         ServiceManager::at(path.as_os_str()).unwrap().extend(async {}).await;
-        assert_eq!(heard(&socket), EXTEND);
+        assert_eq!(receive(&socket), EXTEND);
     }
 
     #[test]
-    fn a_socket_that_is_gone_is_an_error_of_sending() {
+    fn a_missing_socket_is_a_send_error() {
         let manager = ServiceManager::at("/nonexistent/notify".as_ref()).unwrap();
         assert_eq!(manager.send("READY=1").unwrap_err().kind(), io::ErrorKind::NotFound);
     }

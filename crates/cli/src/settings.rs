@@ -12,9 +12,9 @@ use starling_runtime::secret::{ClusterSecret, in_environment};
 
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, ListFormat, table};
 use super::memory::MemoryOptions;
 use super::serve::NodeOptions;
+use super::table_format::{Align, ListFormat, table};
 use super::ticket_text::hide_tickets;
 use super::{CliError, print_text, units};
 
@@ -31,7 +31,7 @@ pub(super) struct SettingsOptions {
 }
 
 /// Pairs of options in which one on the command line overrides the other in the configuration file.
-const REPLACED: [(&str, &str); 9] = [
+const OVERRIDDEN_OPTIONS: [(&str, &str); 9] = [
     ("join", "scheduler_file"),
     ("scheduler-file", "join"),
     ("listen", "no_listen"),
@@ -70,7 +70,7 @@ pub(super) fn settings(options: &SettingsOptions, given: &ArgMatches) -> Result<
     let path = named.or_else(own_path).filter(|path| path.exists());
     // The file was just validated. It is read again for the text of its values.
     let text = path.as_ref().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
-    let in_file = InFile {
+    let in_file = FileSettings {
         values: toml::from_str(&text).unwrap_or_default(),
         name: path.map(|path| path.display().to_string()).unwrap_or_default(),
     };
@@ -80,10 +80,10 @@ pub(super) fn settings(options: &SettingsOptions, given: &ArgMatches) -> Result<
         let value = std::env::var(name).ok()?;
         Some(Setting { option: name.to_owned(), from: ENVIRONMENT.to_owned(), value })
     }));
-    print_text(&shown(&settings, options.output)?)
+    print_text(&format_settings(&settings, options.output)?)
 }
 
-fn shown(settings: &[Setting], output: ListFormat) -> Result<String, CliError> {
+fn format_settings(settings: &[Setting], output: ListFormat) -> Result<String, CliError> {
     if output == ListFormat::Json {
         let lines = settings.iter().map(|setting| serde_json::to_string(setting).map(|line| line + "\n"));
         return lines.collect::<Result<String, _>>().map_err(|error| CliError::Print(error.into()));
@@ -101,19 +101,19 @@ fn own_path() -> Option<PathBuf> {
 }
 
 /// The values in a configuration file, and the file's name.
-struct InFile {
+struct FileSettings {
     values: toml::Table,
     name: String,
 }
 
 /// The settings that have an option.
-fn node_settings(given: &ArgMatches, file: &ConfigFile, in_file: &InFile) -> Result<Vec<Setting>, CliError> {
+fn node_settings(given: &ArgMatches, file: &ConfigFile, in_file: &FileSettings) -> Result<Vec<Setting>, CliError> {
     let command = NodeOptions::augment_args(Command::new("node"));
     let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
     let mut settings = Vec::new();
     for arg in command.get_arguments() {
         let (id, Some(name)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
-        let is_replaced = REPLACED.iter().any(|(replaced, by)| *replaced == name && is_given(by));
+        let is_replaced = OVERRIDDEN_OPTIONS.iter().any(|(replaced, by)| *replaced == name && is_given(by));
         let written = in_file.values.get(name).filter(|_| !is_replaced);
         let (from, value) = if is_given(id) {
             let values = given.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy());
@@ -211,7 +211,7 @@ mod tests {
     /// The value of an option and its source, for a node with these options and this configuration file.
     fn setting(args: &[&str], text: &str, option: &str) -> (String, String) {
         let (_, matches) = read_args(["node", "config"].iter().chain(args)).unwrap();
-        let in_file = InFile { values: toml::from_str(text).unwrap(), name: "node.toml".to_owned() };
+        let in_file = FileSettings { values: toml::from_str(text).unwrap(), name: "node.toml".to_owned() };
         let file: ConfigFile = toml::from_str(text).unwrap();
         let settings = node_settings(matches.subcommand().unwrap().1, &file, &in_file).unwrap();
         let setting = settings.into_iter().find(|setting| setting.option == option).unwrap();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_file() {
+    fn the_command_line_overrides_the_file() {
         assert_eq!(setting(&["--threads", "3"], "threads = 2", "threads"), expected("command line", "3"));
     }
 
@@ -233,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_another_option_replaces_does_not_count() {
+    fn an_overridden_value_is_ignored() {
         let join = setting(&["--scheduler-file", "x.json"], "join = ['a']", "join");
         assert_eq!(join, expected("default", "none"));
     }
 
     #[test]
-    fn a_default_is_that_of_the_help() {
+    fn defaults_come_from_the_help_text() {
         assert_eq!(setting(&[], "", "memory-target"), expected("default", "0.6"));
     }
 

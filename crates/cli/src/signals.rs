@@ -24,18 +24,18 @@ pub(super) enum StopSignal {
 }
 
 /// The signals that stop a command.
-pub(super) struct Interrupts(Vec<(unix::Signal, StopSignal)>);
+pub(super) struct StopSignals(Vec<(unix::Signal, StopSignal)>);
 
-impl Interrupts {
+impl StopSignals {
     /// Installs the handlers, which replace the signals' default action of terminating the process.
-    pub(super) fn listen() -> Result<Interrupts, CliError> {
+    pub(super) fn listen() -> Result<StopSignals, CliError> {
         let interrupt = if is_unattended_lsf_job() { StopSignal::Terminate } else { StopSignal::CtrlC };
         let others = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
         let others = others.chain([(Signal::HUP, StopSignal::Terminate)]).filter(|(signal, _)| !is_ignored(*signal));
         let all = [(Signal::INT, interrupt), (Signal::TERM, StopSignal::Terminate)].into_iter().chain(others);
         let listening =
             all.map(|(signal, meaning)| Ok((unix::signal(SignalKind::from_raw(signal.as_raw()))?, meaning)));
-        listening.collect::<Result<_, _>>().map(Interrupts).map_err(CliError::Signals)
+        listening.collect::<Result<_, _>>().map(StopSignals).map_err(CliError::Signals)
     }
 
     pub(super) async fn next(&mut self) {
@@ -65,14 +65,14 @@ pub(super) fn leave_to_parent() {
 
 /// True if a signal turns a graceful shutdown into an immediate stop. Only a second Ctrl-C does: the sender of a first
 /// one, or of SIGTERM, may not know that the node is already stopping. `asked` is the strongest earlier signal.
-pub(super) fn hastens(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
+pub(super) fn forces_stop(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
     let was_pressed = *asked == Some(StopSignal::CtrlC);
     *asked = (*asked).max(Some(signal));
     was_pressed && signal == StopSignal::CtrlC
 }
 
 /// The hint that tells the user how to force an immediate stop. `asked` is the strongest earlier signal.
-pub(super) fn to_hasten(asked: Option<StopSignal>) -> &'static str {
+pub(super) fn force_stop_hint(asked: Option<StopSignal>) -> &'static str {
     if asked == Some(StopSignal::CtrlC) {
         "press Ctrl-C again to stop at once"
     } else {
@@ -85,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_second_ctrl_c_hastens_a_node() {
+    fn only_a_second_ctrl_c_forces_a_stop() {
         use StopSignal::{CtrlC, Terminate, Warning};
         let mut asked = None;
-        let hastened = [Terminate, Terminate, CtrlC, Warning, CtrlC].map(|signal| hastens(&mut asked, signal));
+        let hastened = [Terminate, Terminate, CtrlC, Warning, CtrlC].map(|signal| forces_stop(&mut asked, signal));
         assert_eq!(hastened, [false, false, false, false, true]);
     }
 }

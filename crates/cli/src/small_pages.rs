@@ -13,16 +13,16 @@ use starling_runtime::os;
 /// The heap growth, in KiB, after which huge pages are enabled again.
 const LARGE_KIB: u64 = 32 * 1024;
 /// The interval at which the heap size is polled. Memory touched in between gets small pages.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval while the heap size is unchanged.
-const LOOK_EVERY_IDLE: Duration = Duration::from_millis(500);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Uses small pages until the heap is large. Existing huge pages remain, so call this early. Unlike a process-wide
 /// setting, it is not inherited by the programs that tasks start.
 pub(super) fn use_until_heap_is_large() {
     // Reading the whole file at once would take another huge page.
     let Some(smaps) = os::proc::own_smaps() else { return };
-    let pages = SmallPages(asked_for_huge(smaps));
+    let pages = SmallPages(huge_page_mappings(smaps));
     if pages.0.is_empty() {
         return;
     }
@@ -31,7 +31,7 @@ pub(super) fn use_until_heap_is_large() {
     let watch = move || {
         let mut before = 0;
         while let Some(kib) = heap_kib().filter(|kib| *kib < at_start + LARGE_KIB) {
-            std::thread::sleep(if kib == before { LOOK_EVERY_IDLE } else { LOOK_EVERY });
+            std::thread::sleep(if kib == before { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
             before = kib;
         }
         drop(pages);
@@ -60,7 +60,7 @@ impl Drop for SmallPages {
 }
 
 /// Parses `/proc/self/smaps` for the mappings with the `hg` flag.
-fn asked_for_huge(smaps: impl BufRead) -> Vec<Range<usize>> {
+fn huge_page_mappings(smaps: impl BufRead) -> Vec<Range<usize>> {
     let address = |text: &str| usize::from_str_radix(text, 16).ok();
     let mut mapping = None;
     let mut asked = Vec::new();
@@ -90,6 +90,6 @@ mod tests {
         let smaps = "1000-3000 rw-p 00000000 00:00 0\nRss: 8 kB\nVmFlags: rd wr hg\n\
                      3000-4000 r--p 00000000 fe:00 7 /a-b/hg\nVmFlags: rd nh\n\
                      a000-f000 rw-p 00000000 00:00 0 [anon:heap]\nVmFlags: rd hg wr\n";
-        assert_eq!(asked_for_huge(smaps.as_bytes()), [0x1000..0x3000, 0xa000..0xf000]);
+        assert_eq!(huge_page_mappings(smaps.as_bytes()), [0x1000..0x3000, 0xa000..0xf000]);
     }
 }

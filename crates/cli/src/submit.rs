@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_stands_alone_or_with_its_arguments() {
+    fn arguments_are_optional() {
         let alone = options(&["my::count"]);
         assert_eq!((alone.task.as_str(), alone.args.as_str(), alone.name), ("my::count", "[]", None));
         assert!(!alone.detach);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_name_or_argument_is_a_wrong_use_and_told_before_a_cluster_is_looked_for() {
+    fn an_invalid_name_or_argument_is_a_usage_error_before_connecting() {
         for (args, told) in [
             (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn ctrl_c_gives_the_task_up_and_says_so() {
+    async fn ctrl_c_cancels_the_task_and_reports_it() {
         let cluster = Cluster::local(1).await.unwrap();
         let outcome = run(&cluster, Call::from_json("long", "[]").unwrap(), BEGUN.notified()).await;
         assert!(matches!(outcome, Err(CliError::Interrupted)), "{outcome:?}");

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_lose_the_credential_of_a_ticket() {
+    fn ticket_credentials_are_redacted_from_messages() {
         let text = ticket().to_text();
         let hidden = hide_tickets(&format!("'{text}' and {} are wrong", &text[..60]));
         assert_eq!(hidden, "'starling://...@10.0.0.1:1,head:2' and starling://... are wrong");

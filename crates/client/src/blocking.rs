@@ -25,7 +25,7 @@ use crate::cluster_error::ClusterError;
 use crate::embed::{Embed, LocalOptions};
 
 /// The timeout for leaving the cluster when the last handle is dropped.
-const LEAVE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The errors of a blocking client.
 #[derive(Debug, thiserror::Error)]
@@ -82,9 +82,9 @@ impl Drop for ClientRuntime {
     fn drop(&mut self) {
         let (Some(runtime), cluster) = (self.runtime.take(), self.cluster.take()) else { return };
         match cluster {
-            Some(cluster) if !is_inside() => {
+            Some(cluster) if !is_inside_runtime() => {
                 // After a timeout the client has left as well. Nodes that did not answer notice the closed links.
-                let _ = runtime.block_on(async { tokio::time::timeout(LEAVE, cluster.shutdown()).await });
+                let _ = runtime.block_on(async { tokio::time::timeout(SHUTDOWN_TIMEOUT, cluster.shutdown()).await });
             }
             cluster => {
                 let _entered = runtime.enter();
@@ -95,7 +95,7 @@ impl Drop for ClientRuntime {
     }
 }
 
-fn is_inside() -> bool {
+fn is_inside_runtime() -> bool {
     Handle::try_current().is_ok()
 }
 
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     fn start(starting: impl StdFuture<Output = Result<AsyncCluster, ClusterError>>) -> Result<Cluster, BlockingError> {
-        if is_inside() {
+        if is_inside_runtime() {
             return Err(BlockingError::InsideRuntime);
         }
         let runtime = Builder::new_multi_thread().thread_name("starling-client").enable_all().build()?;
@@ -155,7 +155,7 @@ impl Cluster {
     /// # }
     /// ```
     pub fn run<F: StdFuture>(&self, work: impl FnOnce(AsyncCluster) -> F) -> Result<F::Output, BlockingError> {
-        if is_inside() {
+        if is_inside_runtime() {
             return Err(BlockingError::InsideRuntime);
         }
         match (&self.inner.runtime, &self.inner.cluster) {
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::run`], for work that fails with a [`ClientError`].
-    fn ask<T, F: StdFuture<Output = Result<T, ClientError>>>(
+    fn run_fallible<T, F: StdFuture<Output = Result<T, ClientError>>>(
         &self,
         work: impl FnOnce(AsyncCluster) -> F,
     ) -> Result<T, BlockingError> {
@@ -214,7 +214,7 @@ impl Cluster {
 
     /// Computes a delayed call, and returns its output.
     pub fn compute<R: Data>(&self, delayed: &Delayed<R>) -> Result<R, BlockingError> {
-        self.ask(|cluster| async move { delayed.compute(&cluster).await })
+        self.run_fallible(|cluster| async move { delayed.compute(&cluster).await })
     }
 
     /// Computes delayed calls, and returns their outputs in order. Calls that they share are computed once.
@@ -222,17 +222,17 @@ impl Cluster {
         &self,
         all: impl IntoIterator<Item = &'a Delayed<R>>,
     ) -> Result<Vec<R>, BlockingError> {
-        self.ask(|cluster| async move { delayed::compute_all(&cluster, all).await })
+        self.run_fallible(|cluster| async move { delayed::compute_all(&cluster, all).await })
     }
 
     /// Waits for a future's output, and fetches it.
     pub fn result<T: Data>(&self, future: &Future<T>) -> Result<T, BlockingError> {
-        self.ask(|_| future.result())
+        self.run_fallible(|_| future.result())
     }
 
     /// Like [`Cluster::result`], but shares the output instead of copying it if it is in this process.
     pub fn shared<T: Data>(&self, future: &Future<T>) -> Result<Arc<T>, BlockingError> {
-        self.ask(|_| future.shared())
+        self.run_fallible(|_| future.shared())
     }
 
     /// Waits for the results of all these futures, and returns them in order. The first failure ends the wait, but not
@@ -241,14 +241,14 @@ impl Cluster {
         &self,
         futures: impl IntoIterator<Item = &'a Future<T>>,
     ) -> Result<Vec<T>, BlockingError> {
-        self.ask(|cluster| async move { cluster.gather(futures).await })
+        self.run_fallible(|cluster| async move { cluster.gather(futures).await })
     }
 
     /// Waits until all these tasks have finished, without fetching their outputs. The first failure ends the wait.
     pub fn wait<'a, T: 'a>(&self, futures: impl IntoIterator<Item = &'a Future<T>>) -> Result<(), BlockingError> {
-        self.ask(
-            |_| async move { futures::future::try_join_all(futures.into_iter().map(Future::wait)).await.map(|_| ()) },
-        )
+        self.run_fallible(|_| async move {
+            futures::future::try_join_all(futures.into_iter().map(Future::wait)).await.map(|_| ())
+        })
     }
 
     /// Iterates over the results in completion order, each with the index of its future in `futures`.
@@ -272,7 +272,7 @@ impl Cluster {
 
     /// Sends a value to one worker, chosen round-robin. The returned future can be an argument of tasks.
     pub fn scatter<T: Data>(&self, value: T) -> Result<Future<T>, BlockingError> {
-        self.ask(|cluster| async move { cluster.scatter(value).await })
+        self.run_fallible(|cluster| async move { cluster.scatter(value).await })
     }
 
     /// Cancels tasks, and every task that needs one of them. Does not wait.
@@ -294,7 +294,7 @@ impl Cluster {
 impl Cluster {
     /// Explains the current state of a task: what it waits for, or which workers are full.
     pub fn explain<T>(&self, future: &Future<T>) -> Result<Explanation, BlockingError> {
-        self.ask(|cluster| async move { cluster.explain(future).await })
+        self.run_fallible(|cluster| async move { cluster.explain(future).await })
     }
 
     /// Copies these outputs to `copies` workers, and returns the number of new copies.
@@ -303,27 +303,27 @@ impl Cluster {
         futures: impl IntoIterator<Item = &'a Future<T>>,
         copies: u32,
     ) -> Result<u64, BlockingError> {
-        self.ask(|cluster| async move { cluster.replicate(futures, copies).await })
+        self.run_fallible(|cluster| async move { cluster.replicate(futures, copies).await })
     }
 
     /// Moves outputs from full workers to empty ones, and returns the number of moved outputs.
     pub fn rebalance(&self) -> Result<u64, BlockingError> {
-        self.ask(|cluster| async move { cluster.rebalance().await })
+        self.run_fallible(|cluster| async move { cluster.rebalance().await })
     }
 
     /// Submits a call as a detached job, which continues without this client.
     pub fn submit_detached<R>(&self, call: Call<R>) -> Result<Detached<R>, BlockingError> {
-        self.ask(|cluster| async move { cluster.submit_detached(call).await })
+        self.run_fallible(|cluster| async move { cluster.submit_detached(call).await })
     }
 
     /// Futures of the outputs of a detached job.
     pub fn detached<T>(&self, job: JobId) -> Result<Vec<Future<T>>, BlockingError> {
-        self.ask(|cluster| async move { cluster.detached(job).await })
+        self.run_fallible(|cluster| async move { cluster.detached(job).await })
     }
 
     /// All jobs of the cluster.
     pub fn jobs(&self) -> Result<Vec<JobSummary>, BlockingError> {
-        self.ask(|cluster| async move { cluster.jobs().await })
+        self.run_fallible(|cluster| async move { cluster.jobs().await })
     }
 
     /// Sets this client's [weight](AsyncCluster::set_weight). Does not wait.
@@ -333,7 +333,7 @@ impl Cluster {
 
     /// Ends a detached job, and drops its outputs.
     pub fn forget(&self, job: JobId) -> Result<(), BlockingError> {
-        self.ask(|cluster| async move { cluster.forget(job).await })
+        self.run_fallible(|cluster| async move { cluster.forget(job).await })
     }
 
     /// Publishes these outputs as a data set under a name.
@@ -342,22 +342,22 @@ impl Cluster {
         name: impl Into<String>,
         futures: impl IntoIterator<Item = &'a Future<T>>,
     ) -> Result<(), BlockingError> {
-        self.ask(|cluster| async move { cluster.publish(name, futures).await })
+        self.run_fallible(|cluster| async move { cluster.publish(name, futures).await })
     }
 
     /// Futures of the outputs of a data set.
     pub fn data_set<T>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, BlockingError> {
-        self.ask(|cluster| async move { cluster.data_set(name).await })
+        self.run_fallible(|cluster| async move { cluster.data_set(name).await })
     }
 
     /// Withdraws a data set.
     pub fn unpublish(&self, name: impl Into<String>) -> Result<(), BlockingError> {
-        self.ask(|cluster| async move { cluster.unpublish(name).await })
+        self.run_fallible(|cluster| async move { cluster.unpublish(name).await })
     }
 
     /// Waits until the cluster has at least `workers` workers.
     pub fn wait_for_workers(&self, workers: usize) -> Result<(), BlockingError> {
-        self.ask(|cluster| async move { cluster.wait_for_workers(workers).await })
+        self.run_fallible(|cluster| async move { cluster.wait_for_workers(workers).await })
     }
 
     /// The number of workers.

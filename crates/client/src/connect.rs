@@ -35,7 +35,7 @@ const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Who owns the client's mesh.
-pub(crate) enum MeshHold {
+pub(crate) enum MeshOwnership {
     /// The client owns the mesh. The mesh and any embedded nodes shut down with the client.
     Own { events: mpsc::Receiver<MeshEvent>, nodes: Option<Box<dyn EmbeddedNodes>> },
     /// The mesh belongs to the node that the client runs on.
@@ -45,7 +45,7 @@ pub(crate) enum MeshHold {
 /// Joins the first of these addresses that answers, and opens a job at the scheduler.
 pub(crate) async fn connect(
     mesh: &Mesh,
-    hold: MeshHold,
+    hold: MeshOwnership,
     addrs: &[Multiaddr],
     name: String,
     search_timeout: Duration,
@@ -75,7 +75,7 @@ pub(super) async fn open(
     mesh: &Mesh,
     leaders: &Leaders,
     actors: &Actors,
-    hold: MeshHold,
+    hold: MeshOwnership,
     at: String,
     name: String,
     search_timeout: Duration,
@@ -87,11 +87,11 @@ pub(super) async fn open(
         Ok(Some((_, Welcome::Worker { .. } | Welcome::Session { .. } | Welcome::Directory { .. }))) => {
             return Err(LinkRefusal::BadHello.into());
         }
-        not_found => return Err(no_scheduler(mesh, &at, not_found.err()).await),
+        not_found => return Err(no_scheduler_error(mesh, &at, not_found.err()).await),
     };
     let lost = |reason: String| ClientError::SchedulerLost(reason);
     let mut connected = connected;
-    let for_tasks = matches!(hold, MeshHold::Nodes);
+    let for_tasks = matches!(hold, MeshOwnership::Nodes);
     if for_tasks {
         connected.send(FromClient::ForTasks).await.map_err(lost)?;
     }
@@ -99,27 +99,27 @@ pub(super) async fn open(
     let (job, early) = connected.open_job(mesh, open).await.map_err(lost)?;
 
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
-    let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshHold::Own { .. }));
+    let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshOwnership::Own { .. }));
     client.set_protocol(connected.protocol);
     client.handle(early);
     let route =
         LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), search_timeout, runtime: Handle::current() };
     let job_link = JobLink { client: Arc::downgrade(&client), route: route.clone(), job, name, for_tasks };
-    let mut tasks = vec![spawn(lose_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
+    let mut tasks = vec![spawn(fail_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
     let nodes = match hold {
-        MeshHold::Own { events, nodes } => {
-            tasks.push(spawn(lose_on_dismissal(Arc::downgrade(&client), mesh.clone())));
-            tasks.push(spawn(listen(mesh.clone(), events, leaders.clone())));
+        MeshOwnership::Own { events, nodes } => {
+            tasks.push(spawn(fail_on_invalid_ticket(Arc::downgrade(&client), mesh.clone())));
+            tasks.push(spawn(handle_mesh_events(mesh.clone(), events, leaders.clone())));
             nodes
         }
-        MeshHold::Nodes => None,
+        MeshOwnership::Nodes => None,
     };
     client.keep(Connection { tasks, nodes, route });
     Ok(client)
 }
 
 /// Fails all of the client's futures if the link task panics. Otherwise they would hang.
-async fn lose_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
+async fn fail_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
     if AssertUnwindSafe(work).catch_unwind().await.is_err()
         && let Some(client) = client.upgrade()
     {
@@ -128,7 +128,7 @@ async fn lose_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
 }
 
 /// Fails all futures of the client when its ticket has expired or is revoked.
-async fn lose_on_dismissal(client: Weak<JobClient>, mesh: Mesh) {
+async fn fail_on_invalid_ticket(client: Weak<JobClient>, mesh: Mesh) {
     let refusal = mesh.dismissed().await;
     if let Some(client) = client.upgrade() {
         client.lose(&refusal.to_string());
@@ -136,7 +136,7 @@ async fn lose_on_dismissal(client: Weak<JobClient>, mesh: Mesh) {
 }
 
 /// The error of a client that has found no scheduler. `error` is the error of its search, if there was one.
-async fn no_scheduler(mesh: &Mesh, at: &str, error: Option<MeshError>) -> ClusterError {
+async fn no_scheduler_error(mesh: &Mesh, at: &str, error: Option<MeshError>) -> ClusterError {
     let reason = match (why_nobody_leads(mesh).await, error) {
         (Some(reason), _) => reason,
         (None, Some(error)) => return error.into(),
@@ -173,7 +173,7 @@ impl SchedulerLink {
     async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ClientReply>), String> {
         let is_viewer = mesh.access() == Access::Viewer;
         self.send(if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
-        let opened = timeout(JOB_TIMEOUT, job_opened(&mut self.messages, self.peer)).await.ok().flatten();
+        let opened = timeout(JOB_TIMEOUT, wait_for_job_opened(&mut self.messages, self.peer)).await.ok().flatten();
         opened.ok_or_else(|| "it did not open a job".to_owned())
     }
 }
@@ -194,7 +194,7 @@ impl JobLink {
         loop {
             let Some(reason) = self.serve(connected).await else { return };
             tracing::warn!(reason, "the link to the scheduler is lost; looking for another");
-            connected = match self.connect_again().await {
+            connected = match self.reconnect().await {
                 Ok(Some(connected)) => connected,
                 Ok(None) => return,
                 Err(why) => {
@@ -213,7 +213,7 @@ impl JobLink {
         let SchedulerLink { peer, term, protocol, tx, mut messages } = connected;
         let closing = tx.clone();
         let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term, protocol);
-        let sending = spawn(lose_on_panic(Weak::clone(&self.client), sending.boxed()));
+        let sending = spawn(fail_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
             loop {
                 match messages.recv(peer).await {
@@ -238,7 +238,7 @@ impl JobLink {
     }
 
     /// Resumes the job at the current scheduler. `None` if the client is gone.
-    async fn connect_again(&self) -> Result<Option<SchedulerLink>, String> {
+    async fn reconnect(&self) -> Result<Option<SchedulerLink>, String> {
         let hello = Hello::Client { name: self.name.clone() };
         let mut search = self.route.search();
         loop {
@@ -283,7 +283,10 @@ impl JobLink {
 
 /// Waits for the answer to the request for a job. Returns the job's id, and the messages about workers that came
 /// before.
-async fn job_opened(messages: &mut MessageReceiver<ClientReply>, peer: NodeId) -> Option<(JobId, Vec<ClientReply>)> {
+async fn wait_for_job_opened(
+    messages: &mut MessageReceiver<ClientReply>,
+    peer: NodeId,
+) -> Option<(JobId, Vec<ClientReply>)> {
     let mut early = Vec::new();
     loop {
         let mut opened = None;
@@ -301,7 +304,7 @@ async fn job_opened(messages: &mut MessageReceiver<ClientReply>, peer: NodeId) -
 }
 
 /// Handles the events of a client-owned mesh: closes incoming links and tracks the leader.
-async fn listen(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Leaders) {
+async fn handle_mesh_events(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Leaders) {
     while let Some(event) = events.recv().await {
         match event {
             MeshEvent::Link { link, hello } => {
@@ -324,7 +327,7 @@ mod tests {
     use crate::cluster::{Cluster, ConnectOptions};
 
     #[tokio::test]
-    async fn no_address_is_no_cluster() {
+    async fn connecting_without_an_address_fails() {
         let options = ConnectOptions { insecure: true, ..ConnectOptions::default() };
         let refused = Cluster::connect_any(&[], options).await.err().unwrap();
         assert!(matches!(refused, ClusterError::NoAddress), "{refused}");

@@ -140,6 +140,6 @@ pub enum ProcessesError {
         wanted: usize,
     },
     /// The call was made by a task of such a worker.
-    #[error("a worker that was started by this call starts no others: use the cluster that the task runs on")]
+    #[error("a worker started by this call cannot start further workers: use the cluster that the task runs on")]
     InWorker,
 }

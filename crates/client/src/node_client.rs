@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
-use super::connect::{MeshHold, RECONNECT_TIMEOUT, open};
+use super::connect::{MeshOwnership, RECONNECT_TIMEOUT, open};
 use super::job::JobClient;
 use super::pinning::PinListener;
 use starling_link::background::spawn_on;
@@ -79,8 +79,9 @@ impl NodeClient {
         let actors = self.actors.clone();
         spawn_on(&self.runtime, async move {
             // The caller waits for this message.
-            let _ = sender
-                .send(open(&mesh, &leaders, &actors, MeshHold::Nodes, String::new(), name, RECONNECT_TIMEOUT).await);
+            let _ = sender.send(
+                open(&mesh, &leaders, &actors, MeshOwnership::Nodes, String::new(), name, RECONNECT_TIMEOUT).await,
+            );
         });
         let client = receiver.recv().map_err(|_| ClusterError::Mesh(MeshError::Closed))??;
         let lost = connected.replace(Arc::clone(&client));
@@ -156,7 +157,8 @@ impl CurrentNode {
         Box::pin(async move {
             let NodeClient { mesh, leaders, actors, .. } = &*self.0;
             let client =
-                open(mesh, leaders, actors, MeshHold::Nodes, String::new(), self.0.label(), RECONNECT_TIMEOUT).await?;
+                open(mesh, leaders, actors, MeshOwnership::Nodes, String::new(), self.0.label(), RECONNECT_TIMEOUT)
+                    .await?;
             Ok(Cluster::of_node(client, self.0.label(), 0))
         })
     }

@@ -11,7 +11,7 @@ use starling_runtime::secret::ClusterSecret;
 use crate::cluster_error::ClusterError;
 
 /// A mesh that has joined a cluster. Its owner shuts it down.
-pub(crate) struct Visit {
+pub(crate) struct JoinedMesh {
     pub(crate) mesh: Mesh,
     /// The node that has answered.
     pub(crate) node: NodeId,
@@ -21,11 +21,11 @@ pub(crate) struct Visit {
 
 /// Joins at the first address that answers. The error is a refusal if there was one, and otherwise that of the first
 /// address.
-pub(crate) async fn visit(
+pub(crate) async fn join_mesh(
     addrs: &[Multiaddr],
     secret: Option<ClusterSecret>,
     name: &str,
-) -> Result<Visit, ClusterError> {
+) -> Result<JoinedMesh, ClusterError> {
     let member = MemberInfo { name: name.to_owned(), role: Role::Client, room: 0, keeps: false };
     let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
     let (mesh, mut events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn visit(
     let mut errors = Vec::new();
     for addr in addrs {
         match mesh.join(addr).await {
-            Ok(node) => return Ok(Visit { mesh, node, addr: addr.clone() }),
+            Ok(node) => return Ok(JoinedMesh { mesh, node, addr: addr.clone() }),
             Err(error) => errors.push(error),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use starling_core::ids::NodeId;
 
-use crate::health::stretch;
+use crate::health::scale_timeout;
 use crate::{Departure, State};
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,13 +31,13 @@ const ACCUSERS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct FailureDetector {
-    watches: BTreeMap<NodeId, Watch>,
+    watches: BTreeMap<NodeId, MonitoredMember>,
     /// Suspicions of live members only, valid for their current versions.
     suspicions: BTreeMap<NodeId, Suspicion>,
 }
 
 /// A member that this node monitors.
-struct Watch {
+struct MonitoredMember {
     heard_at: Duration,
     probed_at: Duration,
     /// The slowness in the member's last heartbeat.
@@ -46,9 +46,9 @@ struct Watch {
     grace: Duration,
 }
 
-impl Watch {
-    fn new(now: Duration) -> Watch {
-        Watch { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
+impl MonitoredMember {
+    fn new(now: Duration) -> MonitoredMember {
+        MonitoredMember { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
     }
 
     fn silent_since(&self) -> Duration {
@@ -69,7 +69,7 @@ struct Suspicion {
 
 /// The watched members that have been silent for too long.
 #[derive(Default)]
-pub(crate) struct Overdue {
+pub(crate) struct OverdueMembers {
     pub(crate) to_probe: Vec<NodeId>,
     pub(crate) to_suspect: Vec<NodeId>,
     /// The number of peers whose heartbeat is late.
@@ -81,7 +81,10 @@ impl FailureDetector {
     pub(crate) fn watch(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
         let mut before = std::mem::take(&mut self.watches);
         for (node, grace) in nodes {
-            self.watches.entry(node).or_insert_with(|| before.remove(&node).unwrap_or(Watch::new(now))).grace = grace;
+            self.watches
+                .entry(node)
+                .or_insert_with(|| before.remove(&node).unwrap_or(MonitoredMember::new(now)))
+                .grace = grace;
         }
     }
 
@@ -90,7 +93,7 @@ impl FailureDetector {
     }
 
     /// Records a message from a member. This restarts the timeout of a suspicion, but does not refute it.
-    pub(crate) fn hear(&mut self, now: Duration, node: NodeId) {
+    pub(crate) fn record_message(&mut self, now: Duration, node: NodeId) {
         if let Some(watch) = self.watches.get_mut(&node) {
             watch.heard_at = now;
         }
@@ -105,7 +108,7 @@ impl FailureDetector {
 
     /// Records a peer's slowness, and starts monitoring the peer if necessary.
     pub(crate) fn set_slowness(&mut self, now: Duration, node: NodeId, slowness: u8) {
-        self.watches.entry(node).or_insert(Watch::new(now)).slowness = slowness;
+        self.watches.entry(node).or_insert(MonitoredMember::new(now)).slowness = slowness;
     }
 
     /// Starts or confirms a suspicion. Returns true if the change should be gossiped.
@@ -122,7 +125,7 @@ impl FailureDetector {
     }
 
     /// Marks a suspicion as needing no further accusers.
-    pub(crate) fn conclude(&mut self, node: NodeId) {
+    pub(crate) fn mark_conclusive(&mut self, node: NodeId) {
         if let Some(suspicion) = self.suspicions.get_mut(&node) {
             suspicion.is_conclusive = true;
         }
@@ -142,18 +145,18 @@ impl FailureDetector {
         })
     }
 
-    pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
-        let mut overdue = Overdue::default();
+    pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> OverdueMembers {
+        let mut overdue = OverdueMembers::default();
         for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.silent_since() + PROBE_AFTER) {
             overdue.late_peers +=
-                usize::from(is_peer(node) && now >= watch.silent_since() + stretch(PROBE_AFTER, watch.slowness));
+                usize::from(is_peer(node) && now >= watch.silent_since() + scale_timeout(PROBE_AFTER, watch.slowness));
             let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
             let slowness = slowness.max(watch.slowness);
-            if now >= watch.silent_since().max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {
+            if now >= watch.silent_since().max(watch.probed_at) + scale_timeout(PROBE_AFTER * factor, slowness) {
                 watch.probed_at = now;
                 overdue.to_probe.push(node);
             }
-            if now >= watch.silent_since() + stretch(SUSPECT_AFTER * factor, slowness) {
+            if now >= watch.silent_since() + scale_timeout(SUSPECT_AFTER * factor, slowness) {
                 overdue.to_suspect.push(node);
             }
         }
@@ -166,10 +169,10 @@ impl FailureDetector {
         let accusers_expected = ACCUSERS_MAX.min(nodes.saturating_sub(1));
         let verdict = |(&node, suspicion): (&NodeId, &Suspicion)| {
             let (timeout, departure) = if suspicion.hung_up {
-                (stretch(HANG_UP_TIMEOUT, slowness), Departure::Ended)
+                (scale_timeout(HANG_UP_TIMEOUT, slowness), Departure::Ended)
             } else {
                 let theirs = self.slowness_of(node).max(suspicion.slowness);
-                (stretch(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
+                (scale_timeout(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
             };
             let lacking =
                 if suspicion.is_conclusive { 0 } else { accusers_expected.saturating_sub(suspicion.accusers.len()) };

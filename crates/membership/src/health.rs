@@ -15,7 +15,7 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(3);
 const SLOWNESS_MAX: u8 = 6;
 
 /// The slowness of a node that misses heartbeats from most peers. It is low, since they may really be down.
-const SLOWNESS_WHEN_DEAF: u8 = 2;
+const SLOWNESS_WHEN_ISOLATED: u8 = 2;
 
 #[derive(Default)]
 pub(crate) struct LocalHealth {
@@ -34,7 +34,7 @@ impl LocalHealth {
         self.stalled += stall;
         let now = real_time.saturating_sub(self.stalled);
         if stall >= LONG_STALL {
-            self.note_trouble(now);
+            self.record_trouble(now);
         } else if now >= self.changed_at + RECOVERY_INTERVAL {
             (self.slowness, self.changed_at) = (self.slowness.saturating_sub(1), now);
         }
@@ -47,14 +47,14 @@ impl LocalHealth {
     }
 
     /// Records that the node has stalled or was suspected.
-    pub(crate) fn note_trouble(&mut self, now: Duration) {
+    pub(crate) fn record_trouble(&mut self, now: Duration) {
         (self.slowness, self.changed_at) = ((self.slowness + 1).min(SLOWNESS_MAX), now);
     }
 
     /// Records that the heartbeats of most peers are overdue.
-    pub(crate) fn note_deafness(&mut self, now: Duration) {
-        if self.slowness <= SLOWNESS_WHEN_DEAF {
-            (self.slowness, self.changed_at) = (SLOWNESS_WHEN_DEAF, now);
+    pub(crate) fn record_missed_heartbeats(&mut self, now: Duration) {
+        if self.slowness <= SLOWNESS_WHEN_ISOLATED {
+            (self.slowness, self.changed_at) = (SLOWNESS_WHEN_ISOLATED, now);
         }
     }
 
@@ -64,6 +64,6 @@ impl LocalHealth {
 }
 
 /// Scales a timeout by the slowness, up to a factor of four.
-pub(crate) fn stretch(timeout: Duration, slowness: u8) -> Duration {
+pub(crate) fn scale_timeout(timeout: Duration, slowness: u8) -> Duration {
     timeout * u32::from(2 + slowness.min(SLOWNESS_MAX)) / 2
 }

@@ -28,10 +28,10 @@ impl Overlay {
         let (mut oldest, mut nearest, mut others) = (Vec::new(), Vec::new(), 0);
         for member in members.filter(|member| member.profile().is_dialable() && !member.is_client()) {
             let node = member.node();
-            keep_least(&mut oldest, HUBS_MAX, (member.profile().kind(), member.incarnation(), node));
+            keep_smallest(&mut oldest, HUBS_MAX, (member.profile().kind(), member.incarnation(), node));
             if node != me.node() {
                 others += 1;
-                keep_least(&mut nearest, GOSSIP_PEERS, (distance(me.node(), node), node));
+                keep_smallest(&mut nearest, GOSSIP_PEERS, (distance(me.node(), node), node));
             }
         }
         let may_lead = oldest.iter().filter(|(kind, ..)| *kind < MemberKind::Follower).count();
@@ -52,7 +52,7 @@ impl Overlay {
 }
 
 /// Inserts an item into a sorted list that keeps the `count` smallest items.
-pub(crate) fn keep_least<T: Ord>(least: &mut Vec<T>, count: usize, item: T) {
+pub(crate) fn keep_smallest<T: Ord>(least: &mut Vec<T>, count: usize, item: T) {
     if least.len() < count || least.last().is_some_and(|last| item < *last) {
         least.insert(least.partition_point(|other| *other < item), item);
         least.truncate(count);

@@ -17,13 +17,13 @@ pub const MEMBERS_MAX: usize = 32_768;
 const BUCKETS: usize = 64;
 
 /// How long a down node stays in the table, so that it is redialed after a network partition.
-const NODE_REMEMBERED: Duration = Duration::from_secs(600);
+const NODE_RETENTION: Duration = Duration::from_secs(600);
 
 /// How long a down client stays in the table: long enough for its last messages to arrive.
-const CLIENT_REMEMBERED: Duration = Duration::from_secs(5);
+const CLIENT_RETENTION: Duration = Duration::from_secs(5);
 
 pub(crate) struct MemberTable<P> {
-    entries: BTreeMap<NodeId, Entry<P>>,
+    entries: BTreeMap<NodeId, MemberEntry<P>>,
     /// All and only the members that are down.
     forget_at: BTreeMap<NodeId, Duration>,
     /// The XOR of the hashes of each bucket's live nodes.
@@ -33,7 +33,7 @@ pub(crate) struct MemberTable<P> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Entry<P> {
+pub(crate) struct MemberEntry<P> {
     pub(crate) ident: Ident<P>,
     pub(crate) version: u32,
     /// `None` while the member is alive or suspect.
@@ -46,11 +46,11 @@ impl<P: Profile> MemberTable<P> {
         MemberTable { entries, forget_at, buckets: [0; BUCKETS], live_nodes: 0, clients: 0 }
     }
 
-    pub(crate) fn get(&self, node: NodeId) -> Option<&Entry<P>> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&MemberEntry<P>> {
         self.entries.get(&node)
     }
 
-    pub(crate) fn get_live(&self, node: NodeId) -> Option<&Entry<P>> {
+    pub(crate) fn get_live(&self, node: NodeId) -> Option<&MemberEntry<P>> {
         self.get(node).filter(|entry| entry.departure.is_none())
     }
 
@@ -70,17 +70,17 @@ impl<P: Profile> MemberTable<P> {
     }
 
     pub(crate) fn nbytes(&self) -> usize {
-        self.entries.len() * (size_of::<(NodeId, Entry<P>)>() + size_of::<(NodeId, u64, P)>())
+        self.entries.len() * (size_of::<(NodeId, MemberEntry<P>)>() + size_of::<(NodeId, u64, P)>())
     }
 
-    pub(crate) fn has_room_for(&self, ident: &Ident<P>) -> bool {
+    pub(crate) fn has_capacity_for(&self, ident: &Ident<P>) -> bool {
         let alike = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
         alike < MEMBERS_MAX
     }
 
-    pub(crate) fn insert(&mut self, now: Duration, entry: Entry<P>) {
+    pub(crate) fn insert(&mut self, now: Duration, entry: MemberEntry<P>) {
         let node = entry.ident.node();
-        let remembered = if entry.ident.is_client() { CLIENT_REMEMBERED } else { NODE_REMEMBERED };
+        let remembered = if entry.ident.is_client() { CLIENT_RETENTION } else { NODE_RETENTION };
         match entry.departure {
             Some(_) => self.forget_at.insert(node, now + remembered),
             None => self.forget_at.remove(&node),
@@ -98,7 +98,7 @@ impl<P: Profile> MemberTable<P> {
         }
     }
 
-    fn count(&mut self, entry: &Entry<P>, change: isize) {
+    fn count(&mut self, entry: &MemberEntry<P>, change: isize) {
         if entry.ident.is_client() {
             self.clients = self.clients.saturating_add_signed(change);
         } else if entry.departure.is_none() {
@@ -125,14 +125,14 @@ impl<P: Profile> MemberTable<P> {
     }
 
     /// The live nodes of the buckets in which another table differs.
-    pub(crate) fn differing(&self, other: &Digest) -> impl Iterator<Item = &Entry<P>> {
+    pub(crate) fn differing_members(&self, other: &Digest) -> impl Iterator<Item = &MemberEntry<P>> {
         let differs = move |bucket: usize| other.0.get(bucket) != Some(&self.buckets[bucket]);
         let entries = self.entries.iter().filter(move |(node, _)| differs(bucket_of(**node))).map(|(_, entry)| entry);
         entries.filter(|entry| entry.departure.is_none() && !entry.ident.is_client())
     }
 }
 
-impl<P: Profile> Entry<P> {
+impl<P: Profile> MemberEntry<P> {
     pub(crate) fn stamp(&self) -> (u64, u32) {
         (self.ident.incarnation(), self.version)
     }

@@ -62,19 +62,19 @@ impl Token {
 
 /// The source of a dashboard's tokens.
 #[derive(Clone, Debug)]
-pub(crate) enum Tokens {
+pub(crate) enum TokenSource {
     /// A secret that never changes.
     Fixed(ClusterSecret),
     /// The current secret of a mesh, which also knows the revoked tickets.
     OfMesh(Mesh),
 }
 
-impl Tokens {
+impl TokenSource {
     /// The token for a ticket holder, or else for holders of the secret. `None` if the ticket is no longer valid.
     pub(crate) fn text_for(&self, ticket: Option<TicketId>) -> Option<String> {
         let secret = match self {
-            Tokens::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
-            Tokens::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
+            TokenSource::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
+            TokenSource::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
         }?;
         Some(match ticket {
             Some(id) => format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of ticket {id}"))),
@@ -93,22 +93,22 @@ impl Tokens {
 
 /// The authorization decision for a protected route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AccessDecision {
     Admitted,
     /// There is no token.
     NoToken,
     WrongToken,
     /// The request is cross-site.
-    OtherSite,
+    CrossSite,
     /// The `Host` header is not one of this machine's names, which may be DNS rebinding.
-    OtherName,
+    UnknownHost,
 }
 
 /// The access policy of a dashboard.
 #[derive(Debug)]
 pub(crate) struct Access {
     /// `None` in a cluster without a secret, where no authentication is needed.
-    tokens: Option<Tokens>,
+    tokens: Option<TokenSource>,
     /// The name of the cookie. Browsers share cookies between the ports of a host, so it names the port.
     cookie: String,
     /// The names of this machine in lower case.
@@ -119,29 +119,33 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(tokens: Option<Tokens>, port: u16, names: Vec<String>, is_private: bool) -> Access {
+    pub(crate) fn new(tokens: Option<TokenSource>, port: u16, names: Vec<String>, is_private: bool) -> Access {
         let cookie = format!("starling-{port}");
         Access { tokens, cookie, names, is_private, refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE) }
     }
 
-    pub(crate) fn judge(&self, peer: IpAddr, headers: &HeaderMap) -> Verdict {
+    pub(crate) fn authorize(&self, peer: IpAddr, headers: &HeaderMap) -> AccessDecision {
         if text_of(headers, "sec-fetch-site") == Some("cross-site") {
-            return Verdict::OtherSite;
+            return AccessDecision::CrossSite;
         }
         let Some(tokens) = &self.tokens else {
-            return if self.is_own(&host_of(headers)) { Verdict::Admitted } else { Verdict::OtherName };
+            return if self.is_own_host(&host_of(headers)) {
+                AccessDecision::Admitted
+            } else {
+                AccessDecision::UnknownHost
+            };
         };
         match self.given(headers) {
-            Some(given) if tokens.accept(given) => Verdict::Admitted,
-            _ if !self.is_private && is_local(peer, headers) => Verdict::Admitted,
-            Some(_) => Verdict::WrongToken,
-            None => Verdict::NoToken,
+            Some(given) if tokens.accept(given) => AccessDecision::Admitted,
+            _ if !self.is_private && is_local(peer, headers) => AccessDecision::Admitted,
+            Some(_) => AccessDecision::WrongToken,
+            None => AccessDecision::NoToken,
         }
     }
 
     /// True for host names that are safe from DNS rebinding.
-    fn is_own(&self, host: &str) -> bool {
-        is_here(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
+    fn is_own_host(&self, host: &str) -> bool {
+        is_loopback_name(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
     }
 
     fn given<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
@@ -163,7 +167,7 @@ impl Access {
     }
 
     /// Delays the rejection of a wrong token, to slow down guessing.
-    pub(crate) async fn slow_down(&self) {
+    pub(crate) async fn delay_rejection(&self) {
         let _turn = self.refusing.acquire().await;
         tokio::time::sleep(WRONG_TOKEN_DELAY).await;
     }
@@ -184,7 +188,7 @@ fn host_of(headers: &HeaderMap) -> String {
 }
 
 /// True for loopback host names.
-fn is_here(host: &str) -> bool {
+fn is_loopback_name(host: &str) -> bool {
     let is_address = || host.parse::<IpAddr>().is_ok_and(|addr| addr.is_loopback());
     host == "localhost" || host.ends_with(".localhost") || is_address()
 }
@@ -192,7 +196,7 @@ fn is_here(host: &str) -> bool {
 /// True for a direct request from this machine. Proxied requests and DNS rebinding also come from a local address, but
 /// on behalf of someone else.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
-    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_here(&host_of(headers))
+    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_loopback_name(&host_of(headers))
 }
 
 /// True if the request has proxy headers.
@@ -216,12 +220,12 @@ mod tests {
         ClusterSecret::from_text("a secret of more than thirty-two characters", SecretSource::Environment).unwrap()
     }
 
-    fn judge(peer: &str, headers: &[(&'static str, &str)]) -> Verdict {
-        access(Some(&secret())).judge(peer.parse().unwrap(), &map_of(headers))
+    fn authorize(peer: &str, headers: &[(&'static str, &str)]) -> AccessDecision {
+        access(Some(&secret())).authorize(peer.parse().unwrap(), &map_of(headers))
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
-        Access::new(secret.cloned().map(Tokens::Fixed), 8787, vec!["alpha".to_owned()], false)
+        Access::new(secret.cloned().map(TokenSource::Fixed), 8787, vec!["alpha".to_owned()], false)
     }
 
     fn map_of(headers: &[(&'static str, &str)]) -> HeaderMap {
@@ -231,36 +235,39 @@ mod tests {
     }
 
     /// The decision on a request for this host, in a cluster without a secret.
-    fn judge_open(host: &str) -> Verdict {
-        access(None).judge(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
+    fn authorize_insecure(host: &str) -> AccessDecision {
+        access(None).authorize(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
     }
 
     #[test]
-    fn people_on_this_machine_may_look() {
-        assert_eq!(judge(HERE, &[("host", "localhost:8787")]), Verdict::Admitted);
+    fn local_requests_are_allowed() {
+        assert_eq!(authorize(HERE, &[("host", "localhost:8787")]), AccessDecision::Admitted);
     }
 
     #[test]
-    fn others_need_a_token() {
-        assert_eq!(judge(ELSEWHERE, &[("host", "10.12.0.10:8787")]), Verdict::NoToken);
+    fn remote_requests_need_a_token() {
+        assert_eq!(authorize(ELSEWHERE, &[("host", "10.12.0.10:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn a_token_in_a_header_is_taken() {
+    fn a_token_in_a_header_is_accepted() {
         let token = format!("Bearer {}", Token::of(&secret()));
         assert_eq!(
-            judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
-            Verdict::Admitted
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            AccessDecision::Admitted
         );
     }
 
     #[test]
-    fn the_cookie_is_taken() {
+    fn the_cookie_is_accepted() {
         let bearer = HeaderValue::from_str(&format!("Bearer {}", Token::of(&secret()))).unwrap();
         let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
         let cookie = access(Some(&secret())).cookie(&headers).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
-        assert_eq!(judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]), Verdict::Admitted);
+        assert_eq!(
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
+            AccessDecision::Admitted
+        );
     }
 
     #[test]
@@ -271,47 +278,50 @@ mod tests {
     #[test]
     fn a_wrong_token_is_noticed() {
         let headers = [("host", "10.12.0.10:8787"), ("authorization", "Bearer 0123")];
-        assert_eq!(judge(ELSEWHERE, &headers), Verdict::WrongToken);
+        assert_eq!(authorize(ELSEWHERE, &headers), AccessDecision::WrongToken);
     }
 
     #[test]
-    fn the_secret_itself_is_no_token() {
+    fn the_secret_is_not_accepted_as_a_token() {
         let token = format!("Bearer {}", secret().to_text());
         assert_eq!(
-            judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
-            Verdict::WrongToken
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            AccessDecision::WrongToken
         );
     }
 
     #[test]
-    fn a_name_that_another_site_has_pointed_here_needs_a_token() {
-        assert_eq!(judge(HERE, &[("host", "other.example:8787")]), Verdict::NoToken);
+    fn a_rebound_host_name_needs_a_token() {
+        assert_eq!(authorize(HERE, &[("host", "other.example:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
     fn a_proxy_on_this_machine_does_not_admit_others() {
-        assert_eq!(judge(HERE, &[("host", "localhost"), ("x-forwarded-for", ELSEWHERE)]), Verdict::NoToken);
+        assert_eq!(authorize(HERE, &[("host", "localhost"), ("x-forwarded-for", ELSEWHERE)]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn pages_of_other_sites_get_nothing() {
-        assert_eq!(judge(HERE, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]), Verdict::OtherSite);
+    fn cross_site_requests_are_rejected() {
+        assert_eq!(
+            authorize(HERE, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]),
+            AccessDecision::CrossSite
+        );
     }
 
     #[test]
-    fn a_proxy_that_only_names_itself_does_not_admit_others() {
-        assert_eq!(judge(HERE, &[("host", "localhost"), ("via", "1.1 gate")]), Verdict::NoToken);
+    fn any_proxy_header_requires_the_token() {
+        assert_eq!(authorize(HERE, &[("host", "localhost"), ("via", "1.1 gate")]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn an_open_cluster_answers_to_addresses_and_own_names() {
+    fn an_insecure_cluster_accepts_addresses_and_own_host_names() {
         let hosts = ["10.12.0.10:8787", "[fd00::10]:8787", "localhost:8787", "Alpha:8787", "alpha."];
-        assert_eq!(hosts.map(judge_open), [Verdict::Admitted; 5]);
+        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::Admitted; 5]);
     }
 
     #[test]
-    fn an_open_cluster_does_not_answer_to_the_names_of_other_sites() {
+    fn an_insecure_cluster_rejects_foreign_host_names() {
         let hosts = ["other.example:8787", "alpha.other.example", "localhost.other.example", ""];
-        assert_eq!(hosts.map(judge_open), [Verdict::OtherName; 4]);
+        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::UnknownHost; 4]);
     }
 }

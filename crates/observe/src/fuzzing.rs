@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use starling_fuzzing::decoder;
 use starling_runtime::secret::{ClusterSecret, SecretSource};
 
-use crate::access::{Access, Token, Tokens, Verdict};
+use crate::access::{Access, AccessDecision, Token, TokenSource};
 
 /// The HTTP server refuses a request with more headers.
 const HEADERS_MAX: usize = 100;
@@ -36,10 +36,11 @@ fn request_headers(bytes: &[u8]) {
     let has_token = text.contains(&Token::of(&secret()).to_string());
     let (here, elsewhere) = (IpAddr::from([127_u8, 0, 0, 1]), IpAddr::from([192_u8, 0, 2, 1]));
     for (peer, is_private) in [(here, true), (elsewhere, false)] {
-        let access = Access::new(Some(Tokens::Fixed(secret())), 8787, Vec::new(), is_private);
-        let is_admitted = access.judge(peer, &headers) == Verdict::Admitted || access.cookie(&headers).is_some();
+        let access = Access::new(Some(TokenSource::Fixed(secret())), 8787, Vec::new(), is_private);
+        let is_admitted =
+            access.authorize(peer, &headers) == AccessDecision::Admitted || access.cookie(&headers).is_some();
         assert!(has_token || !is_admitted, "a request without the token is admitted");
     }
     let without_secret = Access::new(None, 8787, vec!["alpha".to_owned()], false);
-    assert_eq!(without_secret.judge(here, &headers), without_secret.judge(elsewhere, &headers));
+    assert_eq!(without_secret.authorize(here, &headers), without_secret.authorize(elsewhere, &headers));
 }

@@ -19,29 +19,29 @@ use tokio::time::{Instant, Sleep, sleep};
 const CONNECTIONS_MAX: usize = 256;
 /// The timeout for receiving a request and starting its response, and for a pause within a response. It is also the
 /// idle timeout. All responses take less, and the live stream sends keep-alives.
-const QUIET_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A listener that accepts a connection only when a permit is free.
 pub(crate) struct LimitedListener {
     listener: TcpListener,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl LimitedListener {
     pub(crate) fn new(listener: TcpListener) -> LimitedListener {
-        LimitedListener { listener, places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+        LimitedListener { listener, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }
 }
 
 impl Listener for LimitedListener {
-    type Io = PlacedStream;
+    type Io = LimitedStream;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (PlacedStream, SocketAddr) {
+    async fn accept(&mut self) -> (LimitedStream, SocketAddr) {
         // The semaphore is never closed, so this always yields a permit.
-        let place = Arc::clone(&self.places).acquire_owned().await.ok();
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
         let (stream, addr) = Listener::accept(&mut self.listener).await;
-        (PlacedStream::new(stream, place, QUIET_MAX), addr)
+        (LimitedStream::new(stream, permit, IDLE_TIMEOUT), addr)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -51,37 +51,37 @@ impl Listener for LimitedListener {
 
 /// The remote address of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller(pub(crate) SocketAddr);
+pub(crate) struct PeerAddr(pub(crate) SocketAddr);
 
-impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Caller {
-        Caller(*stream.remote_addr())
+impl Connected<IncomingStream<'_, LimitedListener>> for PeerAddr {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> PeerAddr {
+        PeerAddr(*stream.remote_addr())
     }
 }
 
 /// A connection that holds a permit. It times out if nothing is written to it for too long.
-pub(crate) struct PlacedStream {
+pub(crate) struct LimitedStream {
     stream: TcpStream,
     quiet_max: Duration,
     /// The deadline of the current request.
     deadline: Pin<Box<Sleep>>,
     /// True between a response and the next request, which resets the deadline.
     has_answered: bool,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl PlacedStream {
-    fn new(stream: TcpStream, place: Option<OwnedSemaphorePermit>, quiet_max: Duration) -> PlacedStream {
-        PlacedStream { stream, quiet_max, deadline: Box::pin(sleep(quiet_max)), has_answered: false, _place: place }
+impl LimitedStream {
+    fn new(stream: TcpStream, permit: Option<OwnedSemaphorePermit>, quiet_max: Duration) -> LimitedStream {
+        LimitedStream { stream, quiet_max, deadline: Box::pin(sleep(quiet_max)), has_answered: false, _permit: permit }
     }
 
-    fn begin_anew(&mut self) {
+    fn reset_deadline(&mut self) {
         let deadline = Instant::now() + self.quiet_max;
         self.deadline.as_mut().reset(deadline);
     }
 
     /// Turns `Pending` into a timeout error once the deadline has passed.
-    fn in_time<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_deadline<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_pending() && self.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -89,25 +89,25 @@ impl PlacedStream {
     }
 }
 
-impl AsyncRead for PlacedStream {
+impl AsyncRead for LimitedStream {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let done = Pin::new(&mut self.stream).poll_read(context, into);
         if done.is_ready() && self.has_answered {
             self.has_answered = false;
-            self.begin_anew();
+            self.reset_deadline();
         }
-        self.in_time(context, done)
+        self.check_deadline(context, done)
     }
 }
 
-impl AsyncWrite for PlacedStream {
+impl AsyncWrite for LimitedStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let done = Pin::new(&mut self.stream).poll_write(context, bytes);
         if done.is_ready() {
             self.has_answered = true;
-            self.begin_anew();
+            self.reset_deadline();
         }
-        self.in_time(context, done)
+        self.check_deadline(context, done)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -126,12 +126,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_that_never_ends_is_given_up() {
+    async fn an_incomplete_request_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         caller.write_all(b"GET / HT").await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut stream = PlacedStream::new(stream, None, Duration::from_millis(10));
+        let mut stream = LimitedStream::new(stream, None, Duration::from_millis(10));
         let error = stream.read_to_end(&mut Vec::new()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

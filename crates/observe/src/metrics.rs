@@ -8,7 +8,7 @@ use crate::api::{Counts, Overview, VitalsView, WorkerView};
 
 /// Writes all metrics of a cluster. Every node reports the same cluster, so one of them is enough for a scraper.
 pub(crate) fn text(overview: &Overview) -> String {
-    let mut out = Metrics(String::new());
+    let mut out = MetricsWriter(String::new());
     let cluster = &overview.cluster;
     out.family("starling_leader", "gauge", "1 if the cluster has a leader");
     out.value("starling_leader", &[], u8::from(cluster.leader.is_some()));
@@ -40,7 +40,7 @@ pub(crate) fn text(overview: &Overview) -> String {
 
 /// Writes the cluster's demand for workers.
 pub(crate) fn demand_text(demand: &Demand) -> String {
-    let mut out = Metrics(String::new());
+    let mut out = MetricsWriter(String::new());
     out.family("starling_scheduler_desired_workers", "gauge", "The number of workers that the cluster could use");
     out.value("starling_scheduler_desired_workers", &[], demand.desired_workers());
     out.family("starling_scheduler_desired_threads", "gauge", "The number of threads that the cluster could use");
@@ -52,9 +52,9 @@ pub(crate) fn demand_text(demand: &Demand) -> String {
     out.0
 }
 
-fn worker_metrics(overview: &Overview, out: &mut Metrics) {
-    type Figure = fn(&WorkerView) -> u64;
-    let families: [(&str, &str, Figure); 7] = [
+fn worker_metrics(overview: &Overview, out: &mut MetricsWriter) {
+    type MetricFn = fn(&WorkerView) -> u64;
+    let families: [(&str, &str, MetricFn); 7] = [
         ("starling_worker_threads", "The number of tasks that the worker runs at once", |worker| worker.threads.into()),
         ("starling_worker_tasks", "The number of tasks that the worker has", |worker| worker.processing),
         ("starling_worker_tasks_queued", "The number of tasks that wait for this worker", |worker| worker.queued),
@@ -72,9 +72,9 @@ fn worker_metrics(overview: &Overview, out: &mut Metrics) {
 }
 
 /// Writes the metrics that workers report themselves. Unresponsive workers are omitted.
-fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
-    type Figure = fn(&VitalsView) -> Option<f64>;
-    let families: [(&str, &str, &str, Figure); 11] = [
+fn vitals_metrics(overview: &Overview, out: &mut MetricsWriter) {
+    type MetricFn = fn(&VitalsView) -> Option<f64>;
+    let families: [(&str, &str, &str, MetricFn); 11] = [
         (
             "starling_worker_process_memory_bytes",
             "gauge",
@@ -149,22 +149,23 @@ fn by_state(counts: &Counts) -> [(&'static str, u64); 7] {
 }
 
 /// The output buffer. Writing to a string cannot fail.
-struct Metrics(String);
+struct MetricsWriter(String);
 
-impl Metrics {
+impl MetricsWriter {
     fn family(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
     fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        let labels: Vec<String> = labels.iter().map(|(key, text)| format!("{key}=\"{}\"", escaped(text))).collect();
+        let labels: Vec<String> =
+            labels.iter().map(|(key, text)| format!("{key}=\"{}\"", escape_label(text))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         let _ = writeln!(self.0, "{name}{labels} {value}");
     }
 }
 
 /// Escapes a label's value.
-fn escaped(text: &str) -> String {
+fn escape_label(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
@@ -174,7 +175,7 @@ mod tests {
     use crate::api::JobView;
 
     #[test]
-    fn a_name_cannot_end_its_label() {
+    fn label_values_are_escaped() {
         let worker = WorkerView { name: "a\"} 1\nb\\".to_owned(), node: "0aa9".to_owned(), ..WorkerView::default() };
         let text = text(&Overview { workers: [(1, worker)].into(), ..Overview::default() });
         assert!(text.contains("starling_worker_tasks{node=\"0aa9\",name=\"a\\\"} 1\\nb\\\\\"} 0\n"), "{text}");
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grafana_dashboard_asks_for_figures_that_exist() {
+    fn the_grafana_dashboard_uses_only_existing_metrics() {
         const BOARD: &str = include_str!("../../../deploy/grafana/starling.json");
         let text = text(&Overview::default());
         let words = BOARD.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -46,7 +46,7 @@ impl From<ClientError> for SourceError {
 
 /// The queries that the dashboard needs from a cluster.
 #[async_trait]
-pub(crate) trait Source: Send + Sync + 'static {
+pub(crate) trait DashboardSource: Send + Sync + 'static {
     /// The state of the cluster as this node sees it. Does not need a leader.
     fn status(&self) -> NodeStatus;
     /// Describes the failures that a cluster with this status would not survive, in sentences.
@@ -85,7 +85,7 @@ pub(crate) type HasWhat = BTreeMap<NodeId, Vec<(TaskId, u64)>>;
 pub type Losses = Box<dyn Fn(&NodeStatus) -> Vec<String> + Send + Sync>;
 
 /// The handle through which the cluster is queried.
-pub(crate) enum Asked {
+pub(crate) enum ClusterHandle {
     /// A node, whose own client runs the queries and follows the leader.
     Node(NodeHandle),
     /// A client, with the last known status of one of the cluster's nodes.
@@ -94,25 +94,25 @@ pub(crate) enum Asked {
 
 /// A real cluster.
 pub(crate) struct ClusterSource {
-    pub(crate) asked: Asked,
+    pub(crate) asked: ClusterHandle,
     pub(crate) losses: Losses,
 }
 
 impl ClusterSource {
     async fn cluster(&self) -> Result<Cluster, SourceError> {
         match &self.asked {
-            Asked::Node(node) => Ok(node.cluster().await?),
-            Asked::Client(cluster, _) => Ok(cluster.clone()),
+            ClusterHandle::Node(node) => Ok(node.cluster().await?),
+            ClusterHandle::Client(cluster, _) => Ok(cluster.clone()),
         }
     }
 }
 
 #[async_trait]
-impl Source for ClusterSource {
+impl DashboardSource for ClusterSource {
     fn status(&self) -> NodeStatus {
         match &self.asked {
-            Asked::Node(node) => node.status(),
-            Asked::Client(_, status) => status.read().clone(),
+            ClusterHandle::Node(node) => node.status(),
+            ClusterHandle::Client(_, status) => status.read().clone(),
         }
     }
 
@@ -179,9 +179,9 @@ impl Source for ClusterSource {
 
     async fn logs(&self, nodes: &[NodeId], lines_max: u32) -> Vec<NodeLog> {
         match &self.asked {
-            Asked::Node(node) => node.logs(nodes, lines_max).await,
+            ClusterHandle::Node(node) => node.logs(nodes, lines_max).await,
             // Only nodes ask each other for their logs.
-            Asked::Client(..) => Vec::new(),
+            ClusterHandle::Client(..) => Vec::new(),
         }
     }
 

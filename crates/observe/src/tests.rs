@@ -23,12 +23,12 @@ use starling_runtime::secret::ClusterSecret;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::access::Tokens;
-use crate::source::{HasWhat, Source, SourceError};
+use crate::access::TokenSource;
+use crate::source::{DashboardSource, HasWhat, SourceError};
 use crate::{Dashboard, Token, Viewer};
 
 /// A cluster with one worker and one job, in which a task has failed.
-struct PlayedCluster {
+struct FakeCluster {
     has_leader: bool,
 }
 
@@ -39,7 +39,7 @@ fn task() -> TaskId {
 }
 
 #[async_trait]
-impl Source for PlayedCluster {
+impl DashboardSource for FakeCluster {
     fn status(&self) -> NodeStatus {
         let member =
             MemberStatus { node: NODE, name: "alpha".to_owned(), role: Role::Auto, keeps: true, addrs: Vec::new() };
@@ -193,10 +193,10 @@ impl Source for PlayedCluster {
 }
 
 async fn dashboard() -> Dashboard {
-    started(PlayedCluster { has_leader: true }).await
+    started(FakeCluster { has_leader: true }).await
 }
 
-async fn started(cluster: PlayedCluster) -> Dashboard {
+async fn started(cluster: FakeCluster) -> Dashboard {
     Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None, false).await.unwrap()
 }
 
@@ -265,7 +265,7 @@ fn difference(document: &Value, schema: &Value, value: &Value, at: &str) -> Opti
 }
 
 #[tokio::test]
-async fn the_answers_are_those_of_the_document() {
+async fn responses_match_the_openapi_document() {
     let dashboard = dashboard().await;
     let document: Value = serde_json::from_str(&get(&dashboard, "/api/openapi.json").await.1).unwrap();
     for (path, item) in document["paths"].as_object().unwrap() {
@@ -282,7 +282,7 @@ async fn the_answers_are_those_of_the_document() {
 }
 
 #[tokio::test]
-async fn a_change_in_the_live_stream_is_that_of_the_document() {
+async fn live_updates_match_the_openapi_document() {
     let dashboard = dashboard().await;
     let document: Value = serde_json::from_str(&get(&dashboard, "/api/openapi.json").await.1).unwrap();
     let mut lines = BufReader::new(request(dashboard.addr(), "/api/v1/stream").await);
@@ -310,12 +310,12 @@ async fn earlier_tasks_have_bars_and_do_not_count_for_the_rate() {
 
 #[tokio::test]
 async fn a_cluster_without_a_leader_is_not_ready() {
-    let dashboard = started(PlayedCluster { has_leader: false }).await;
+    let dashboard = started(FakeCluster { has_leader: false }).await;
     assert_eq!(get(&dashboard, "/ready").await.0, 503);
 }
 
 #[tokio::test]
-async fn the_figures_for_prometheus_have_the_memory_of_processes() {
+async fn prometheus_metrics_include_process_memory() {
     let text = get(&dashboard().await, "/metrics").await.1;
     let labels = format!("{{node=\"{NODE}\",name=\"alpha\"}}");
     assert!(text.contains(&format!("starling_worker_process_memory_bytes{labels} 900\n")), "{text}");
@@ -323,7 +323,7 @@ async fn the_figures_for_prometheus_have_the_memory_of_processes() {
 
 #[tokio::test]
 async fn logs_are_read_without_a_leader() {
-    let text = get(&started(PlayedCluster { has_leader: false }).await, "/api/v1/logs").await.1;
+    let text = get(&started(FakeCluster { has_leader: false }).await, "/api/v1/logs").await.1;
     assert_eq!(text, r#"{"lines":[{"node":"alpha","at_ms":5,"level":"error","text":"the disk is full"}],"silent":[]}"#);
 }
 
@@ -334,9 +334,9 @@ async fn a_large_output_has_its_function_and_its_holder() {
 }
 
 #[tokio::test]
-async fn tasks_are_recorded_from_the_first_look_on_while_somebody_leads() {
+async fn tasks_are_recorded_from_the_first_poll_while_there_is_a_leader() {
     for (has_leader, expected) in [(true, [true, false]), (false, [true, true])] {
-        let dashboard = started(PlayedCluster { has_leader }).await;
+        let dashboard = started(FakeCluster { has_leader }).await;
         let mut lines = BufReader::new(request(dashboard.addr(), "/api/v1/stream").await);
         for is_after_gap in expected {
             assert_eq!(next_message(&mut lines, "update").await["sample"]["is_after_gap"], is_after_gap);
@@ -347,9 +347,9 @@ async fn tasks_are_recorded_from_the_first_look_on_while_somebody_leads() {
 #[tokio::test]
 async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let secret = ClusterSecret::generate();
-    let (cluster, listen) = (PlayedCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
+    let (cluster, listen) = (FakeCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
     let dashboard =
-        Dashboard::of_source(Box::new(cluster), listen, Some(Tokens::Fixed(secret.clone())), false).await.unwrap();
+        Dashboard::of_source(Box::new(cluster), listen, Some(TokenSource::Fixed(secret.clone())), false).await.unwrap();
     let status_with = async |header: String| {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
         let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 proxy\r\nConnection: close\r\n";
@@ -367,12 +367,12 @@ async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
 }
 
 #[tokio::test]
-async fn a_wrong_task_is_a_wrong_request() {
+async fn an_invalid_task_id_is_a_bad_request() {
     assert_eq!(get(&dashboard().await, "/api/v1/tasks/twelve").await.0, 400);
 }
 
 #[tokio::test]
-async fn a_profile_has_a_longest_time() {
+async fn a_profile_has_a_maximum_duration() {
     let dashboard = dashboard().await;
     let mut statuses = Vec::new();
     for seconds in ["1", "15.5", "-1", "NaN"] {
@@ -387,16 +387,16 @@ async fn a_profile_of_an_unknown_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_passed_over() {
+async fn a_port_in_use_is_skipped() {
     let first = dashboard().await;
     let second =
-        Dashboard::of_source(Box::new(PlayedCluster { has_leader: true }), first.addr(), None, false).await.unwrap();
+        Dashboard::of_source(Box::new(FakeCluster { has_leader: true }), first.addr(), None, false).await.unwrap();
     assert!(second.addr().port() > first.addr().port());
 }
 
 #[tokio::test]
 async fn a_viewer_sees_tasks_that_end() {
-    let cluster = PlayedCluster { has_leader: true };
+    let cluster = FakeCluster { has_leader: true };
     let status = cluster.status();
     let viewer = Viewer::of_source(Box::new(cluster), status).await;
     // The first bar arrives with the second poll.

@@ -10,7 +10,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 
 use crate::api::Overview;
-use crate::source::{Asked, ClusterSource, Losses, Source};
+use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses};
 use crate::watcher::{Message, Watcher};
 
 /// The timeout for the scheduler.
@@ -30,15 +30,21 @@ impl Viewer {
     /// Starts polling a client's cluster on the current tokio runtime. `status` comes from one of its nodes, and
     /// `losses` describes the failures that a cluster with a given status would not survive.
     pub async fn start(cluster: Cluster, status: NodeStatus, losses: Losses) -> Viewer {
-        Viewer::begin(status, |status| Box::new(ClusterSource { asked: Asked::Client(cluster, status), losses })).await
+        Viewer::begin(status, |status| {
+            Box::new(ClusterSource { asked: ClusterHandle::Client(cluster, status), losses })
+        })
+        .await
     }
 
     #[cfg(test)]
-    pub(crate) async fn of_source(source: Box<dyn Source>, status: NodeStatus) -> Viewer {
+    pub(crate) async fn of_source(source: Box<dyn DashboardSource>, status: NodeStatus) -> Viewer {
         Viewer::begin(status, |_| source).await
     }
 
-    async fn begin(status: NodeStatus, source: impl FnOnce(Arc<RwLock<NodeStatus>>) -> Box<dyn Source>) -> Viewer {
+    async fn begin(
+        status: NodeStatus,
+        source: impl FnOnce(Arc<RwLock<NodeStatus>>) -> Box<dyn DashboardSource>,
+    ) -> Viewer {
         let status = Arc::new(RwLock::new(status));
         let watcher = Arc::new(Watcher::new(source(Arc::clone(&status))));
         let (open, closed) = watch::channel(());

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_told() {
+    fn a_new_leader_is_reported() {
         assert_eq!(texts(&led_by(Some("alpha")), &led_by(Some("beta"))), ["beta leads, in term 7"]);
     }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_that_pauses_is_told() {
+    fn a_paused_worker_is_reported() {
         let with = |is_paused| {
             let worker = WorkerView { name: "beta".to_owned(), is_paused, ..WorkerView::default() };
             Overview { workers: [(1, worker)].into(), ..Overview::default() }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_new_is_no_event() {
+    fn an_unchanged_state_has_no_events() {
         assert_eq!(between(&led_by(Some("alpha")), &led_by(Some("alpha"))), []);
     }
 }

@@ -21,7 +21,7 @@ use super::connection::ConnectionOptions;
 use super::dashboard::DashboardOptions;
 use super::launch::interface;
 use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
-use super::running::is_loopback;
+use super::run_loop::is_loopback;
 use super::ticket_text::hide_tickets;
 use super::{CliError, ask, io_threads, start_runtime};
 

@@ -9,8 +9,8 @@ use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
 use super::ask::{connect, resolve_connection};
 use super::connection::{ConnectionOptions, is_viewer};
-use super::listing::ListFormat;
 use super::parse::{parse_addrs, parse_targets};
+use super::table_format::ListFormat;
 use super::{CliError, block_on, eprint_line, print, print_text, progress, scheduler_file, status};
 
 /// The options of `node put`.
@@ -160,13 +160,13 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
     })
 }
 
-/// Lists the files that match a pattern. An empty list is an error unless `may_be_none`.
-async fn files(options: &DataOptions, pattern: &str, may_be_none: bool) -> Result<(), CliError> {
+/// Lists the files that match a pattern. An empty list is an error unless `allow_empty`.
+async fn files(options: &DataOptions, pattern: &str, allow_empty: bool) -> Result<(), CliError> {
     let cluster = connect(&options.connection).await?;
     let listing = starling_files::list(&cluster, pattern).await;
     cluster.shutdown().await;
     let listing = listing?;
-    if listing.is_nothing() && !may_be_none {
+    if listing.is_nothing() && !allow_empty {
         listing.check(false)?;
     }
     let paths = listing.files.iter().map(|file| file.path.chars().count()).max().unwrap_or(0);
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_what_stands_before_the_colon_of_a_path() {
+    fn the_node_name_precedes_the_colon() {
         assert_eq!(split_node("worker-1:/data/a.csv"), (Some("worker-1"), "/data/a.csv"));
         assert_eq!(split_node("/data/a.csv"), (None, "/data/a.csv"));
         assert_eq!(split_node("/data/12:30.csv"), (None, "/data/12:30.csv"));

@@ -9,7 +9,7 @@ use starling_core::registry::{DataName, DataSet};
 use starling_core::wire::KeptName;
 
 use crate::CliError;
-use crate::listing::{Align, ListFormat, printable, table};
+use crate::table_format::{Align, ListFormat, sanitize, table};
 
 /// The report of the first node that answers. If none does, the error is that of the first address.
 pub(super) async fn ask_first(addrs: &[String], connect: &ConnectOptions) -> Result<DataReport, CliError> {
@@ -42,7 +42,7 @@ pub(super) fn summary(report: &DataReport) -> String {
         })
         .collect();
     table([("DATA SET", Left), ("PARTITIONS", Right), ("BYTES", Right), ("NODES", Left)], &rows)
-        + &left_out_lines(report)
+        + &omitted_output_lines(report)
 }
 
 /// Formats the partitions of all data sets, with a trailing newline.
@@ -68,16 +68,16 @@ fn table_of(report: &DataReport) -> String {
     for set in &report.sets {
         let lacking = (set.len as usize).saturating_sub(set.partitions.len());
         if lacking > 0 {
-            text += &format!("{}: no node lists {lacking} of {} partitions\n", printable(&title(&set.name)), set.len);
+            text += &format!("{}: no node lists {lacking} of {} partitions\n", sanitize(&title(&set.name)), set.len);
         }
     }
-    text + &left_out_lines(report)
+    text + &omitted_output_lines(report)
 }
 
 /// A line for each node that holds more outputs than it reports.
-fn left_out_lines(report: &DataReport) -> String {
+fn omitted_output_lines(report: &DataReport) -> String {
     let line = |(node, count): (&NodeId, &u64)| {
-        format!("{} holds {count} more small outputs that are not listed\n", printable(&name_of(report, *node)))
+        format!("{} holds {count} more small outputs that are not listed\n", sanitize(&name_of(report, *node)))
     };
     report.left_out.iter().map(line).collect()
 }
@@ -189,7 +189,7 @@ beta holds 12 more small outputs that are not listed
     }
 
     #[test]
-    fn each_partition_has_a_line_and_those_that_nobody_has_are_counted() {
+    fn each_partition_has_a_line_and_missing_partitions_are_counted() {
         let expected = "\
 DATA SET          PARTITION  TASK  BYTES  NODES
 results of job 9          0  7.0     100  alpha
@@ -203,7 +203,7 @@ beta holds 12 more small outputs that are not listed
     }
 
     #[test]
-    fn programs_get_an_object_a_data_set() {
+    fn json_has_one_object_per_data_set() {
         let lines = partitions(&report(), ListFormat::Json).unwrap();
         let lines: Vec<serde_json::Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!((&lines[1]["data_set"], &lines[1]["len"]), (&"a\nb".into(), &3.into()));
@@ -213,7 +213,7 @@ beta holds 12 more small outputs that are not listed
     }
 
     #[test]
-    fn no_data_sets_are_a_sentence_for_people_and_nothing_for_programs() {
+    fn an_empty_data_set_list_prints_a_message_or_no_json() {
         let empty = DataReport { sets: Vec::new(), left_out: BTreeMap::new(), ..report() };
         assert_eq!(partitions(&empty, ListFormat::Table).unwrap(), "there are no data sets\n");
         assert_eq!(partitions(&empty, ListFormat::Json).unwrap(), "");

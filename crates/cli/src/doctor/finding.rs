@@ -1,13 +1,13 @@
 //! The result of one `node doctor` check, and the table of all results.
 
-use super::super::listing::{Align, table};
+use super::super::table_format::{Align, table};
 
 /// The maximum number of nodes that a finding names for one value.
 const NAMED_MAX: usize = 8;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Severity {
     Good,
     /// It works, but could work better.
     Note,
@@ -17,30 +17,30 @@ enum Verdict {
 /// The result of one check. Unless the check passed, the text includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
-    verdict: Verdict,
+    verdict: Severity,
     pub(super) about: &'static str,
     pub(super) text: String,
 }
 
 impl Finding {
     pub(super) fn good(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Good, about, text: text.into() }
+        Finding { verdict: Severity::Good, about, text: text.into() }
     }
 
     pub(super) fn note(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Note, about, text: text.into() }
+        Finding { verdict: Severity::Note, about, text: text.into() }
     }
 
     pub(super) fn wrong(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Wrong, about, text: text.into() }
+        Finding { verdict: Severity::Wrong, about, text: text.into() }
     }
 
     pub(super) fn is_good(&self) -> bool {
-        self.verdict == Verdict::Good
+        self.verdict == Severity::Good
     }
 
     pub(super) fn is_wrong(&self) -> bool {
-        self.verdict == Verdict::Wrong
+        self.verdict == Severity::Wrong
     }
 }
 
@@ -56,9 +56,9 @@ pub(super) fn text(findings: &[Finding]) -> String {
         .iter()
         .map(|finding| {
             let verdict = match finding.verdict {
-                Verdict::Good => "ok",
-                Verdict::Note => "note",
-                Verdict::Wrong => "WRONG",
+                Severity::Good => "ok",
+                Severity::Note => "note",
+                Severity::Wrong => "WRONG",
             };
             [verdict.to_owned(), finding.about.to_owned(), finding.text.clone()]
         })
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_stands_out() {
+    fn failed_checks_are_highlighted() {
         let text = text(&[Finding::good("disk", "1 GiB"), Finding::wrong("clock", "beta is late")]);
         let expected = "RESULT  SUBJECT  FINDING\nok      disk     1 GiB\nWRONG   clock    beta is late\n";
         assert_eq!(text, expected);

@@ -113,7 +113,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_machine_with_enough_of_everything_is_in_order() {
+    fn a_machine_with_sufficient_limits_passes() {
         assert_eq!(wrong(&healthy()), [""; 0]);
     }
 
@@ -129,7 +129,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_yet_has_the_space_of_the_one_above() {
+    fn a_missing_directory_uses_the_free_space_of_its_ancestor() {
         let folder = tempfile::tempdir().unwrap();
         let machine = Machine::read(&[folder.path().join("not/there")]);
         assert_eq!(machine.disks.len(), 1);

@@ -37,7 +37,7 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
     for member in members.iter().filter(|member| !member.addrs.is_empty()) {
         let addrs: Vec<SocketAddr> = member.addrs.iter().filter_map(|addr| socket_addr(&addr.parse().ok()?)).collect();
         let name = member.name.clone();
-        connecting.spawn(async move { (name, first_that_answers(addrs).await) });
+        connecting.spawn(async move { (name, first_reachable(addrs).await) });
     }
     let (mut answering, mut silent) = (Vec::new(), Vec::new());
     while let Some(connected) = connecting.join_next().await {
@@ -62,7 +62,7 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
     (findings, answering.first().copied())
 }
 
-async fn first_that_answers(addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
+async fn first_reachable(addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
     for addr in addrs {
         if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await, Ok(Ok(_))) {
             return Some(addr);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_one_name_are_worth_a_note() {
+    fn duplicate_node_names_produce_a_note() {
         assert!(!names(&[member("alpha", Vec::new()), member("alpha", Vec::new())]).is_good());
     }
 
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_to_this_machine_is_its_own_address() {
+    fn the_route_to_loopback_uses_the_loopback_address() {
         assert_eq!(own_ip("127.0.0.1:9".parse().unwrap()), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     }
 }

@@ -16,13 +16,13 @@ use super::finding::{Finding, some_names};
 /// The timeout for the answers of all nodes.
 const ANSWERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of nodes that are asked at a time.
-const ASKED_MAX: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// The latest protocol of each node that answers in time.
 pub(super) async fn ask_all(mesh: &Mesh, members: &[MemberStatus]) -> BTreeMap<NodeId, u32> {
     let deadline = Instant::now() + ANSWERS_TIMEOUT;
     let ask = async |node| Some((node, timeout_at(deadline, protocol_of(mesh, node)).await.ok()?.ok()?));
-    let answers = stream::iter(nodes(members)).map(|member| ask(member.node)).buffer_unordered(ASKED_MAX);
+    let answers = stream::iter(nodes(members)).map(|member| ask(member.node)).buffer_unordered(CONCURRENT_REQUESTS_MAX);
     answers.filter_map(std::future::ready).collect().await
 }
 
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_is_named_and_is_not_wrong() {
+    fn mixed_protocols_are_reported_but_not_an_error() {
         let finding = verdict_on(&[Some(10), Some(9), None, Some(10)]);
         let named = "no answer from n2; protocol 9 on n1; protocol 10 on n0, n3: they work together";
         assert!(finding.text.starts_with(named) && !finding.is_wrong() && !finding.is_good(), "{finding:?}");

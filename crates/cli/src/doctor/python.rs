@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_python_needs_no_word() {
+    fn a_cluster_without_python_has_no_finding() {
         assert_eq!(verdict(&[None, None]), None);
     }
 }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interface_has_its_own_addresses_beyond_its_link() {
+    fn link_local_addresses_are_excluded() {
         let all = [("eth0", "10.12.0.10"), ("ib0", "10.13.0.10"), ("ib0", "fe80::1"), ("ib0", "fd00::1")];
         let all: [(String, IpAddr); 4] = all.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
         let expected: [IpAddr; 2] = ["10.13.0.10", "fd00::1"].map(|ip| ip.parse().unwrap());
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_interface_comes_with_the_known_ones() {
+    fn an_unknown_interface_lists_the_known_ones() {
         let error = listen_addrs("no such interface", 0).unwrap_err().to_string();
         assert!(error.contains("no such interface") && error.contains("this machine has "), "{error}");
     }

@@ -12,7 +12,7 @@ use super::super::ticket_text::take_from_args;
 use super::LaunchError;
 
 /// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `chance` is a random number from 0 to 1.
-pub(super) fn staggered(lifetime: Duration, stagger: Duration, chance: f64) -> Duration {
+pub(super) fn add_jitter(lifetime: Duration, stagger: Duration, chance: f64) -> Duration {
     lifetime.saturating_add(stagger.mul_f64(2.0 * chance)).saturating_sub(stagger)
 }
 
@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_staggered_lifetime_is_up_to_so_much_shorter_or_longer() {
-        let times = [0.0, 0.5, 1.0].map(|chance| staggered(Duration::from_secs(60), Duration::from_secs(10), chance));
+    fn jitter_is_bounded_in_both_directions() {
+        let times = [0.0, 0.5, 1.0].map(|chance| add_jitter(Duration::from_secs(60), Duration::from_secs(10), chance));
         assert_eq!(times, [50, 60, 70].map(Duration::from_secs));
     }
 
     #[test]
-    fn a_lifetime_never_ends_before_it_begins() {
-        assert_eq!(staggered(Duration::from_secs(1), Duration::from_secs(10), 0.0), Duration::ZERO);
+    fn a_lifetime_is_never_negative() {
+        assert_eq!(add_jitter(Duration::from_secs(1), Duration::from_secs(10), 0.0), Duration::ZERO);
     }
 }

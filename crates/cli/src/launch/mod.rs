@@ -15,7 +15,7 @@ use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
 use super::parse::{parse_addrs, parse_duration};
-use super::running::{Ended, TimeLimits};
+use super::run_loop::{ExitReason, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::ticket_text::take_from_args;
 use super::{CliError, read_args};
@@ -71,7 +71,7 @@ pub(super) struct LaunchOptions {
 /// The errors of launching or restarting a node's process.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaunchError {
-    #[error("--interface and --listen both say where to listen: give one of them")]
+    #[error("--interface and --listen both set the listen address: give only one of them")]
     TwoPlaces,
     #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
     SharedPort,
@@ -87,7 +87,7 @@ pub(super) enum LaunchError {
     OtherArguments,
     #[error("a worker's process could not be started: {0}")]
     StartWorker(#[source] std::io::Error),
-    #[error("{failed} of {count} workers have failed: their own errors say why")]
+    #[error("{failed} of {count} workers have failed: see their errors above")]
     WorkersFailed { failed: usize, count: usize },
 }
 
@@ -115,7 +115,7 @@ pub(super) fn launch(
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
         let listen: Vec<String> = given.get_many::<String>("listen").into_iter().flatten().cloned().collect();
-        if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
+        if parse_addrs(&listen)?.iter().any(|addr| *addr != with_ephemeral_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
         let place = NodePlacement::of(given)?;
@@ -130,7 +130,7 @@ pub(super) fn launch(
     }
     let lifetime = options.lifetime.map(|lifetime| {
         let stagger = options.lifetime_stagger.unwrap_or_default();
-        lifetime::staggered(lifetime, stagger, rand::random())
+        lifetime::add_jitter(lifetime, stagger, rand::random())
     });
     let limits =
         TimeLimits { death_timeout: options.death_timeout, lifetime, scheduler_timeout: options.scheduler_timeout };
@@ -139,8 +139,8 @@ pub(super) fn launch(
         None => serve::serve(node, limits)?,
     };
     match ended {
-        Ended::Old(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
-        Ended::Old(_) | Ended::Wanted => Ok(()),
+        ExitReason::LifetimeExpired(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
+        ExitReason::LifetimeExpired(_) | ExitReason::Requested => Ok(()),
     }
 }
 
@@ -165,7 +165,7 @@ struct NodePlacement {
     threads: Option<u32>,
     name: Option<String>,
     /// True if the command line sets the listen address, overriding the configuration file.
-    says_where: bool,
+    has_listen_arg: bool,
     no_data_dir: bool,
 }
 
@@ -176,9 +176,10 @@ impl NodePlacement {
         let file = ConfigFile::load(connection.config.as_deref())?;
         let role = given.get_one::<RoleOption>("role").copied().or(file.role);
         let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
-        let says_where = given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
+        let has_listen_arg =
+            given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
         let no_data_dir = given.get_flag("no_data_dir");
-        Ok(NodePlacement { connection, file, role, threads, name, says_where, no_data_dir })
+        Ok(NodePlacement { connection, file, role, threads, name, has_listen_arg, no_data_dir })
     }
 
     /// True if no option names a cluster.
@@ -207,7 +208,7 @@ impl NodePlacement {
         let of_worker = |number: u32| -> Result<Vec<OsString>, CliError> {
             let mut own = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{number}")];
             own.extend(share.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
-            own.extend(self.own_places(number)?);
+            own.extend(self.per_worker_options(number)?);
             workers::args_of_worker(args, &own).ok_or_else(|| LaunchError::OtherArguments.into())
         };
         (1..=count).map(of_worker).collect()
@@ -215,11 +216,11 @@ impl NodePlacement {
 
     /// Per-worker overrides for the configuration file options that workers cannot share. The first worker uses the
     /// configured port, and the others use free ports. Each gets its own subdirectory of the data directory.
-    fn own_places(&self, number: u32) -> Result<Vec<String>, CliError> {
+    fn per_worker_options(&self, number: u32) -> Result<Vec<String>, CliError> {
         let mut own = Vec::new();
-        if number > 1 && !self.says_where && !self.file.no_listen {
+        if number > 1 && !self.has_listen_arg && !self.file.no_listen {
             for addr in parse_addrs(&self.file.listen)? {
-                own.extend(["--listen".to_owned(), on_free_port(&addr).to_string()]);
+                own.extend(["--listen".to_owned(), with_ephemeral_port(&addr).to_string()]);
             }
         }
         // A node that never leads ignores the directory in the file.
@@ -232,7 +233,7 @@ impl NodePlacement {
 }
 
 /// Replaces the address's port with 0, so that the system chooses one.
-fn on_free_port(addr: &Multiaddr) -> Multiaddr {
+fn with_ephemeral_port(addr: &Multiaddr) -> Multiaddr {
     addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
 }
 
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn dasks_name_for_threads_is_known() {
+    fn nthreads_is_an_alias_of_threads() {
         let (_, given) = read_args(["node", "--nthreads", "3"]).unwrap();
         assert_eq!(given.get_one("threads"), Some(&3_u32));
     }
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_without_a_cluster_are_a_wrong_use() {
+    fn nworkers_without_a_cluster_is_a_usage_error() {
         assert_eq!(place(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
     }
 
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_beside_an_address_is_a_wrong_use() {
+    fn interface_with_listen_is_a_usage_error() {
         let args = ["node", "--interface", "lo", "--listen", "127.0.0.1:0"].map(OsString::from);
         let (_, given) = read_args(&args).unwrap();
         assert_eq!(on_interface("lo", &given, &args).unwrap_err().exit_code(), USAGE);

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_the_number_of_the_process() {
+    fn the_file_contains_the_pid() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         let _file = PidFile::write(&path).unwrap();
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_ends_with_the_node() {
+    fn the_file_is_removed_on_drop() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         drop(PidFile::write(&path).unwrap());
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_the_next_process_stays() {
+    fn a_file_replaced_by_another_process_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         let file = PidFile::write(&path).unwrap();

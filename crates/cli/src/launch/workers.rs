@@ -13,22 +13,22 @@ use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 
 use super::super::service_manager::ServiceManager;
-use super::super::signals::{Interrupts, StopSignal, hastens, to_hasten};
+use super::super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
 use super::super::{CliError, block_on, eprint_line};
 use super::LaunchError;
 
 /// The keep-alive interval. A worker exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The capacity of the channel that forwards signals to the workers.
-const SIGNALS_WAITING: usize = 4;
+const SIGNAL_QUEUE_CAPACITY: usize = 4;
 
 /// The options that apply to the supervisor, and are not passed on to workers.
-const OF_ALL: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
+const SUPERVISOR_OPTIONS: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
 
 /// A stop request for all workers. It is never sent as SIGINT: a worker may already have received one along with its
 /// whole batch job, and would treat another as a second Ctrl-C.
 #[derive(Clone, Copy, Debug)]
-enum StopOrder {
+enum StopRequest {
     AfterTasks,
     Leave,
     AtOnce,
@@ -41,9 +41,9 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
     // `program` has its symlinks resolved, so its name may differ from the command's.
     let arg0 = std::env::args_os().next().unwrap_or_default();
     block_on(async move {
-        let mut interrupts = Interrupts::listen()?;
+        let mut interrupts = StopSignals::listen()?;
         let manager = ServiceManager::of_process();
-        let (stop, _) = broadcast::channel(SIGNALS_WAITING);
+        let (stop, _) = broadcast::channel(SIGNAL_QUEUE_CAPACITY);
         let mut running = JoinSet::new();
         let count = workers.len();
         for args in workers {
@@ -52,24 +52,24 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
             command.arg0(&arg0).args(args).stdin(Stdio::piped()).process_group(0).env_remove("NOTIFY_SOCKET");
             command.envs(secret.map(|secret| (SECRET_ENV, secret)));
             let worker = command.spawn().map_err(LaunchError::StartWorker)?;
-            running.spawn(follow(worker, stop.subscribe()));
+            running.spawn(supervise_worker(worker, stop.subscribe()));
         }
-        manager.say_ready(&format!("{count} workers have started"));
+        manager.notify_ready(&format!("{count} workers have started"));
         let mut ended = pin!(count_failed(&mut running));
         let failed = tokio::select! {
             failed = ended.as_mut() => failed,
             mut signal = interrupts.next_signal() => {
-                manager.say_stopping();
+                manager.notify_stopping();
                 let leaving = async {
                     let mut asked = None;
                     loop {
-                        let order = if hastens(&mut asked, signal) {
-                            StopOrder::AtOnce
+                        let order = if forces_stop(&mut asked, signal) {
+                            StopRequest::AtOnce
                         } else if signal == StopSignal::Warning {
-                            StopOrder::AfterTasks
+                            StopRequest::AfterTasks
                         } else {
-                            eprint_line(format_args!("the workers are leaving; {}", to_hasten(asked)));
-                            StopOrder::Leave
+                            eprint_line(format_args!("the workers are leaving; {}", force_stop_hint(asked)));
+                            StopRequest::Leave
                         };
                         // An error means that all workers have exited.
                         let _ = stop.send(order);
@@ -103,7 +103,10 @@ async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usi
 }
 
 /// Sends keep-alives and forwards signals to a worker until it exits.
-async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> std::io::Result<ExitStatus> {
+async fn supervise_worker(
+    mut worker: Child,
+    mut stop: broadcast::Receiver<StopRequest>,
+) -> std::io::Result<ExitStatus> {
     // The pipe closes when this process exits, which makes the worker exit too.
     let mut lifeline = worker.stdin.take();
     loop {
@@ -111,9 +114,9 @@ async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> 
             status = worker.wait() => return status,
             order = stop.recv() => {
                 let signal = match order {
-                    Ok(StopOrder::AfterTasks) => Signal::USR1,
-                    Ok(StopOrder::Leave) | Err(_) => Signal::TERM,
-                    Ok(StopOrder::AtOnce) => {
+                    Ok(StopRequest::AfterTasks) => Signal::USR1,
+                    Ok(StopRequest::Leave) | Err(_) => Signal::TERM,
+                    Ok(StopRequest::AtOnce) => {
                         lifeline = None;
                         continue;
                     }
@@ -140,14 +143,14 @@ pub(super) fn args_of_worker(args: &[OsString], own: &[String]) -> Option<Vec<Os
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         let (name, has_value) = text.split_once('=').map_or((&*text, false), |(name, _)| (name, true));
-        if !OF_ALL.contains(&name) {
+        if !SUPERVISOR_OPTIONS.contains(&name) {
             of_worker.push(arg.clone());
             continue;
         }
         if !has_value {
             args.next();
         }
-        if name == OF_ALL[0] {
+        if name == SUPERVISOR_OPTIONS[0] {
             of_worker.extend(own.iter().map(OsString::from));
             is_there = true;
         }
@@ -177,10 +180,10 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn a_worker_that_is_told_to_stop_ends() {
+    async fn a_worker_exits_on_a_stop_request() {
         let worker = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let (stop, stopped) = broadcast::channel(1);
-        stop.send(StopOrder::Leave).unwrap();
-        assert!(!follow(worker, stopped).await.unwrap().success());
+        stop.send(StopRequest::Leave).unwrap();
+        assert!(!supervise_worker(worker, stopped).await.unwrap().success());
     }
 }

@@ -4,7 +4,7 @@ use rustyline::completion::{Completer, Pair};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper, Highlighter, Hinter};
 
-use super::names::{SessionNames, quoted};
+use super::names::{SessionNames, quote_identifier};
 use super::shell::COMMANDS;
 use super::statements::split;
 
@@ -126,13 +126,13 @@ impl Completer for ShellHelper {
 
 impl Validator for ShellHelper {
     fn validate(&self, context: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        let is_whole = is_whole(context.input());
-        Ok(if is_whole { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
+        let is_complete = is_complete(context.input());
+        Ok(if is_complete { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
     }
 }
 
 /// True if Enter submits the input: it is a shell command, or ends with a semicolon.
-fn is_whole(input: &str) -> bool {
+fn is_complete(input: &str) -> bool {
     let input = input.trim();
     input.is_empty() || input.starts_with('\\') || {
         let split = split(input);
@@ -153,31 +153,31 @@ fn candidates(names: &SessionNames, typed: &str) -> (usize, Vec<String>) {
         );
     }
     if line.starts_with("\\d ") {
-        return (start, names.tables.keys().filter(|table| begins(table, word)).cloned().collect());
+        return (start, names.tables.keys().filter(|table| has_prefix(table, word)).cloned().collect());
     }
     if let Some(dot) = word.rfind('.') {
         let (qualifier, column) = (&word[..dot], &word[dot + 1..]);
         // A qualifier that is not a table may be an alias. All columns are offered then.
         let of_table = names.tables.get(qualifier).map(|columns| vec![columns]);
         let columns = of_table.unwrap_or_else(|| names.tables.values().collect());
-        let mut found: Vec<String> = columns.into_iter().flatten().map(|name| quoted(name)).collect();
-        found.retain(|name| begins(name, column));
-        return (start + dot + 1, in_order(found));
+        let mut found: Vec<String> = columns.into_iter().flatten().map(|name| quote_identifier(name)).collect();
+        found.retain(|name| has_prefix(name, column));
+        return (start + dot + 1, sort_candidates(found));
     }
     let before = typed[..start].split_whitespace().next_back().unwrap_or_default().to_uppercase();
     if word.is_empty() || BEFORE_TABLES.contains(&before.as_str()) {
-        return (start, names.tables.keys().filter(|table| begins(table, word)).cloned().collect());
+        return (start, names.tables.keys().filter(|table| has_prefix(table, word)).cloned().collect());
     }
     let is_lower = word.chars().any(char::is_lowercase);
     let keywords = KEYWORDS.iter().map(|&keyword| if is_lower { keyword.to_lowercase() } else { keyword.to_owned() });
-    let columns = names.tables.values().flatten().map(|name| quoted(name));
+    let columns = names.tables.values().flatten().map(|name| quote_identifier(name));
     let functions = names.functions.iter().map(|function| format!("{function}("));
     let all = keywords.chain(names.tables.keys().cloned()).chain(columns).chain(functions);
-    (start, in_order(all.filter(|name| begins(name, word)).collect()))
+    (start, sort_candidates(all.filter(|name| has_prefix(name, word)).collect()))
 }
 
 /// True if `name` begins with `word`. Case does not matter, nor do quotes that were not typed.
-fn begins(name: &str, word: &str) -> bool {
+fn has_prefix(name: &str, word: &str) -> bool {
     if word.starts_with('"') && !name.starts_with('"') {
         return false;
     }
@@ -185,7 +185,7 @@ fn begins(name: &str, word: &str) -> bool {
     name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
-fn in_order(mut names: Vec<String>) -> Vec<String> {
+fn sort_candidates(mut names: Vec<String>) -> Vec<String> {
     names.sort_unstable();
     names.dedup();
     names
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_keywords_tables_columns_and_functions() {
+    fn keywords_tables_columns_and_functions_are_completed() {
         assert_eq!(found("SEL"), (0, vec!["SELECT".to_owned()]));
         assert_eq!(found("select su").1, ["substr(", "sum("]);
         assert_eq!(
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_table_and_a_dot_come_its_columns() {
+    fn a_table_qualifier_completes_its_columns() {
         assert_eq!(found("SELECT users."), (13, vec!["id".to_owned(), "name".to_owned()]));
         assert_eq!(found("SELECT users.n").1, ["name"]);
         assert_eq!(found("SELECT p.sc").1, ["score"], "p may be posts under another name");
@@ -247,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn enter_ends_a_statement_behind_its_semicolon_only() {
+    fn enter_submits_only_after_a_semicolon() {
         for whole in ["", "  ", "\\d posts", "SELECT 1;", "SELECT 1; -- done", "SELECT ';';", "SELECT 1; SELECT 2;"] {
-            assert!(is_whole(whole), "{whole:?}");
+            assert!(is_complete(whole), "{whole:?}");
         }
         for open in ["SELECT 1", "SELECT ';", "SELECT 1; SELECT 2", "SELECT 1 -- ;", "-- only this"] {
-            assert!(!is_whole(open), "{open:?}");
+            assert!(!is_complete(open), "{open:?}");
         }
     }
 }

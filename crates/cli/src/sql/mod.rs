@@ -18,17 +18,17 @@ use super::connection::ConnectionOptions;
 use super::{CliError, ask, eprint_line, start_runtime};
 
 mod complete;
+mod diagnostic;
 mod names;
 mod output;
-mod problem;
 mod progress;
 mod shell;
 mod statements;
 mod tables;
 
+use diagnostic::SqlDiagnostic;
 use names::SessionNames;
 use output::{OutputError, OutputFile, RowFormat, RowTarget, RowWriter};
-use problem::Problem;
 use progress::ProgressLine;
 use statements::{StatementText, split};
 use tables::{NamedTable, TableArgError, apply_options, parse_tables};
@@ -167,7 +167,7 @@ pub(super) enum SqlError {
     #[error("{path} could not be read: {source}")]
     Read { path: String, source: std::io::Error },
     #[error(transparent)]
-    Query(#[from] Box<Problem>),
+    Query(#[from] Box<SqlDiagnostic>),
     #[error(transparent)]
     Output(#[from] OutputError),
     #[error("interrupted: the query was cancelled")]
@@ -290,7 +290,7 @@ impl SqlOptions {
 fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlError> {
     let mut numbers = Vec::new();
     for (number, statement) in statements.iter().enumerate() {
-        match on_deep_stack(statement.text.len() as u64, || gives_rows(&statement.text)) {
+        match on_deep_stack(statement.text.len() as u64, || returns_rows(&statement.text)) {
             Some(true) => numbers.push(number),
             Some(false) => {}
             // A statement that cannot be parsed fails when it is run. A `SET` before it may change the dialect.
@@ -304,7 +304,7 @@ fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlEr
 }
 
 /// True if the statement returns rows that the user has asked for. `None` if it cannot be parsed.
-fn gives_rows(text: &str) -> Option<bool> {
+fn returns_rows(text: &str) -> Option<bool> {
     Some(match &*DFParser::parse_sql(text).ok()?.into_iter().collect::<Vec<_>>() {
         [ParsedStatement::Explain(_)] => true,
         [ParsedStatement::Statement(statement)] => matches!(
@@ -451,7 +451,7 @@ impl SqlSession {
 
     async fn problem(&self, error: FrameError, statement: &StatementText) -> SqlError {
         let names = SessionNames::of(&self.frames).await;
-        SqlError::Query(Box::new(Problem::of(error, statement, &names)))
+        SqlError::Query(Box::new(SqlDiagnostic::of(error, statement, &names)))
     }
 }
 
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_file_says_how_rows_are_written_unless_an_option_does() {
+    fn the_output_format_is_inferred_from_the_extension_unless_given() {
         assert_eq!(options(&["x"]).output(), RowFormat::Table);
         assert_eq!(options(&["x", "--output-file", "a/b.parquet"]).output(), RowFormat::Parquet);
         assert_eq!(options(&["x", "--output-file", "b.jsonl"]).output(), RowFormat::Json);
@@ -528,14 +528,14 @@ mod tests {
     }
 
     #[test]
-    fn no_workers_are_a_wrong_use() {
+    fn zero_workers_is_a_usage_error() {
         let error = options(&["SELECT 1", "--workers", "0"]).input().unwrap_err();
         assert!(error.is_usage());
         assert_eq!(error.to_string(), "--workers 0 would run nothing: give at least 1");
     }
 
     #[test]
-    fn rows_and_seconds_are_told() {
+    fn timing_shows_rows_and_seconds() {
         let told = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
         assert_eq!(told(Some(3)), "3 rows in 1.500 s");
         assert_eq!(told(Some(1)), "1 row in 1.500 s");

@@ -31,12 +31,12 @@ impl SessionNames {
                         Ok(Some(table)) => table.schema().fields().iter().map(|field| field.name().clone()).collect(),
                         Ok(None) | Err(_) => Vec::new(),
                     };
-                    let mut name = quoted(&table);
+                    let mut name = quote_identifier(&table);
                     if schema_name != defaults.default_schema {
-                        name = format!("{}.{name}", quoted(&schema_name));
+                        name = format!("{}.{name}", quote_identifier(&schema_name));
                     }
                     if catalog_name != defaults.default_catalog {
-                        name = format!("{}.{name}", quoted(&catalog_name));
+                        name = format!("{}.{name}", quote_identifier(&catalog_name));
                     }
                     names.tables.insert(name, columns);
                 }
@@ -52,7 +52,7 @@ impl SessionNames {
 }
 
 /// Double-quotes an identifier if SQL requires that.
-pub(super) fn quoted(name: &str) -> String {
+pub(super) fn quote_identifier(name: &str) -> String {
     let is_plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
         && !name.starts_with(|c: char| c.is_ascii_digit())
         && !name.is_empty();
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn only_names_that_need_quotes_get_them() {
-        assert_eq!(quoted("post_2"), "post_2");
-        assert_eq!(quoted("PostTypeId"), "\"PostTypeId\"");
-        assert_eq!(quoted("2nd"), "\"2nd\"");
-        assert_eq!(quoted("a \"b\""), "\"a \"\"b\"\"\"");
+        assert_eq!(quote_identifier("post_2"), "post_2");
+        assert_eq!(quote_identifier("PostTypeId"), "\"PostTypeId\"");
+        assert_eq!(quote_identifier("2nd"), "\"2nd\"");
+        assert_eq!(quote_identifier("a \"b\""), "\"a \"\"b\"\"\"");
     }
 }

@@ -58,7 +58,7 @@ pub(crate) enum OutputError {
     Print(#[source] io::Error),
     #[error("{} could not be written: {source}", .path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("these rows do not fit the format: {0}; --output json and parquet take more types than csv")]
+    #[error("these rows cannot be written in this format: {0}; --output json and parquet support more types than csv")]
     Arrow(#[source] ArrowError),
     #[error("the rows cannot be written as parquet: {0}")]
     Parquet(#[from] ParquetError),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_shows_so_many_rows_and_counts_all() {
+    fn a_table_shows_up_to_the_limit_and_counts_all_rows() {
         let shown = written(RowFormat::Table, &[batch(1, 2), batch(3, 4), batch(5, 6)], Some(2));
         let expected = "+---+------+\n| n | text |\n+---+------+\n| 1 | NULL |\n| 3 | NULL |\n+---+------+\n\
                         2 of 3 rows are shown; --limit-shown 0 shows all\n";
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_given_up_leaves_nothing_and_the_old_one_as_it_was() {
+    fn an_aborted_write_leaves_the_old_file_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("rows.csv");
         std::fs::write(&path, "old").unwrap();
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_no_folder_is_an_error_that_names_it() {
+    fn a_missing_directory_is_an_error_that_names_the_file() {
         let error = OutputFile::create(Path::new("/nowhere/at/all.csv")).err().unwrap().to_string();
         assert!(error.starts_with("/nowhere/at/all.csv could not be written: "), "{error}");
     }

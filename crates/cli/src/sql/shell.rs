@@ -11,7 +11,7 @@ use rustyline::{EditMode, Editor};
 use tokio::runtime::Runtime;
 
 use super::complete::ShellHelper;
-use super::names::{SessionNames, quoted};
+use super::names::{SessionNames, quote_identifier};
 use super::output::RowFormat;
 use super::statements::{StatementText, split};
 use super::{SqlError, SqlSession};
@@ -96,7 +96,7 @@ pub(super) fn run(runtime: &Runtime, session: &mut SqlSession) -> Result<(), Sql
         if let Some(path) = &history
             && let Err(error) = editor.append_history(path)
         {
-            tracing::warn!(path = %path.display(), %error, "the history is not kept");
+            tracing::warn!(path = %path.display(), %error, "the history could not be saved");
         }
         if !handle_input(runtime, session, &input) {
             return Ok(());
@@ -139,7 +139,7 @@ const TABLES: &str = "SELECT table_catalog AS catalog, table_schema AS schema, t
 /// A name with quotes or dots is passed through, so that it fails as it would in a query.
 fn columns_of(table: &str) -> String {
     let is_written_out = table.contains(['"', '.']);
-    format!("DESCRIBE {}", if is_written_out { table.to_owned() } else { quoted(&table.to_lowercase()) })
+    format!("DESCRIBE {}", if is_written_out { table.to_owned() } else { quote_identifier(&table.to_lowercase()) })
 }
 
 fn statement(text: &str) -> StatementText {
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_told_from_statements() {
+    fn commands_are_distinguished_from_statements() {
         assert_eq!(ShellInput::of("\\d"), ShellInput::Tables);
         assert_eq!(ShellInput::of(" \\d  posts; "), ShellInput::Columns("posts"));
         assert_eq!(ShellInput::of("\\timing"), ShellInput::Timing);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_columns_of_a_table_are_asked_for_under_its_name_in_sql() {
+    fn describe_uses_the_sql_name_of_the_table() {
         assert_eq!(columns_of("Posts"), "DESCRIBE posts");
         assert_eq!(columns_of("\"Posts\""), "DESCRIBE \"Posts\"");
         assert_eq!(columns_of("s.posts"), "DESCRIBE s.posts");
@@ -248,7 +248,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn the_history_is_its_owners_alone() {
+    fn the_history_file_is_private() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state/starling/sql_history");

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn semicolons_in_quotes_and_comments_end_nothing() {
+    fn semicolons_in_quotes_and_comments_do_not_split() {
         assert_eq!(texts("SELECT 1; SELECT 2"), ["SELECT 1", "SELECT 2"]);
         assert_eq!(texts("SELECT ';' , \"a;b\", `c;d`;x"), ["SELECT ';' , \"a;b\", `c;d`", "x"]);
         assert_eq!(texts("SELECT 'it''s; so'; y"), ["SELECT 'it''s; so'", "y"]);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_semicolon_ends_is_the_rest() {
+    fn unterminated_text_is_returned_as_the_rest() {
         let open = split("SELECT 1; SELECT 'a;");
         assert_eq!(open.ended.len(), 1);
         assert_eq!(open.rest.map(|rest| rest.text).as_deref(), Some("SELECT 'a;"));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_knows_its_place_in_the_text() {
+    fn a_statement_records_its_position() {
         let all = split("SELECT 1;\n\n  SELECT ü,\n x").all();
         assert_eq!((all[1].line, all[1].column), (3, 3));
         assert_eq!(all[1].place(1, 8), (3, 10));

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_of_no_table_or_without_a_value_says_what_to_write() {
+    fn an_option_with_an_unknown_table_or_no_value_explains_the_syntax() {
         let mut tables = parse_tables(&["a=x.csv,b=y.csv".to_owned()]).unwrap();
         let mut wrong = |option: &str| apply_options(&mut tables, &[option.to_owned()]).unwrap_err().to_string();
         assert_eq!(wrong("c.quote='"), "--option \"c.quote='\": there is no table c; the tables are a, b");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_table_says_what_to_write() {
+    fn an_invalid_table_argument_explains_the_syntax() {
         assert_eq!(parsed(&["posts.csv"]).unwrap_err(), TableArgError::NoName("posts.csv".to_owned()));
         assert_eq!(parsed(&["posts"]).unwrap_err(), TableArgError::NoLocation("posts".to_owned()));
         assert_eq!(parsed(&["posts="]).unwrap_err(), TableArgError::NoLocation("posts".to_owned()));

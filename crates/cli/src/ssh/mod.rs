@@ -18,15 +18,15 @@ use starling_runtime::secret::{ClusterSecret, Ticket};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use self::node::{EVENTS_MAX, Happened, NodeEvent, RemoteNode};
+use self::node::{EVENTS_MAX, NodeEvent, NodeEventKind, RemoteNode};
 use self::program::RemoteProgram;
 pub(super) use self::program::{mark_own_copy, starter_of_copy};
 use self::shell::Ssh;
 use super::config::ConfigFile;
-use super::connection::find_or_make_secret;
+use super::connection::find_or_create_secret;
 use super::parse::parse_addrs;
-use super::running::for_others;
-use super::signals::Interrupts;
+use super::run_loop::advertised_addrs;
+use super::signals::StopSignals;
 use super::{CliError, block_on, eprint_line};
 
 /// The options of `node ssh`.
@@ -79,11 +79,11 @@ pub(super) enum SshError {
     NoWorkers(String),
     #[error("{0:?} has a line break, which cannot be passed on")]
     LineBreak(String),
-    #[error("the options for workers are wrong: {0}")]
+    #[error("invalid worker options: {0}")]
     WorkerOptions(String),
     #[error("ssh could not be started: {0}; install the client of OpenSSH")]
     NoSsh(#[source] std::io::Error),
-    #[error("this program could not be read for a copy: {0}; name one on the machines with --program PATH")]
+    #[error("this program could not be read for upload: {0}; name one on the machines with --program PATH")]
     OwnProgram(#[source] std::io::Error),
     #[error(
         "{host} has a different platform ({there}) than this program ({here}): build the program for it, and name it \
@@ -114,7 +114,7 @@ pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
     let (scheduler, workers) = options.machines()?;
     options.check()?;
     let file = ConfigFile::load(options.config.as_deref())?;
-    let (secret, _) = find_or_make_secret(options.secret_file.as_deref(), &file)?;
+    let (secret, _) = find_or_create_secret(options.secret_file.as_deref(), &file)?;
     let program = Arc::new(RemoteProgram::find(options.program.as_deref())?);
     let (events, happening) = mpsc::channel((workers.len() + 1) * EVENTS_MAX);
     let mut cluster = SshCluster {
@@ -128,7 +128,7 @@ pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
         happening,
     };
     block_on(async {
-        let mut interrupts = Interrupts::listen()?;
+        let mut interrupts = StopSignals::listen()?;
         let outcome = tokio::select! {
             outcome = cluster.run(scheduler, workers) => outcome,
             () = interrupts.next() => Ok(()),
@@ -168,7 +168,7 @@ impl SshOptions {
         }
         if self.worker_options.iter().any(|text| Ticket::is_meant(text)) {
             return Err(
-                SshError::WorkerOptions("they have a ticket, and these workers get the secret".to_owned()).into()
+                SshError::WorkerOptions("they contain a ticket, but these workers get the secret".to_owned()).into()
             );
         }
         let args = ["node".to_owned()].into_iter().chain(self.worker_args(&["127.0.0.1".to_owned()]));
@@ -219,7 +219,7 @@ struct SshCluster<'a> {
 impl SshCluster<'_> {
     /// Starts the nodes, and reports those that exit. Returns when the cluster cannot continue.
     async fn run(&mut self, scheduler: &str, mut workers: Vec<&str>) -> Result<(), CliError> {
-        let without = self.provide(scheduler, &workers).await?;
+        let without = self.ensure_program(scheduler, &workers).await?;
         workers.retain(|host| !without.contains(*host));
         let args = self.options.scheduler_args();
         self.scheduler = Some(self.start(scheduler, &args, SCHEDULER)?);
@@ -227,9 +227,9 @@ impl SshCluster<'_> {
         // A worker is here until it has started or failed.
         let mut starting = BTreeSet::new();
         let mut live = 0;
-        while let Some(NodeEvent { node, happened }) = self.happening.recv().await {
-            match happened {
-                Happened::Ready(found) if node == SCHEDULER => {
+        while let Some(NodeEvent { node, kind }) = self.happening.recv().await {
+            match kind {
+                NodeEventKind::Ready(found) if node == SCHEDULER => {
                     addrs = reachable(&found)?;
                     let args = self.options.worker_args(&addrs);
                     for host in &workers {
@@ -239,14 +239,14 @@ impl SshCluster<'_> {
                         starting.insert(number);
                     }
                 }
-                Happened::Ended(reason) if node == SCHEDULER => {
+                NodeEventKind::Ended(reason) if node == SCHEDULER => {
                     return Err(SshError::SchedulerEnded { host: scheduler.to_owned(), reason }.into());
                 }
-                Happened::Ready(_) => {
+                NodeEventKind::Ready(_) => {
                     starting.remove(&node);
                     live += 1;
                 }
-                Happened::Ended(reason) => {
+                NodeEventKind::Ended(reason) => {
                     let host = self.workers[node - 1].host.clone();
                     if !starting.remove(&node) {
                         live -= 1;
@@ -276,13 +276,13 @@ impl SshCluster<'_> {
 
     /// Ensures that all hosts have the program. Returns the worker hosts on which that failed, if the cluster may start
     /// without them.
-    async fn provide(&self, scheduler: &str, workers: &[&str]) -> Result<BTreeSet<String>, SshError> {
+    async fn ensure_program(&self, scheduler: &str, workers: &[&str]) -> Result<BTreeSet<String>, SshError> {
         let hosts: BTreeSet<&str> = workers.iter().copied().chain([scheduler]).collect();
         let mut providing = JoinSet::new();
         for host in hosts {
             let (program, ssh, host) = (Arc::clone(&self.program), self.ssh.clone(), host.to_owned());
             providing.spawn(async move {
-                let provided = program.provide(&ssh, &host).await;
+                let provided = program.ensure_program(&ssh, &host).await;
                 (host, provided)
             });
         }
@@ -318,7 +318,7 @@ impl SshCluster<'_> {
 /// The scheduler's addresses for the workers.
 fn reachable(addrs: &[String]) -> Result<Vec<String>, CliError> {
     let addrs: Vec<Multiaddr> = parse_addrs(addrs)?;
-    Ok(for_others(&addrs).into_iter().map(ToString::to_string).collect())
+    Ok(advertised_addrs(&addrs).into_iter().map(ToString::to_string).collect())
 }
 
 #[cfg(test)]
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_no_options_and_no_text_for_a_shell() {
+    fn hosts_cannot_inject_options_or_shell_syntax() {
         let refused = ["-oProxyCommand=x", "a b", "$(x)", "a;b", ""].map(is_host);
         assert_eq!(refused, [false; 5]);
     }
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_options_of_workers_are_found_here() {
+    fn invalid_worker_options_are_rejected_locally() {
         let error = options(&["a", "b", "--", "--colour"]).check().unwrap_err();
         assert!(error.to_string().contains("--colour"), "{error}");
     }

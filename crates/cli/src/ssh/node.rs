@@ -13,11 +13,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::super::eprint_line;
-use super::super::listing::printable;
-use super::super::running::{IS_READY, LISTENING};
+use super::super::run_loop::{IS_READY, LISTENING};
+use super::super::table_format::sanitize;
 use super::SshError;
 use super::program::STARTED_BY;
-use super::shell::{Ssh, quoted, reason_of};
+use super::shell::{Ssh, exit_reason, shell_quote};
 
 /// The keep-alive interval. A node exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,12 +34,12 @@ pub(super) const EVENTS_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct NodeEvent {
     pub(super) node: usize,
-    pub(super) happened: Happened,
+    pub(super) kind: NodeEventKind,
 }
 
 /// The events of a node.
 #[derive(Debug)]
-pub(super) enum Happened {
+pub(super) enum NodeEventKind {
     /// The node has started, and listens on these addresses.
     Ready(Vec<String>),
     /// The node exited, for this reason.
@@ -51,7 +51,7 @@ pub(super) enum Happened {
 pub(super) struct RemoteNode {
     pub(super) host: String,
     lifeline: oneshot::Sender<()>,
-    following: JoinHandle<()>,
+    output_task: JoinHandle<()>,
 }
 
 impl RemoteNode {
@@ -66,10 +66,10 @@ impl RemoteNode {
         events: mpsc::Sender<NodeEvent>,
     ) -> Result<RemoteNode, SshError> {
         let mut child = ssh.command(host).stdout(Stdio::null()).spawn().map_err(SshError::NoSsh)?;
-        let args: Vec<String> = args.iter().map(|arg| quoted(arg)).collect();
+        let args: Vec<String> = args.iter().map(|arg| shell_quote(arg)).collect();
         let input = format!(
             "IFS= read -r STARLING_SECRET; export STARLING_SECRET {STARTED_BY}={}; exec {program} {}\n{}\n",
-            quoted(command_name()),
+            shell_quote(command_name()),
             args.join(" "),
             secret.to_text()
         );
@@ -77,17 +77,17 @@ impl RemoteNode {
         if let Some(stdin) = child.stdin.take() {
             tokio::spawn(keep_alive(stdin, input, cut));
         }
-        let following = tokio::spawn(follow(child, host.to_owned(), node, events));
-        Ok(RemoteNode { host: host.to_owned(), lifeline, following })
+        let output_task = tokio::spawn(forward_output(child, host.to_owned(), node, events));
+        Ok(RemoteNode { host: host.to_owned(), lifeline, output_task })
     }
 
     /// Stops the node, and waits for it to exit.
     pub(super) async fn stop(self) {
-        let RemoteNode { lifeline, mut following, .. } = self;
+        let RemoteNode { lifeline, mut output_task, .. } = self;
         drop(lifeline);
-        if timeout(STOP_TIMEOUT, &mut following).await.is_err() {
+        if timeout(STOP_TIMEOUT, &mut output_task).await.is_err() {
             // This drops the `ssh`, which is killed then.
-            following.abort();
+            output_task.abort();
         }
     }
 }
@@ -101,7 +101,7 @@ async fn keep_alive(mut stdin: ChildStdin, input: String, mut cut: oneshot::Rece
 }
 
 /// Forwards a node's output, prefixed with its host name, and reports when it is ready and when it exits.
-async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
+async fn forward_output(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
     let (mut addrs, mut last, mut bytes) = (Vec::new(), String::new(), Vec::new());
     let mut is_ready = false;
     if let Some(stderr) = child.stderr.take() {
@@ -109,13 +109,13 @@ async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sende
         while (&mut stderr).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await.is_ok_and(|length| length > 0) {
             let line = String::from_utf8_lossy(&bytes).trim_end().to_owned();
             bytes.clear();
-            eprint_line(format_args!("{host}: {}", printable(&line)));
+            eprint_line(format_args!("{host}: {}", sanitize(&line)));
             if let Some(addr) = line.strip_prefix(LISTENING) {
                 addrs.push(addr.to_owned());
             } else if !is_ready && is_ready_line(&line) {
                 is_ready = true;
                 // The receiver is gone only when the command ends.
-                let _ = events.send(NodeEvent { node, happened: Happened::Ready(std::mem::take(&mut addrs)) }).await;
+                let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ready(std::mem::take(&mut addrs)) }).await;
             }
             if !line.is_empty() {
                 last = line;
@@ -123,7 +123,7 @@ async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sende
         }
     }
     let status = child.wait().await.ok();
-    let _ = events.send(NodeEvent { node, happened: Happened::Ended(reason_of(status, &last)) }).await;
+    let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ended(exit_reason(status, &last)) }).await;
 }
 
 /// True for a node's readiness message, but not for a log line.

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::super::eprint_line;
 use super::SshError;
-use super::shell::{Ssh, quoted};
+use super::shell::{Ssh, shell_quote};
 
 /// The cache directory for copies, in each host's home directory.
 const FOLDER: &str = "\"$HOME\"/.cache/starling";
@@ -31,9 +31,9 @@ const UNUSED_MAX_IF_FULL: u32 = 24 * 60;
 /// The interval at which a node touches its copy.
 const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The prefix of the line that reports a host's platform. A login shell may print other lines.
-const SYSTEM: &str = "starling-system ";
+const PLATFORM_PREFIX: &str = "starling-system ";
 /// The line that a host prints if it already has the copy.
-const IS_THERE: &str = "starling-program";
+const HAS_COPY_MARKER: &str = "starling-program";
 /// The variable with the name of the command that has started a node on another machine.
 pub(super) const STARTED_BY: &str = "STARLING_STARTED_BY";
 
@@ -70,16 +70,16 @@ impl RemoteProgram {
     /// The program's path, quoted for a shell script.
     pub(super) fn word(&self) -> String {
         match self {
-            RemoteProgram::Named(named) => quoted(named),
+            RemoteProgram::Named(named) => shell_quote(named),
             RemoteProgram::Copy(copy) => format!("{FOLDER}/{}", copy.name),
         }
     }
 
     /// Makes sure that a host has the program, if it is a copy.
-    pub(super) async fn provide(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
+    pub(super) async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
         match self {
             RemoteProgram::Named(_) => Ok(()),
-            RemoteProgram::Copy(copy) => copy.provide(ssh, host).await,
+            RemoteProgram::Copy(copy) => copy.ensure_program(ssh, host).await,
         }
     }
 }
@@ -102,16 +102,16 @@ impl ProgramCopy {
             // Writing to a string does not fail.
             let _ = write!(name, "{byte:02x}");
         }
-        Ok(ProgramCopy { path: path.to_owned(), size, name, system: system_here() })
+        Ok(ProgramCopy { path: path.to_owned(), size, name, system: local_platform() })
     }
 
-    async fn provide(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
+    async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
         let ProgramCopy { path, size, name, system } = self;
         let look = format!(
-            "echo {SYSTEM}$(uname -s) $(uname -m); if [ -x {FOLDER}/{name} ]; then touch {FOLDER}/{name}; echo {IS_THERE}; fi"
+            "echo {PLATFORM_PREFIX}$(uname -s) $(uname -m); if [ -x {FOLDER}/{name} ]; then touch {FOLDER}/{name}; echo {HAS_COPY_MARKER}; fi"
         );
         let found = ssh.run(host, &look, None).await?;
-        let there = found.lines().find_map(|line| line.strip_prefix(SYSTEM)).unwrap_or_default().trim();
+        let there = found.lines().find_map(|line| line.strip_prefix(PLATFORM_PREFIX)).unwrap_or_default().trim();
         if let Some(here) = system.as_deref().filter(|here| *here != there) {
             return Err(SshError::OtherSystem {
                 host: host.to_owned(),
@@ -119,7 +119,7 @@ impl ProgramCopy {
                 here: here.to_owned(),
             });
         }
-        if found.lines().any(|line| line == IS_THERE) {
+        if found.lines().any(|line| line == HAS_COPY_MARKER) {
             return Ok(());
         }
         eprint_line(format_args!("{host}: copying the program, {} MB", size.div_ceil(1_000_000)));
@@ -167,7 +167,7 @@ fn is_copy(path: &Path) -> bool {
 }
 
 /// This machine's platform, as `uname` prints it.
-fn system_here() -> Option<String> {
+fn local_platform() -> Option<String> {
     let output = Command::new("uname").args(["-s", "-m"]).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -188,7 +188,7 @@ mod tests {
     async fn a_host_without_the_program_gets_it() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, program) = (stand_in(&homes), RemoteProgram::Copy(program(&homes)));
-        program.provide(&ssh, "alpha").await.unwrap();
+        program.ensure_program(&ssh, "alpha").await.unwrap();
         assert_eq!(ssh.run("alpha", &program.word(), None).await.unwrap(), "ran\n");
     }
 
@@ -196,48 +196,48 @@ mod tests {
     async fn a_host_with_the_program_keeps_its_own() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, copy) = (stand_in(&homes), program(&homes));
-        copy.provide(&ssh, "alpha").await.unwrap();
+        copy.ensure_program(&ssh, "alpha").await.unwrap();
         // Another copy would fail.
         std::fs::remove_file(&copy.path).unwrap();
-        assert!(copy.provide(&ssh, "alpha").await.is_ok());
+        assert!(copy.ensure_program(&ssh, "alpha").await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_copy_that_was_cut_off_is_not_kept() {
+    async fn a_truncated_upload_is_discarded() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, copy) = (stand_in(&homes), program(&homes));
         let longer = ProgramCopy { size: copy.size + 1, ..copy };
-        longer.provide(&ssh, "alpha").await.unwrap_err();
+        longer.ensure_program(&ssh, "alpha").await.unwrap_err();
         assert_eq!(std::fs::read_dir(homes.path().join("alpha/.cache/starling")).unwrap().count(), 0);
     }
 
     /// True if a copy of this size, which was last used some days ago, is still there after another one was made.
-    async fn stays(size: u64, days: u64) -> bool {
+    async fn survives_cleanup(size: u64, days: u64) -> bool {
         let homes = tempfile::tempdir().unwrap();
         let folder = homes.path().join("alpha/.cache/starling");
         std::fs::create_dir_all(&folder).unwrap();
         let old = File::create(folder.join("node-old")).unwrap();
         old.set_len(size).unwrap();
         old.set_modified(SystemTime::now() - Duration::from_secs(days * 24 * 3_600)).unwrap();
-        program(&homes).provide(&stand_in(&homes), "alpha").await.unwrap();
+        program(&homes).ensure_program(&stand_in(&homes), "alpha").await.unwrap();
         folder.join("node-old").exists()
     }
 
     #[tokio::test]
-    async fn a_copy_that_was_not_used_for_long_goes() {
-        assert_eq!([stays(1, 29).await, stays(1, 31).await], [true, false]);
+    async fn a_long_unused_copy_is_deleted() {
+        assert_eq!([survives_cleanup(1, 29).await, survives_cleanup(1, 31).await], [true, false]);
     }
 
     #[tokio::test]
-    async fn of_too_many_copies_those_stay_that_may_be_in_use() {
-        assert_eq!([stays(BYTES_MAX, 0).await, stays(BYTES_MAX, 2).await], [true, false]);
+    async fn cleanup_keeps_copies_that_may_be_in_use() {
+        assert_eq!([survives_cleanup(BYTES_MAX, 0).await, survives_cleanup(BYTES_MAX, 2).await], [true, false]);
     }
 
     #[tokio::test]
-    async fn a_host_of_another_system_is_named() {
+    async fn a_platform_mismatch_names_the_host() {
         let homes = tempfile::tempdir().unwrap();
         let copy = ProgramCopy { system: Some("Linux other".to_owned()), ..program(&homes) };
-        let error = copy.provide(&stand_in(&homes), "alpha").await.unwrap_err();
+        let error = copy.ensure_program(&stand_in(&homes), "alpha").await.unwrap_err();
         assert!(error.to_string().starts_with("alpha has a different platform"), "{error}");
     }
 }

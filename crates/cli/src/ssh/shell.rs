@@ -62,7 +62,7 @@ impl Ssh {
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
             let last = errors.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
-            return Err(SshError::Failed { host: host.to_owned(), reason: reason_of(Some(output.status), last) });
+            return Err(SshError::Failed { host: host.to_owned(), reason: exit_reason(Some(output.status), last) });
         }
         fed.map_err(failed)?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -81,7 +81,7 @@ async fn copy(path: &Path, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()>
 }
 
 /// Describes why a remote command exited, from its status and its last line of standard error.
-pub(super) fn reason_of(status: Option<ExitStatus>, last_line: &str) -> String {
+pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String {
     let said = last_line.trim().trim_start_matches("error: ");
     let code = status.and_then(|status| status.code());
     // The shell could not find the program, or the loader could not find a library.
@@ -99,7 +99,7 @@ pub(super) fn reason_of(status: Option<ExitStatus>, last_line: &str) -> String {
 }
 
 /// Quotes a string as one POSIX shell word.
-pub(super) fn quoted(text: &str) -> String {
+pub(super) fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -115,17 +115,17 @@ pub(super) mod tests {
         let text = format!(
             "for argument; do host=$command; command=$argument; done\n\
              HOME={}/$host; export HOME; mkdir -p \"$HOME\"; cd \"$HOME\"; exec sh -c \"$command\"\n",
-            quoted(homes.path().to_str().unwrap())
+            shell_quote(homes.path().to_str().unwrap())
         );
         std::fs::write(&script, text).unwrap();
         Ssh { program: "sh".into(), args: vec![script.into()] }
     }
 
     #[tokio::test]
-    async fn a_word_arrives_as_it_was_written() {
+    async fn quoting_round_trips_through_the_shell() {
         let homes = tempfile::tempdir().unwrap();
         let word = "it's $HOME `id` \"*\" \\ ; | &";
-        let said = stand_in(&homes).run("alpha", &format!("printf %s {}", quoted(word)), None).await.unwrap();
+        let said = stand_in(&homes).run("alpha", &format!("printf %s {}", shell_quote(word)), None).await.unwrap();
         assert_eq!(said, word);
     }
 
@@ -146,7 +146,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_missing_library_has_a_remedy() {
-        let reason = reason_of(None, "node: libc.so.6: version `GLIBC_2.38' not found (required by node)");
+        let reason = exit_reason(None, "node: libc.so.6: version `GLIBC_2.38' not found (required by node)");
         assert!(reason.contains("build it there"), "{reason}");
     }
 }

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ask::resolve_connection;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, ListFormat, printable, table};
+use super::fault_tolerance::{Voter, cannot_survive};
 use super::parse::parse_addrs;
-use super::survival::{Voter, cannot_survive};
+use super::table_format::{Align, ListFormat, sanitize, table};
 use super::{CliError, block_on, print_text, scheduler_file};
 
 /// The default of `--timeout`, in seconds.
@@ -243,7 +243,7 @@ impl StatusView {
         let mut text = String::new();
         // Writing to a string does not fail.
         let _ = match &self.leader {
-            Some(leader) => writeln!(text, "{} leads, in term {}", printable(leader), self.term),
+            Some(leader) => writeln!(text, "{} leads, in term {}", sanitize(leader), self.term),
             None => writeln!(text, "nobody leads; the last term is {}", self.term),
         };
         let voters = self.voters.iter().map(|voter| {
@@ -253,7 +253,7 @@ impl StatusView {
                 (false, true) => ", does not vote",
                 (false, false) => ", down",
             };
-            format!("{} ({}{state})", printable(&voter.name), voter.node)
+            format!("{} ({}{state})", sanitize(&voter.name), voter.node)
         });
         let voters = voters.collect::<Vec<_>>().join(", ");
         let known = if voters.is_empty() { "not known to this node, which has no vote" } else { &voters };
@@ -272,7 +272,7 @@ impl StatusView {
                 let _ = write!(text, "\n{title}:\n");
             }
             for sentence in sentences {
-                let _ = writeln!(text, "  {}", printable(sentence));
+                let _ = writeln!(text, "  {}", sanitize(sentence));
             }
         }
         text
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_who_leads_who_votes_who_is_there_and_what_would_be_lost() {
+    fn the_text_shows_leader_voters_members_and_fault_tolerance() {
         let expected = "\
 alpha leads, in term 7
 voters: alpha (aaaaaaaaaaaa), beta (bbbbbbbbbbbb), gamma (cccccccccccc, down)
@@ -320,12 +320,12 @@ losses:
     }
 
     #[test]
-    fn nothing_is_missing_from_a_leader_with_enough_workers() {
+    fn a_leader_with_enough_workers_is_ready() {
         assert_eq!(view().missing(1), None);
     }
 
     #[test]
-    fn a_scheduler_is_no_worker() {
+    fn a_scheduler_does_not_count_as_a_worker() {
         assert_eq!(view().missing(2).as_deref(), Some("the cluster has 1 of 2 workers"));
     }
 
@@ -336,7 +336,7 @@ losses:
     }
 
     #[test]
-    fn problems_come_before_losses_and_a_cluster_without_a_leader_says_so() {
+    fn problems_precede_fault_tolerance_and_a_missing_leader_is_reported() {
         let view = StatusView { leader: None, problems: vec!["no quorum\u{7}".to_owned()], ..view() };
         let shown = view.text(ListFormat::Table).unwrap();
         assert!(shown.starts_with("nobody leads; the last term is 7\n"), "{shown}");
@@ -344,7 +344,7 @@ losses:
     }
 
     #[test]
-    fn a_node_without_a_vote_does_not_know_who_votes_nor_takes_one_that_is_gone_for_the_leader() {
+    fn a_non_voter_reports_no_voters_and_ignores_a_departed_leader() {
         let node = NodeId([7; 32]);
         let member = MemberStatus {
             node,
@@ -370,7 +370,7 @@ losses:
     }
 
     #[test]
-    fn programs_get_one_object_on_one_line() {
+    fn json_is_one_object_on_one_line() {
         let shown = view().text(ListFormat::Json).unwrap();
         assert_eq!(shown.find('\n'), Some(shown.len() - 1));
         let object: serde_json::Value = serde_json::from_str(&shown).unwrap();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use starling_actors::{Cluster, ConnectOptions, WorkerVitals};
 
-use crate::listing::{Align, ListFormat, table};
 use crate::parse::parse_addrs;
+use crate::table_format::{Align, ListFormat, table};
 use crate::units::bytes;
 use crate::{CliError, print_text};
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_sizes_in_units_and_nothing_for_what_a_worker_does_not_have() {
+    fn the_table_shows_sizes_with_units_and_omits_missing_values() {
         let expected = "
 WORKER   CPU   MEMORY    LIMIT  OUTPUTS  ON DISK  DISK FREE  FETCHED   SENT
 beta    188%  1.5 GiB  4.0 GiB  1.0 GiB      0 B             2.0 MiB  512 B
@@ -142,7 +142,7 @@ beta    188%  1.5 GiB  4.0 GiB  1.0 GiB      0 B             2.0 MiB  512 B
     }
 
     #[test]
-    fn programs_see_from_which_node_a_worker_has_fetched() {
+    fn json_includes_the_bytes_fetched_per_source_node() {
         let shown = show(&[worker()], ListFormat::Json).unwrap();
         let object: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert_eq!(object["received"]["cc".repeat(32)], 1 << 20);

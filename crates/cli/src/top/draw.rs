@@ -6,15 +6,15 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Sparkline, Table};
 
-use super::super::listing::printable;
-use super::pages::{Content, content};
+use super::super::table_format::sanitize;
+use super::pages::{PageContent, content};
 use super::view::{Page, View};
-use super::{Seen, line};
+use super::{MetricsSnapshot, line};
 
 /// The number of problems that are shown.
 const PROBLEMS_MAX: usize = 3;
 /// The height of the sparkline of finished tasks.
-const CURVE: u16 = 3;
+const SPARKLINE_HEIGHT: u16 = 3;
 const KEYS: &str = "q quit   arrows pages and rows   s sort by the next column   r reverse";
 
 /// The colour scheme, which `NO_COLOR` disables.
@@ -45,17 +45,17 @@ impl Colours {
 }
 
 /// Draws the page that the user has chosen.
-pub(super) fn draw(frame: &mut Frame<'_>, view: &mut View, seen: &Seen, colours: Colours) {
-    let Content { columns, sorted_by, rows, notes } = content(view.page, view.sorting(), seen, colours);
-    let cluster = &seen.overview.cluster;
+pub(super) fn draw(frame: &mut Frame<'_>, view: &mut View, snapshot: &MetricsSnapshot, colours: Colours) {
+    let PageContent { columns, sorted_by, rows, notes } = content(view.page, view.sorting(), snapshot, colours);
+    let cluster = &snapshot.overview.cluster;
     let problems: Vec<Line<'_>> = cluster
         .problems
         .iter()
         .chain(&cluster.losses)
         .take(PROBLEMS_MAX)
-        .map(|problem| Line::styled(printable(problem), colours.of(Color::Yellow, true)))
+        .map(|problem| Line::styled(sanitize(problem), colours.of(Color::Yellow, true)))
         .collect();
-    let curve = if view.page == Page::Overview { CURVE } else { 0 };
+    let curve = if view.page == Page::Overview { SPARKLINE_HEIGHT } else { 0 };
     let layout = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(1),
@@ -67,14 +67,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &mut View, seen: &Seen, colours:
     ]);
     let [tabs, summary, problems_area, curve_area, table, notes_area, keys] = layout.areas(frame.area());
     frame.render_widget(Paragraph::new(titles(view.page)), tabs);
-    frame.render_widget(Paragraph::new(printable(&line(&seen.overview))), summary);
+    frame.render_widget(Paragraph::new(sanitize(&line(&snapshot.overview))), summary);
     frame.render_widget(Paragraph::new(problems), problems_area);
-    let history = &seen.overview.history;
+    let history = &snapshot.overview.history;
     let newest = history.len().saturating_sub(usize::from(curve_area.width));
     let rates: Vec<u64> = history[newest..].iter().map(|sample| sample.rate as u64).collect();
     frame.render_widget(Sparkline::default().data(rates).style(colours.of(Color::Green, true)), curve_area);
 
-    view.limit_scroll(rows.len(), usize::from(table.height.saturating_sub(1)));
+    view.clamp_scroll(rows.len(), usize::from(table.height.saturating_sub(1)));
     let head = columns.iter().enumerate().map(|(number, (name, _))| {
         let modifier = if number == sorted_by { Modifier::BOLD | Modifier::UNDERLINED } else { Modifier::BOLD };
         Line::styled(*name, Style::new().add_modifier(modifier))
@@ -101,15 +101,15 @@ mod tests {
     use ratatui::backend::TestBackend;
     use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
-    use super::super::tests::seen;
+    use super::super::tests::snapshot;
     use super::*;
 
     /// The lines of a page on a terminal of this size.
-    fn drawn(page: char, seen: &Seen, width: u16, height: u16) -> Vec<String> {
+    fn render_lines(page: char, snapshot: &MetricsSnapshot, width: u16, height: u16) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         let mut view = View::default();
-        view.press(KeyEvent::from(KeyCode::Char(page)));
-        terminal.draw(|frame| draw(frame, &mut view, seen, Colours::NONE)).unwrap();
+        view.handle_key(KeyEvent::from(KeyCode::Char(page)));
+        terminal.draw(|frame| draw(frame, &mut view, snapshot, Colours::NONE)).unwrap();
         let cells = terminal.backend().buffer().content();
         let line = |cells: &[ratatui::buffer::Cell]| cells.iter().map(|cell| cell.symbol()).collect::<String>();
         cells.chunks(usize::from(width)).map(|cells| line(cells).trim_end().to_owned()).collect()
@@ -121,37 +121,37 @@ mod tests {
 
     #[test]
     fn the_first_page_shows_the_progress_of_jobs() {
-        let lines = drawn('1', &seen(), 100, 20);
+        let lines = render_lines('1', &snapshot(), 100, 20);
         let bar = "█".repeat(13) + &"░".repeat(7);
         assert!(has_line(&lines, &["nightly", "(7)", &bar, "65/100", "5", "5"]), "{lines:#?}");
     }
 
     #[test]
     fn the_second_page_shows_the_load_of_workers() {
-        let lines = drawn('2', &seen(), 100, 20);
+        let lines = render_lines('2', &snapshot(), 100, 20);
         assert!(has_line(&lines, &["beta", "1/4", "0", "0", "us", &"·".repeat(30)]), "{lines:#?}");
     }
 
     #[test]
     fn the_third_page_shows_the_largest_outputs() {
-        let lines = drawn('3', &seen(), 100, 20);
+        let lines = render_lines('3', &snapshot(), 100, 20);
         assert!(lines.contains(&"4.0 GiB in 60 outputs of my::count".to_owned()), "{lines:#?}");
     }
 
     #[test]
     fn problems_are_on_every_page() {
-        let mut seen = seen();
-        seen.overview.cluster.problems.push("no quorum".to_owned());
-        assert!(drawn('3', &seen, 100, 20).contains(&"no quorum".to_owned()));
+        let mut snapshot = snapshot();
+        snapshot.overview.cluster.problems.push("no quorum".to_owned());
+        assert!(render_lines('3', &snapshot, 100, 20).contains(&"no quorum".to_owned()));
     }
 
     #[test]
-    fn a_tiny_terminal_is_no_reason_to_panic() {
-        assert_eq!(drawn('1', &seen(), 3, 2).len(), 2);
+    fn a_tiny_terminal_does_not_panic() {
+        assert_eq!(render_lines('1', &snapshot(), 3, 2).len(), 2);
     }
 
     #[test]
-    fn without_colours_nothing_has_one() {
+    fn no_color_disables_all_colours() {
         assert_eq!(Colours::NONE.of_function(1), Style::new());
     }
 }

@@ -26,9 +26,9 @@ mod timeline;
 mod view;
 
 /// The poll interval.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Slowly changing data is refreshed once in this many polls.
-const SELDOM: u64 = 5;
+const SLOW_POLL_EVERY: u64 = 5;
 /// The timeout for a node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -45,7 +45,7 @@ pub(super) struct TopOptions {
 
 /// A snapshot of the metrics.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct MetricsSnapshot {
     overview: Overview,
     /// The outputs by function, the largest first.
     outputs: Vec<NbytesOf>,
@@ -71,28 +71,33 @@ async fn watch_cluster(
     let status = ask_first(&addrs, connect).await?;
     let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
     let viewer = Viewer::start(cluster.clone(), status, losses).await;
-    let first = Seen { overview: viewer.overview().await, outputs: viewer.outputs().await };
-    let (sender, seen) = watch::channel(Arc::new(first));
+    let first = MetricsSnapshot { overview: viewer.overview().await, outputs: viewer.outputs().await };
+    let (sender, snapshot) = watch::channel(Arc::new(first));
     let showing = async {
         if lines.is_none() && std::io::stdout().is_terminal() {
-            screen::show(seen).await
+            screen::show(snapshot).await
         } else {
-            print_lines(seen, lines).await
+            print_lines(snapshot, lines).await
         }
     };
     tokio::select! {
         refusal = cluster.mesh().dismissed() => Err(CliError::Dismissed(refusal)),
-        () = keep_looking(&viewer, addrs, &cluster, sender) => Ok(()),
+        () = poll_loop(&viewer, addrs, &cluster, sender) => Ok(()),
         shown = showing => shown,
     }
 }
 
 /// Polls the cluster until the future is dropped.
-async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, sender: watch::Sender<Arc<Seen>>) {
+async fn poll_loop(
+    viewer: &Viewer,
+    addrs: Vec<String>,
+    cluster: &Cluster,
+    sender: watch::Sender<Arc<MetricsSnapshot>>,
+) {
     let mut outputs = sender.borrow().outputs.clone();
     for turn in 1_u64.. {
-        sleep(EVERY).await;
-        if turn.is_multiple_of(SELDOM) {
+        sleep(POLL_INTERVAL).await;
+        if turn.is_multiple_of(SLOW_POLL_EVERY) {
             outputs = viewer.outputs().await;
             // The secret may have been rotated since the start.
             let secret = cluster.mesh().secret();
@@ -103,18 +108,18 @@ async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, se
             }
         }
         let overview = viewer.overview().await;
-        sender.send_replace(Arc::new(Seen { overview, outputs: outputs.clone() }));
+        sender.send_replace(Arc::new(MetricsSnapshot { overview, outputs: outputs.clone() }));
     }
 }
 
 /// Prints one line per poll, `count` times or indefinitely.
-async fn print_lines(mut seen: watch::Receiver<Arc<Seen>>, count: Option<u64>) -> Result<(), CliError> {
+async fn print_lines(mut snapshot: watch::Receiver<Arc<MetricsSnapshot>>, count: Option<u64>) -> Result<(), CliError> {
     let mut printed = 0;
     while count.is_none_or(|count| printed < count) {
-        let now = Arc::clone(&seen.borrow_and_update());
+        let now = Arc::clone(&snapshot.borrow_and_update());
         print(format_args!("{}", line(&now.overview)))?;
         printed += 1;
-        if count == Some(printed) || seen.changed().await.is_err() {
+        if count == Some(printed) || snapshot.changed().await.is_err() {
             break;
         }
     }
@@ -148,7 +153,7 @@ mod tests {
     use super::*;
 
     /// A cluster with the workers alpha and beta, and job 7, which has failed tasks.
-    pub(super) fn seen() -> Seen {
+    pub(super) fn snapshot() -> MetricsSnapshot {
         let worker = |name: &str, busy, memory| WorkerView {
             name: name.to_owned(),
             threads: 4,
@@ -168,13 +173,13 @@ mod tests {
             ..Overview::default()
         };
         let outputs = vec![NbytesOf { name: "my::count".to_owned(), outputs: 60, nbytes: 4 << 30 }];
-        Seen { overview, outputs }
+        MetricsSnapshot { overview, outputs }
     }
 
     #[test]
-    fn a_line_has_the_main_figures() {
+    fn a_line_has_the_main_metrics() {
         let expected =
             "alpha leads, workers 2, busy 5/8, 120 tasks/s, 35 left, 5 failed, 4.0 GiB in memory, 0 B on disk";
-        assert_eq!(line(&seen().overview), expected);
+        assert_eq!(line(&snapshot().overview), expected);
     }
 }

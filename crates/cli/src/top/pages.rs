@@ -7,41 +7,41 @@ use ratatui::style::Color;
 use ratatui::text::{Line, Span};
 use starling_observe::api::{Counts, Level, Overview, WorkerView};
 
-use super::super::{listing::printable, units};
-use super::Seen;
+use super::super::{table_format::sanitize, units};
+use super::MetricsSnapshot;
 use super::draw::Colours;
 use super::timeline::{CELLS, Cell, timelines};
 use super::view::{Page, Sorting};
 
 /// The width of a progress or memory bar.
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 /// The maximum number of notes.
 const NOTES_MAX: usize = 5;
 
 /// A row's sort key for one column. Numbers sort in descending order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+enum SortKey {
     Number(Reverse<u64>),
     Text(String),
 }
 
-fn number(number: u64) -> Rank {
-    Rank::Number(Reverse(number))
+fn number(number: u64) -> SortKey {
+    SortKey::Number(Reverse(number))
 }
 
-fn text(text: &str) -> Rank {
-    Rank::Text(text.to_lowercase())
+fn text(text: &str) -> SortKey {
+    SortKey::Text(text.to_lowercase())
 }
 
 /// A group of lines that is sorted as one row.
-struct Entry {
+struct TableRow {
     /// The sort key of each column.
-    ranks: Vec<Rank>,
+    sort_keys: Vec<SortKey>,
     lines: Vec<Vec<Line<'static>>>,
 }
 
 /// A page's content.
-pub(super) struct Content {
+pub(super) struct PageContent {
     pub(super) columns: Vec<(&'static str, Constraint)>,
     /// The index of the sort column.
     pub(super) sorted_by: usize,
@@ -50,27 +50,27 @@ pub(super) struct Content {
 }
 
 /// The content of a page in this order.
-pub(super) fn content(page: Page, sorting: Sorting, seen: &Seen, colours: Colours) -> Content {
+pub(super) fn content(page: Page, sorting: Sorting, snapshot: &MetricsSnapshot, colours: Colours) -> PageContent {
     let (columns, mut entries, mut notes) = match page {
-        Page::Overview => jobs(&seen.overview, colours),
-        Page::Workers => workers(&seen.overview, colours),
-        Page::Memory => memory(seen, colours),
+        Page::Overview => jobs(&snapshot.overview, colours),
+        Page::Workers => workers(&snapshot.overview, colours),
+        Page::Memory => memory(snapshot, colours),
     };
     let sorted_by = sorting.column % columns.len();
-    entries.sort_by(|one, other| one.ranks[sorted_by].cmp(&other.ranks[sorted_by]));
+    entries.sort_by(|one, other| one.sort_keys[sorted_by].cmp(&other.sort_keys[sorted_by]));
     if sorting.is_reversed {
         entries.reverse();
     }
     notes.truncate(NOTES_MAX);
-    Content { columns, sorted_by, rows: entries.into_iter().flat_map(|entry| entry.lines).collect(), notes }
+    PageContent { columns, sorted_by, rows: entries.into_iter().flat_map(|entry| entry.lines).collect(), notes }
 }
 
-type Parts = (Vec<(&'static str, Constraint)>, Vec<Entry>, Vec<Line<'static>>);
+type PageParts = (Vec<(&'static str, Constraint)>, Vec<TableRow>, Vec<Line<'static>>);
 
-fn jobs(overview: &Overview, colours: Colours) -> Parts {
+fn jobs(overview: &Overview, colours: Colours) -> PageParts {
     let columns = vec![
         ("JOB", Constraint::Min(16)),
-        ("PROGRESS", Constraint::Length(BAR as u16)),
+        ("PROGRESS", Constraint::Length(BAR_WIDTH as u16)),
         ("DONE", Constraint::Length(17)),
         ("RUNNING", Constraint::Length(8)),
         ("FAILED", Constraint::Length(8)),
@@ -88,26 +88,26 @@ fn jobs(overview: &Overview, colours: Colours) -> Parts {
         ]
     };
     let entries = overview.jobs.iter().map(|(id, job)| {
-        let name = if job.name.is_empty() { format!("job {id}") } else { format!("{} ({id})", printable(&job.name)) };
-        let ranks = vec![
+        let name = if job.name.is_empty() { format!("job {id}") } else { format!("{} ({id})", sanitize(&job.name)) };
+        let sort_keys = vec![
             text(&name),
             number(job.counts.unfinished()),
             number(job.counts.memory + job.counts.released),
             number(job.counts.processing),
             number(job.counts.erred),
         ];
-        let functions = job.functions.iter().map(|(name, counts)| line(format!("  {}", printable(name)), counts));
-        Entry { ranks, lines: std::iter::once(line(name, &job.counts)).chain(functions).collect() }
+        let functions = job.functions.iter().map(|(name, counts)| line(format!("  {}", sanitize(name)), counts));
+        TableRow { sort_keys, lines: std::iter::once(line(name, &job.counts)).chain(functions).collect() }
     });
     let failures = overview.events.iter().rev().filter(|event| event.level == Level::Error);
     let notes = failures.map(|event| {
         let task = event.task.as_ref().map_or(String::new(), |task| format!("task {task}: "));
-        Line::styled(format!("{task}{}", printable(&event.text)), colours.of(Color::Red, true))
+        Line::styled(format!("{task}{}", sanitize(&event.text)), colours.of(Color::Red, true))
     });
     (columns, entries.collect(), notes.take(NOTES_MAX).collect())
 }
 
-fn workers(overview: &Overview, colours: Colours) -> Parts {
+fn workers(overview: &Overview, colours: Colours) -> PageParts {
     let columns = vec![
         ("WORKER", Constraint::Min(12)),
         ("BUSY", Constraint::Length(9)),
@@ -132,35 +132,35 @@ fn workers(overview: &Overview, colours: Colours) -> Parts {
             Line::from(spans.collect::<Vec<_>>()),
         ];
         let busy = number((worker.busy * 1_000.0) as u64);
-        let ranks = vec![
+        let sort_keys = vec![
             text(&worker.name),
             busy.clone(),
             number(worker.processing + worker.queued),
             number(worker.backlog_us),
             busy,
         ];
-        Entry { ranks, lines: vec![cells] }
+        TableRow { sort_keys, lines: vec![cells] }
     });
     let mut functions: Vec<_> = overview.functions.iter().collect();
     functions.sort_by_key(|(_, function)| Reverse(function.run_us));
     let notes = functions.into_iter().take(NOTES_MAX).map(|(id, function)| {
         let mean = units::duration(function.run_us / (function.finished + function.failed).max(1));
-        let figures = format!(" {}: {} finished, {mean} each", printable(&function.name), function.finished);
+        let figures = format!(" {}: {} finished, {mean} each", sanitize(&function.name), function.finished);
         Line::from(vec![Span::styled("█", colours.of_function(*id)), Span::raw(figures)])
     });
     (columns, entries.collect(), notes.collect())
 }
 
-fn memory(seen: &Seen, colours: Colours) -> Parts {
+fn memory(snapshot: &MetricsSnapshot, colours: Colours) -> PageParts {
     let columns = vec![
         ("WORKER", Constraint::Min(12)),
         ("IN MEMORY", Constraint::Length(10)),
-        ("OF ITS LIMIT", Constraint::Length(BAR as u16)),
+        ("OF ITS LIMIT", Constraint::Length(BAR_WIDTH as u16)),
         ("LIMIT", Constraint::Length(10)),
         ("ON DISK", Constraint::Length(10)),
         ("OUTPUTS", Constraint::Length(9)),
     ];
-    let entries = seen.overview.workers.values().map(|worker| {
+    let entries = snapshot.overview.workers.values().map(|worker| {
         let limit = if worker.memory_limit == 0 { "none".to_owned() } else { units::bytes(worker.memory_limit) };
         let cells = vec![
             name_of(worker, colours),
@@ -171,7 +171,7 @@ fn memory(seen: &Seen, colours: Colours) -> Parts {
             Line::from(worker.outputs.to_string()),
         ];
         let part = worker.memory.saturating_mul(1_000) / worker.memory_limit.max(1);
-        let ranks = vec![
+        let sort_keys = vec![
             text(&worker.name),
             number(worker.memory),
             number(part),
@@ -179,17 +179,17 @@ fn memory(seen: &Seen, colours: Colours) -> Parts {
             number(worker.on_disk),
             number(worker.outputs),
         ];
-        Entry { ranks, lines: vec![cells] }
+        TableRow { sort_keys, lines: vec![cells] }
     });
-    let notes = seen.outputs.iter().take(NOTES_MAX).map(|output| {
-        let name = if output.name.is_empty() { "scattered values".to_owned() } else { printable(&output.name) };
+    let notes = snapshot.outputs.iter().take(NOTES_MAX).map(|output| {
+        let name = if output.name.is_empty() { "scattered values".to_owned() } else { sanitize(&output.name) };
         Line::from(format!("{} in {} outputs of {name}", units::bytes(output.nbytes), output.outputs))
     });
     (columns, entries.collect(), notes.collect())
 }
 
 fn name_of(worker: &WorkerView, colours: Colours) -> Line<'static> {
-    let name = printable(&worker.name);
+    let name = sanitize(&worker.name);
     let name = if worker.is_paused { format!("{name} (paused)") } else { name };
     Line::styled(name, colours.of(Color::Yellow, worker.is_paused))
 }
@@ -199,19 +199,19 @@ fn bar(part: u64, all: u64) -> String {
     if all == 0 {
         return String::new();
     }
-    let filled = (part as f64 / all as f64 * BAR as f64) as usize;
-    let filled = filled.min(BAR);
-    "█".repeat(filled) + &"░".repeat(BAR - filled)
+    let filled = (part as f64 / all as f64 * BAR_WIDTH as f64) as usize;
+    let filled = filled.min(BAR_WIDTH);
+    "█".repeat(filled) + &"░".repeat(BAR_WIDTH - filled)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::seen;
+    use super::super::tests::snapshot;
     use super::*;
 
     /// The first cells of a page's rows.
     fn names(page: Page, sorting: Sorting) -> Vec<String> {
-        let content = content(page, sorting, &seen(), Colours::NONE);
+        let content = content(page, sorting, &snapshot(), Colours::NONE);
         content.rows.iter().map(|row| row[0].to_string()).collect()
     }
 
@@ -237,6 +237,6 @@ mod tests {
 
     #[test]
     fn a_bar_is_never_too_long() {
-        assert_eq!(bar(9, 3).chars().count(), BAR);
+        assert_eq!(bar(9, 3).chars().count(), BAR_WIDTH);
     }
 }

@@ -6,42 +6,42 @@ use ratatui::crossterm::event::{self, Event};
 use tokio::sync::{mpsc, watch};
 
 use super::super::CliError;
-use super::super::signals::Interrupts;
-use super::Seen;
+use super::super::signals::StopSignals;
+use super::MetricsSnapshot;
 use super::draw::{Colours, draw};
 use super::view::View;
 
 /// The capacity of the key event channel. The reader thread blocks when it is full.
-const KEYS_WAITING: usize = 64;
+const KEY_QUEUE_CAPACITY: usize = 64;
 
 /// Restores the terminal on drop.
-struct Restored;
+struct TerminalGuard;
 
-impl Drop for Restored {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         ratatui::restore();
     }
 }
 
 /// Shows the metrics until the user quits.
-pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), CliError> {
-    let mut interrupts = Interrupts::listen()?;
+pub(super) async fn show(mut snapshot: watch::Receiver<Arc<MetricsSnapshot>>) -> Result<(), CliError> {
+    let mut interrupts = StopSignals::listen()?;
     let colours = Colours::of_environment();
     let mut terminal = ratatui::try_init().map_err(CliError::Print)?;
-    let _restored = Restored;
+    let _restored = TerminalGuard;
     let mut events = events();
     let mut view = View::default();
     loop {
-        let now = Arc::clone(&seen.borrow_and_update());
+        let now = Arc::clone(&snapshot.borrow_and_update());
         terminal.draw(|frame| draw(frame, &mut view, &now, colours)).map_err(CliError::Print)?;
         tokio::select! {
             event = events.recv() => match event {
-                Some(Event::Key(key)) if !view.press(key) => return Ok(()),
+                Some(Event::Key(key)) if !view.handle_key(key) => return Ok(()),
                 // A resize needs a redraw.
                 Some(_) => {}
                 None => return Ok(()),
             },
-            changed = seen.changed() => if changed.is_err() { return Ok(()) },
+            changed = snapshot.changed() => if changed.is_err() { return Ok(()) },
             () = interrupts.next() => return Ok(()),
         }
     }
@@ -49,7 +49,7 @@ pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), Cli
 
 /// Reads terminal events on a dedicated thread, which may stay blocked until the process exits.
 fn events() -> mpsc::Receiver<Event> {
-    let (sender, events) = mpsc::channel(KEYS_WAITING);
+    let (sender, events) = mpsc::channel(KEY_QUEUE_CAPACITY);
     std::thread::spawn(move || {
         while let Ok(event) = event::read() {
             if sender.blocking_send(event).is_err() {

@@ -52,15 +52,15 @@ impl View {
     }
 
     /// Handles a key press. Returns false if the user quits.
-    pub(super) fn press(&mut self, key: KeyEvent) -> bool {
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> bool {
         let number = self.page as usize;
         let sorting = &mut self.sortings[number];
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return false,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
-            KeyCode::Char(digit @ '1'..='3') => self.turn_to(digit as usize - '1' as usize),
-            KeyCode::Right | KeyCode::Tab => self.turn_to(number + 1),
-            KeyCode::Left | KeyCode::BackTab => self.turn_to(number + Page::ALL.len() - 1),
+            KeyCode::Char(digit @ '1'..='3') => self.select_page(digit as usize - '1' as usize),
+            KeyCode::Right | KeyCode::Tab => self.select_page(number + 1),
+            KeyCode::Left | KeyCode::BackTab => self.select_page(number + Page::ALL.len() - 1),
             KeyCode::Down => self.scroll += 1,
             KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
             KeyCode::PageDown => self.scroll += PAGE_ROWS,
@@ -73,13 +73,13 @@ impl View {
         true
     }
 
-    fn turn_to(&mut self, number: usize) {
+    fn select_page(&mut self, number: usize) {
         self.page = Page::ALL[number % Page::ALL.len()];
         self.scroll = 0;
     }
 
     /// Clamps the scroll offset, given `rows` rows of which `room` are visible.
-    pub(super) fn limit_scroll(&mut self, rows: usize, room: usize) {
+    pub(super) fn clamp_scroll(&mut self, rows: usize, room: usize) {
         self.scroll = self.scroll.min(rows.saturating_sub(room));
     }
 }
@@ -91,18 +91,18 @@ mod tests {
     fn after(keys: &[KeyCode]) -> View {
         let mut view = View::default();
         for key in keys {
-            assert!(view.press(KeyEvent::from(*key)), "{key:?} ends the view");
+            assert!(view.handle_key(KeyEvent::from(*key)), "{key:?} ends the view");
         }
         view
     }
 
     #[test]
-    fn arrows_turn_the_pages_in_a_circle() {
+    fn arrow_keys_cycle_through_the_pages() {
         assert_eq!(after(&[KeyCode::Left]).page, Page::Memory);
     }
 
     #[test]
-    fn a_digit_turns_to_its_page() {
+    fn a_digit_selects_its_page() {
         assert_eq!(after(&[KeyCode::Char('2')]).page, Page::Workers);
     }
 
@@ -113,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn q_leaves() {
-        assert!(!View::default().press(KeyEvent::from(KeyCode::Char('q'))));
+    fn q_quits() {
+        assert!(!View::default().handle_key(KeyEvent::from(KeyCode::Char('q'))));
     }
 
     #[test]
-    fn nobody_scrolls_beyond_the_last_row() {
+    fn scrolling_stops_at_the_last_row() {
         let mut view = after(&[KeyCode::PageDown]);
-        view.limit_scroll(12, 10);
+        view.clamp_scroll(12, 10);
         assert_eq!(view.scroll, 2);
     }
 }

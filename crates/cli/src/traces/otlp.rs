@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     /// The JSON of a task's failed first attempt.
-    fn json_of_try() -> Value {
+    fn json_of_attempt() -> Value {
         let span = Span {
             subject: Subject::Try(TaskId::new(JobId(7), 0), Attempt(1)),
             name: "my::count".into(),
@@ -83,30 +83,30 @@ mod tests {
     }
 
     #[test]
-    fn a_try_is_a_child_of_its_job() {
-        assert_eq!(json_of_try()["parentSpanId"], hex(&Subject::Job(JobId(7)).id()));
+    fn an_attempt_is_a_child_of_its_job() {
+        assert_eq!(json_of_attempt()["parentSpanId"], hex(&Subject::Job(JobId(7)).id()));
     }
 
     #[test]
     fn ids_have_16_and_8_bytes() {
-        let span = json_of_try();
+        let span = json_of_attempt();
         let digits = ["traceId", "spanId"].map(|id| span[id].as_str().unwrap().len());
         assert_eq!(digits, [32, 16]);
     }
 
     #[test]
-    fn numbers_are_texts() {
+    fn integers_are_encoded_as_strings() {
         let expected = json!([{ "key": "starling.output.bytes", "value": { "intValue": "64" } }]);
-        assert_eq!(json_of_try()["attributes"], expected);
+        assert_eq!(json_of_attempt()["attributes"], expected);
     }
 
     #[test]
     fn a_failure_has_its_reason() {
-        assert_eq!(json_of_try()["status"], json!({ "code": 2, "message": "failed: no such file" }));
+        assert_eq!(json_of_attempt()["status"], json!({ "code": 2, "message": "failed: no such file" }));
     }
 
     #[test]
     fn times_are_in_nanoseconds() {
-        assert_eq!(json_of_try()["startTimeUnixNano"], "5000");
+        assert_eq!(json_of_attempt()["startTimeUnixNano"], "5000");
     }
 }

@@ -37,12 +37,12 @@ fn an_address_without_http_is_refused() {
 }
 
 #[test]
-fn the_command_line_goes_before_the_environment() {
+fn the_command_line_overrides_the_environment() {
     assert_eq!(plan(Some("http://a"), Some("http://b"), None).as_deref(), Some("a"));
 }
 
 #[test]
-fn the_environment_goes_before_the_file() {
+fn the_environment_overrides_the_file() {
     assert_eq!(plan(None, Some("http://b"), Some("http://c")).as_deref(), Some("b"));
 }
 
@@ -57,7 +57,7 @@ fn a_variable_for_other_programs_does_not_stop_the_node() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_collector_describes_nothing() {
+async fn a_node_without_a_collector_records_no_spans() {
     assert!(TracePlan(None).start("alpha").0.is_none());
 }
 

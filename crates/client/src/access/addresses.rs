@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_names_the_entry_and_then_each_node_that_may_lead() {
+    fn a_ticket_lists_the_joined_address_then_leader_candidates() {
         let members = vec![
             member(Role::Worker, &["10.0.0.9"]),
             member(Role::Auto, &["10.0.0.2"]),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_and_services_count_where_there_is_nothing_else() {
+    fn loopback_and_service_addresses_are_the_fallback() {
         assert_eq!(for_ticket(vec![member(Role::Service, &["127.0.0.1:9"])], None), addrs(&["127.0.0.1:9"]));
     }
 

@@ -2,20 +2,20 @@
 //! each change. This module checks first that the change is safe, and afterwards which members have applied it.
 
 mod addresses;
-mod rotating;
-mod survey;
+mod confirmation;
+mod rotation;
 
 use std::time::{Duration, SystemTime};
 
 use starling_runtime::mesh::{Access, AccessReport, Member, Mesh, MeshError, Multiaddr, Refusal, Role};
 use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole};
 
-pub use self::rotating::{RotateOptions, Rotation};
-use self::survey::{CONFIRM_TIMEOUT, NoReport, survey};
-pub use self::survey::{Confirmation, MemberProblem};
+use self::confirmation::{CONFIRM_TIMEOUT, ReportFailure, poll_members};
+pub use self::confirmation::{Confirmation, MemberProblem};
+pub use self::rotation::{RotateOptions, Rotation};
 use crate::cluster::ConnectOptions;
 use crate::cluster_error::ClusterError;
-use crate::visit::{Visit, visit};
+use crate::visit::{JoinedMesh, join_mesh};
 
 /// Manages who may join a cluster. It needs the cluster's secret, and no leader.
 ///
@@ -51,7 +51,7 @@ pub enum AccessError {
     #[error(transparent)]
     Ticket(#[from] TicketError),
     /// The new secret cannot be stored, or its file cannot be read.
-    #[error("the secret was not rotated: {}", not_stored(.0))]
+    #[error("the secret was not rotated: {}", describe_store_error(.0))]
     NewSecret(#[source] SecretError),
     /// Never returned, since every supported protocol has rotations.
     #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
@@ -68,7 +68,7 @@ pub enum AccessError {
     Overtaken,
 }
 
-fn not_stored(error: &SecretError) -> String {
+fn describe_store_error(error: &SecretError) -> String {
     match error {
         SecretError::Io { path, source } => {
             format!("{} cannot be used: {source}; name another file with --new-secret-file", path.display())
@@ -91,7 +91,7 @@ impl AccessControl {
     /// There is no secret, or no node admits this one.
     pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
         let name = options.name.as_deref().unwrap_or("access");
-        let Visit { mesh, addr, .. } = visit(addrs, options.secret()?, name).await?;
+        let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret()?, name).await?;
         Ok(AccessControl { mesh, joined_at: Some(addr) })
     }
 
@@ -126,11 +126,11 @@ impl AccessControl {
         // Nodes do not keep the ids of tickets that have long expired.
         let has_expired = ticket.expires_at() <= SystemTime::now();
         let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
-        let mut answers = survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
+        let mut answers = poll_members(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
         // A member that is gone or refused may be a holder of the ticket, unless it is eligible to lead.
         answers.retain(|(member, answer)| match answer {
-            Err(NoReport::Down) => Access::needed_for(member.info.role) == Access::Full,
-            Err(NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
+            Err(ReportFailure::Down) => Access::needed_for(member.info.role) == Access::Full,
+            Err(ReportFailure::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
             _ => true,
         });
         Ok(Confirmation::of(answers))

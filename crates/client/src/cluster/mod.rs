@@ -18,28 +18,28 @@ use starling_runtime::task::{
 
 use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
-use crate::connect::{MeshHold, RECONNECT_TIMEOUT, connect};
+use crate::connect::{MeshOwnership, RECONNECT_TIMEOUT, connect};
 use crate::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
-use crate::visit::{Visit, visit};
+use crate::visit::{JoinedMesh, join_mesh};
 use starling_link::NoOutputs;
 use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 
-mod keeping;
+mod detached;
+mod fair_share;
+mod introspection;
 mod nested;
 mod profiling;
-mod recording;
-mod reporting;
 mod results;
 mod scaling;
-mod scattering;
-mod sharing;
+mod scatter;
+mod task_stream;
 mod vitals;
 
-pub use self::keeping::Detached;
+pub use self::detached::Detached;
+pub use self::introspection::{SchedulerInfo, Scope};
 pub use self::profiling::ProfileError;
-pub use self::recording::TaskRecording;
-pub use self::reporting::{SchedulerInfo, Scope};
-pub use self::scattering::ScatterOptions;
+pub use self::scatter::ScatterOptions;
+pub use self::task_stream::TaskRecording;
 pub use starling_core::task_stream::TaskStream;
 
 /// Backpressure for [`Cluster::submit_all`]: the maximum number of calls that the scheduler has not yet accepted.
@@ -149,13 +149,13 @@ impl Cluster {
 
     /// Like [`Cluster::connect_with`], with the first of these addresses that answers.
     pub async fn connect_any(addrs: &[Multiaddr], options: ConnectOptions) -> Result<Cluster, ClusterError> {
-        Cluster::connecting(addrs, options).await
+        Cluster::connect_boxed(addrs, options).await
     }
 
     /// The implementation of [`Cluster::connect_any`], boxed so that it is not compiled again in the calling crate.
     /// Other methods of this crate are split for the same reason.
     #[inline(never)]
-    fn connecting(addrs: &[Multiaddr], options: ConnectOptions) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
+    fn connect_boxed(addrs: &[Multiaddr], options: ConnectOptions) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
         Box::pin(Cluster::connect_by(addrs, options))
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
         let member = MemberInfo { name: name.clone(), role: Role::Client, room: 0, keeps: false };
         let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
         let (mesh, events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-        match connect(&mesh, MeshHold::Own { events, nodes }, addrs, name.clone(), search_timeout).await {
+        match connect(&mesh, MeshOwnership::Own { events, nodes }, addrs, name.clone(), search_timeout).await {
             Ok(client) => Ok(Cluster { client: client.into(), name: name.into(), priority: 0 }),
             Err(error) => {
                 mesh.shutdown().await;
@@ -287,12 +287,12 @@ impl Cluster {
     /// # Errors
     /// The node cannot be joined, or does not answer.
     pub async fn status_of(addr: &str, options: ConnectOptions) -> Result<NodeStatus, ClusterError> {
-        Cluster::asking_status(addr, options).await
+        Cluster::status_boxed(addr, options).await
     }
 
     #[inline(never)]
-    fn asking_status(addr: &str, options: ConnectOptions) -> BoxFuture<'_, Result<NodeStatus, ClusterError>> {
-        Box::pin(ask_node(addr, options, Hello::Status))
+    fn status_boxed(addr: &str, options: ConnectOptions) -> BoxFuture<'_, Result<NodeStatus, ClusterError>> {
+        Box::pin(query_node(addr, options, Hello::Status))
     }
 
     /// The data in the cluster according to one node's registry: data sets with their partitions, holders and sizes,
@@ -301,12 +301,12 @@ impl Cluster {
     /// # Errors
     /// The node cannot be joined, or does not answer.
     pub async fn data_of(addr: &str, options: ConnectOptions) -> Result<DataReport, ClusterError> {
-        Cluster::asking_data(addr, options).await
+        Cluster::data_boxed(addr, options).await
     }
 
     #[inline(never)]
-    fn asking_data(addr: &str, options: ConnectOptions) -> BoxFuture<'_, Result<DataReport, ClusterError>> {
-        Box::pin(ask_node(addr, options, Hello::Data))
+    fn data_boxed(addr: &str, options: ConnectOptions) -> BoxFuture<'_, Result<DataReport, ClusterError>> {
+        Box::pin(query_node(addr, options, Hello::Data))
     }
 
     /// The nodes that hold each future's output, and its size in bytes. Futures without an output are omitted.
@@ -356,7 +356,7 @@ impl Cluster {
     /// The error of a task that could not be submitted. [`ClientError::ForeignFuture`] if the future belongs to another
     /// client.
     pub async fn explain<T>(&self, future: &Future<T>) -> Result<Explanation, ClientError> {
-        self.check_ours([future])?;
+        self.check_own_futures([future])?;
         self.client.explain(future.task()).await
     }
 
@@ -376,7 +376,7 @@ impl Cluster {
         copies: u32,
     ) -> Result<u64, ClientError> {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
-        self.check_ours(futures.iter().copied())?;
+        self.check_own_futures(futures.iter().copied())?;
         for future in &futures {
             future.wait().await?;
         }
@@ -415,7 +415,10 @@ impl Cluster {
         self.client.retire(&names).await
     }
 
-    fn check_ours<'a, T: 'a>(&self, futures: impl IntoIterator<Item = &'a Future<T>>) -> Result<(), ClientError> {
+    fn check_own_futures<'a, T: 'a>(
+        &self,
+        futures: impl IntoIterator<Item = &'a Future<T>>,
+    ) -> Result<(), ClientError> {
         match futures.into_iter().find(|future| !future.is_of(&*self.client)) {
             Some(foreign) => Err(ClientError::ForeignFuture(foreign.task())),
             None => Ok(()),
@@ -529,11 +532,11 @@ impl Cluster {
     /// futures fail from then on, and an embedded cluster shuts down. Does nothing on a handle from
     /// [`Cluster::current`], which belongs to the node.
     pub async fn shutdown(self) {
-        self.leaving().await;
+        self.shutdown_boxed().await;
     }
 
     #[inline(never)]
-    fn leaving(self) -> BoxFuture<'static, ()> {
+    fn shutdown_boxed(self) -> BoxFuture<'static, ()> {
         Box::pin(self.leave())
     }
 
@@ -551,9 +554,9 @@ impl Cluster {
 }
 
 /// Sends a node a request that it can answer without a scheduler.
-async fn ask_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
+async fn query_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
     let (addrs, options) = options.at(addr)?;
-    let Visit { mesh, node, .. } = visit(&addrs, options.secret()?, "status").await?;
+    let JoinedMesh { mesh, node, .. } = join_mesh(&addrs, options.secret()?, "status").await?;
     let answer = question::ask(&mesh, node, &hello).await;
     mesh.shutdown().await;
     Ok(answer?)

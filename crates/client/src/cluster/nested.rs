@@ -15,7 +15,7 @@ use starling_runtime::value::Value;
 use super::Cluster;
 
 /// The initial and maximum interval between polls for unfinished tasks.
-const ASKED_AFTER: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
 
 /// The task that runs [`submitted_by_tasks`]. Nodes know a task by its name and signature, so both have to stay the
 /// same even if the function moves.
@@ -67,8 +67,7 @@ impl Cluster {
     /// scheduler can be found. Otherwise the error of one of the small tasks.
     pub async fn wait_for_nested(&self) -> Result<(), ClientError> {
         if current_task().is_some() {
-            let problem =
-                "inside of a task it would wait for itself: call it in the program that has submitted that task";
+            let problem = "inside a task it would wait for itself: call it in the program that has submitted that task";
             return Err(ClientError::BadOptions { name: "wait_for_nested", problem: problem.to_owned() });
         }
         // If the number of submitted tasks is the same twice, and all of them had ended in between, no task is left
@@ -81,7 +80,7 @@ impl Cluster {
                 return Ok(());
             }
             let jobs: Vec<JobId> = submitted.values().map(|(job, ..)| *job).chain([self.job()]).collect();
-            self.until_ended(&jobs).await?;
+            self.wait_for_jobs(&jobs).await?;
             before = (are_accepted && self.client.submitted().1).then_some(submitted);
         }
     }
@@ -103,8 +102,8 @@ impl Cluster {
     }
 
     /// Waits until these jobs have no unfinished tasks.
-    async fn until_ended(&self, jobs: &[JobId]) -> Result<(), ClientError> {
-        let [mut pause, longest] = ASKED_AFTER;
+    async fn wait_for_jobs(&self, jobs: &[JobId]) -> Result<(), ClientError> {
+        let [mut pause, longest] = POLL_INTERVALS;
         while self.jobs().await?.iter().any(|job| jobs.contains(&job.job) && has_work(job)) {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(longest);

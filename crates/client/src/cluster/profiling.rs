@@ -11,7 +11,7 @@ use super::Cluster;
 use starling_link::{Hello, question};
 
 /// The time that a worker is allowed for symbolizing stacks after the last sample.
-const NAMING_MAX: Duration = Duration::from_secs(60);
+const SYMBOLIZE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reasons why there is no profile. No task is affected.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ impl Cluster {
         }
         let (mesh, hello) = (self.client.mesh(), Hello::Profile { ms });
         // Another client may have asked for the longest profile a moment ago.
-        let time_limit = DURATION_MAX + NAMING_MAX;
+        let time_limit = DURATION_MAX + SYMBOLIZE_TIMEOUT;
         let asked = nodes.iter().map(|node| question::ask_within::<ProfileTable>(time_limit, mesh, *node, &hello));
         let (mut profile, mut answers, mut problem) = (Profile::default(), 0, None);
         for answer in join_all(asked).await {
@@ -98,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_lasts_as_long_as_it_should() {
+    fn a_profile_duration_is_converted_to_milliseconds() {
         assert_eq!(milliseconds(2.5).unwrap(), 2500);
     }
 
     #[test]
-    fn a_time_that_is_no_number_is_refused() {
+    fn a_nan_duration_is_rejected() {
         assert!(milliseconds(f32::NAN).is_err());
     }
 

@@ -148,7 +148,7 @@ impl Cluster {
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
     pub fn retry<'a, T: 'a>(&self, futures: impl IntoIterator<Item = &'a Future<T>>) -> Result<(), ClientError> {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
-        self.check_ours(futures.iter().copied())?;
+        self.check_own_futures(futures.iter().copied())?;
         self.client.retry(futures.iter().map(|future| future.task()).collect::<Vec<TaskId>>())
     }
 
@@ -161,7 +161,7 @@ impl Cluster {
     /// [`ClientError::ForeignFuture`] if the future is not of this client's job. Tasks of detached jobs and data sets
     /// run to their end anyway.
     pub fn fire_and_forget<T>(&self, future: Future<T>) -> Result<(), ClientError> {
-        self.check_ours([&future])?;
+        self.check_own_futures([&future])?;
         self.client.fire_and_forget(future.task());
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::Cluster;
 use starling_link::{Hello, WorkerVitals, question};
 
 /// The maximum number of concurrent requests.
-const ASKED_MAX: usize = 64;
+const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// The timeout for one worker.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -36,19 +36,21 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::SchedulerLost`] if the client has left the cluster or lost it for good.
     pub async fn vitals(&self) -> Result<Vec<WorkerVitals>, ClientError> {
-        self.asking_vitals().await
+        self.vitals_boxed().await
     }
 
     #[inline(never)]
-    fn asking_vitals(&self) -> BoxFuture<'_, Result<Vec<WorkerVitals>, ClientError>> {
-        Box::pin(self.ask_vitals())
+    fn vitals_boxed(&self) -> BoxFuture<'_, Result<Vec<WorkerVitals>, ClientError>> {
+        Box::pin(self.collect_vitals())
     }
 
-    async fn ask_vitals(&self) -> Result<Vec<WorkerVitals>, ClientError> {
+    async fn collect_vitals(&self) -> Result<Vec<WorkerVitals>, ClientError> {
         let mesh = self.mesh();
         let nodes = self.client.worker_nodes()?;
-        let questions: Vec<BoxFuture<'_, _>> = nodes.into_iter().map(|node| ask(mesh, node).boxed()).collect();
-        let answers: Vec<Option<WorkerVitals>> = stream::iter(questions).buffer_unordered(ASKED_MAX).collect().await;
+        let questions: Vec<BoxFuture<'_, _>> =
+            nodes.into_iter().map(|node| request_vitals(mesh, node).boxed()).collect();
+        let answers: Vec<Option<WorkerVitals>> =
+            stream::iter(questions).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
         let mut vitals: Vec<WorkerVitals> = answers.into_iter().flatten().collect();
         vitals.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
         Ok(vitals)
@@ -56,7 +58,7 @@ impl Cluster {
 }
 
 /// Asks one worker. `None` if it does not answer in time.
-async fn ask(mesh: &Mesh, node: NodeId) -> Option<WorkerVitals> {
+async fn request_vitals(mesh: &Mesh, node: NodeId) -> Option<WorkerVitals> {
     let answer = timeout(REQUEST_TIMEOUT, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
     answer.inspect_err(|error| tracing::debug!(%node, %error, "a worker did not report its metrics")).ok()
 }

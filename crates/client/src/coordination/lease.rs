@@ -57,7 +57,7 @@ impl LeaseHandle {
     }
 
     /// Acquires a lease, without a timeout.
-    async fn acquire_for_sure(&self) -> Result<LockGuard, CoordinationError> {
+    async fn acquire_without_timeout(&self) -> Result<LockGuard, CoordinationError> {
         loop {
             if let Some(guard) = self.acquire(None).await? {
                 return Ok(guard);
@@ -92,7 +92,7 @@ impl Lock {
     /// # Errors
     /// Any [`CoordinationError`]. Then the lock is not held, or is released.
     pub async fn acquire(&self) -> Result<LockGuard, CoordinationError> {
-        self.leased.acquire_for_sure().await
+        self.leased.acquire_without_timeout().await
     }
 
     /// Takes the lock if it is free, and nobody waits for it.
@@ -138,7 +138,7 @@ impl Semaphore {
     /// [`Refused::LimitDiffers`](super::Refused::LimitDiffers) if the holders have given another number of leases, or
     /// another [`CoordinationError`].
     pub async fn acquire(&self) -> Result<LockGuard, CoordinationError> {
-        self.leased.acquire_for_sure().await
+        self.leased.acquire_without_timeout().await
     }
 
     /// Takes a lease if one is free, and nobody waits for one.
@@ -215,7 +215,7 @@ impl LockGuard {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         if self.session.drop_lease(self.token) {
-            self.session.say(Change::Release { of: self.of.clone(), token: self.token });
+            self.session.send_one_way(Change::Release { of: self.of.clone(), token: self.token });
         }
     }
 }

@@ -53,7 +53,7 @@ impl IntoPath for Vec<String> {
     }
 }
 
-pub(super) fn no_json(error: &serde_json::Error) -> CoordinationError {
+pub(super) fn json_error(error: &serde_json::Error) -> CoordinationError {
     CoordinationError::Json(error.to_string())
 }
 
@@ -72,7 +72,7 @@ impl Metadata {
     /// [`CoordinationError`].
     pub async fn set(&self, path: impl IntoPath, value: &(impl Serialize + ?Sized)) -> Result<(), CoordinationError> {
         let path = path.into_path();
-        let value = serde_json::to_value(value).map_err(|error| no_json(&error))?;
+        let value = serde_json::to_value(value).map_err(|error| json_error(&error))?;
         let mut leaves = Vec::new();
         flatten(&path, &value, &mut leaves);
         let set = Ask::Change(Change::SetMetadata { path, leaves });
@@ -91,7 +91,7 @@ impl Metadata {
             _ => Vec::new(),
         };
         let Some(value) = build(&path, &leaves)? else { return Ok(None) };
-        serde_json::from_value(value).map(Some).map_err(|error| no_json(&error))
+        serde_json::from_value(value).map(Some).map_err(|error| json_error(&error))
     }
 
     /// Removes the value at a path, and objects that have no keys afterwards. Returns whether there was a value.
@@ -121,7 +121,7 @@ fn flatten(path: &[String], value: &Value, leaves: &mut Vec<(Path, String)>) {
 fn build(path: &[String], leaves: &[(Path, String)]) -> Result<Option<Value>, CoordinationError> {
     let mut built = None;
     for (leaf, text) in leaves {
-        let value: Value = serde_json::from_str(text).map_err(|error| no_json(&error))?;
+        let value: Value = serde_json::from_str(text).map_err(|error| json_error(&error))?;
         let Some(keys) = leaf.strip_prefix(path) else { continue };
         let Some((last, keys)) = keys.split_last() else { return Ok(Some(value)) };
         let mut at = built.get_or_insert_with(Map::new);
@@ -152,14 +152,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_keys_with_dots_between_them_or_keys() {
+    fn a_path_is_a_dotted_string_or_a_list_of_keys() {
         assert_eq!("".into_path(), Vec::<String>::new());
         assert_eq!("a.b".into_path(), ["a", "b"].into_path());
         assert_eq!(["a.b"].into_path(), ["a.b"]);
     }
 
     #[test]
-    fn a_value_comes_back_from_its_leaves_whole_and_in_parts() {
+    fn values_and_subtrees_are_rebuilt_from_leaves() {
         let value = json!({"a": {"b": [1, {"x": null}], "c": {}}, "d": "text", "e": 1.5});
         let mut leaves = Vec::new();
         flatten(&["at".to_owned()], &value, &mut leaves);

@@ -23,11 +23,11 @@
 mod barrier;
 mod cluster;
 mod event;
-mod keeper;
 mod lease;
 mod metadata;
 mod queue;
 mod session;
+mod session_link;
 mod shared_set;
 mod topics;
 mod variable;

@@ -11,19 +11,19 @@ use serde::de::DeserializeOwned;
 use starling_core::coordination::{Ask, Change, NAME_BYTES_MAX, Outcome, PATH_PARTS_MAX, Path, Read, Refused};
 
 use super::CoordinationError;
-use super::metadata::no_json;
+use super::metadata::json_error;
 use crate::cluster::Cluster;
 
 /// The metadata key above all sets. The names of the sets' locks begin with it, too.
 const SETS: &str = "$sets";
 /// The prefix of each JSON chunk, which keeps chunks distinct from the terminator key.
-const PIECE: char = '+';
+const CHUNK_PREFIX: char = '+';
 /// The terminator key of each value. Without it, one value's path could be a prefix of another's.
-const END: &str = "=";
+const TERMINATOR: &str = "=";
 /// The maximum size of a JSON chunk, in bytes.
-const PIECE_BYTES: usize = NAME_BYTES_MAX - PIECE.len_utf8();
+const CHUNK_BYTES: usize = NAME_BYTES_MAX - CHUNK_PREFIX.len_utf8();
 /// The maximum size of a value's JSON, in bytes. A chunk may be three bytes short, to end on a character boundary.
-const VALUE_BYTES_MAX: usize = (PATH_PARTS_MAX - 3) * (PIECE_BYTES - 3);
+const VALUE_BYTES_MAX: usize = (PATH_PARTS_MAX - 3) * (CHUNK_BYTES - 3);
 
 /// A set of values that the whole cluster shares: [`Cluster::shared_set`]. Values are equal if their JSON is.
 pub struct SharedSet<T> {
@@ -69,11 +69,11 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     pub async fn insert(&self, value: &T) -> Result<bool, CoordinationError> {
         let text = json_of(value)?;
         let path = self.path_of(&text);
-        if !self.below(&path).await?.is_empty() {
+        if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
         let _one_at_a_time = self.cluster.lock(self.lock_of(&text)).acquire().await?;
-        if !self.below(&path).await?.is_empty() {
+        if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
         let set = Change::SetMetadata { path: path.clone(), leaves: vec![(path, "true".to_owned())] };
@@ -87,7 +87,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// [`CoordinationError`].
     pub async fn contains(&self, value: &T) -> Result<bool, CoordinationError> {
         let path = self.path_of(&json_of(value)?);
-        Ok(!self.below(&path).await?.is_empty())
+        Ok(!self.leaves_under(&path).await?.is_empty())
     }
 
     /// Removes a value. Returns whether it was in the set.
@@ -104,9 +104,9 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError::Json`] if a value is not a `T`, or another [`CoordinationError`].
     pub async fn values(&self) -> Result<Vec<T>, CoordinationError> {
-        let leaves = self.below(&self.path()).await?;
-        let texts = leaves.iter().map(|(path, _)| text_of(path));
-        texts.map(|text| serde_json::from_str(&text).map_err(|error| no_json(&error))).collect()
+        let leaves = self.leaves_under(&self.path()).await?;
+        let texts = leaves.iter().map(|(path, _)| json_from_path(path));
+        texts.map(|text| serde_json::from_str(&text).map_err(|error| json_error(&error))).collect()
     }
 
     /// The number of values. This costs as much as reading them.
@@ -114,7 +114,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn len(&self) -> Result<usize, CoordinationError> {
-        Ok(self.below(&self.path()).await?.len())
+        Ok(self.leaves_under(&self.path()).await?.len())
     }
 
     /// Returns whether the set is empty.
@@ -139,7 +139,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     }
 
     /// The leaves of the metadata at a path and below it.
-    async fn below(&self, path: &[String]) -> Result<Vec<(Path, String)>, CoordinationError> {
+    async fn leaves_under(&self, path: &[String]) -> Result<Vec<(Path, String)>, CoordinationError> {
         let read = Ask::Read(Read::Metadata(path.to_vec()));
         match self.cluster.coordination()?.ask(read, None).await? {
             Outcome::Leaves(leaves) => Ok(leaves),
@@ -153,20 +153,20 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
 
     fn path_of(&self, text: &str) -> Path {
         let mut path = self.path();
-        path.extend(pieces(text, PIECE_BYTES).map(|piece| format!("{PIECE}{piece}")));
-        path.push(END.to_owned());
+        path.extend(split_chunks(text, CHUNK_BYTES).map(|piece| format!("{CHUNK_PREFIX}{piece}")));
+        path.push(TERMINATOR.to_owned());
         path
     }
 
     /// The name of the lock for adding a value. Two values may share a lock, which only costs time.
     fn lock_of(&self, text: &str) -> String {
         let name = format!("{SETS} {} {text}", self.name);
-        pieces(&name, NAME_BYTES_MAX).next().unwrap_or(SETS).to_owned()
+        split_chunks(&name, NAME_BYTES_MAX).next().unwrap_or(SETS).to_owned()
     }
 }
 
 fn json_of<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
-    let text = serde_json::to_string(value).map_err(|error| no_json(&error))?;
+    let text = serde_json::to_string(value).map_err(|error| json_error(&error))?;
     if text.len() > VALUE_BYTES_MAX {
         return Err(Refused::TooLarge { nbytes: text.len(), max: VALUE_BYTES_MAX }.into());
     }
@@ -174,12 +174,12 @@ fn json_of<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
 }
 
 /// The JSON of the value at this path.
-fn text_of(path: &[String]) -> String {
-    path.iter().skip(2).filter_map(|key| key.strip_prefix(PIECE)).collect()
+fn json_from_path(path: &[String]) -> String {
+    path.iter().skip(2).filter_map(|key| key.strip_prefix(CHUNK_PREFIX)).collect()
 }
 
 /// Splits a string at character boundaries into chunks of at most `nbytes` bytes. `nbytes` is at least 4.
-fn pieces(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
+fn split_chunks(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
         let mut end = rest.len().min(nbytes);
@@ -209,20 +209,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_in_pieces_of_whole_characters() {
+    fn strings_are_split_at_character_boundaries() {
         let text = format!("a{}", "ü€".repeat(700));
-        let all: Vec<&str> = pieces(&text, PIECE_BYTES).collect();
+        let all: Vec<&str> = split_chunks(&text, CHUNK_BYTES).collect();
         assert_eq!(all.concat(), text);
         assert!(
             all.iter()
-                .all(|piece| (PIECE_BYTES - 3..=PIECE_BYTES).contains(&piece.len()) || piece == &all[all.len() - 1])
+                .all(|piece| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&piece.len()) || piece == &all[all.len() - 1])
         );
-        assert_eq!(pieces("", 4).count(), 0);
+        assert_eq!(split_chunks("", 4).count(), 0);
     }
 
     #[test]
     fn the_largest_value_has_as_many_keys_as_a_path_may_have() {
-        let keys = VALUE_BYTES_MAX.div_ceil(PIECE_BYTES - 3);
+        let keys = VALUE_BYTES_MAX.div_ceil(CHUNK_BYTES - 3);
         assert_eq!(2 + keys + 1, PATH_PARTS_MAX);
     }
 }

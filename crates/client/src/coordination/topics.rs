@@ -9,7 +9,7 @@ use serde::Serialize;
 use starling_core::coordination::{Ask, Change, Logged, Outcome, Read};
 
 use super::CoordinationError;
-use super::metadata::no_json;
+use super::metadata::json_error;
 use super::queue::count;
 use crate::cluster::Cluster;
 
@@ -26,7 +26,7 @@ pub struct LoggedEvent {
 
 impl LoggedEvent {
     fn of(logged: Logged) -> Result<LoggedEvent, CoordinationError> {
-        let value = serde_json::from_str(&logged.value).map_err(|error| no_json(&error))?;
+        let value = serde_json::from_str(&logged.value).map_err(|error| json_error(&error))?;
         let at = SystemTime::UNIX_EPOCH + Duration::from_millis(logged.at_unix_ms);
         Ok(LoggedEvent { number: logged.number, at, value })
     }
@@ -37,7 +37,7 @@ pub(crate) async fn log_event(
     topic: String,
     value: &(impl Serialize + ?Sized),
 ) -> Result<u64, CoordinationError> {
-    let value = serde_json::to_string(value).map_err(|error| no_json(&error))?;
+    let value = serde_json::to_string(value).map_err(|error| json_error(&error))?;
     let log = Change::Log { topic, at_unix_ms: 0, value };
     Ok(count(&cluster.coordination()?.ask(Ask::Change(log), None).await?))
 }

@@ -13,32 +13,32 @@
 //! This module depends on `link` and `locked`, and on `node_client` for a helper task that acts as a client itself
 //! (`cross_job_inputs`).
 
-mod again;
-mod asking;
-mod borrowing;
-mod detaching;
-mod fetching;
-mod fired;
-mod gathering;
-mod hold;
-mod keeping;
+mod cross_job_inputs;
+mod detach;
+mod disconnect;
+mod fair_share;
+mod fetch;
+mod fire_and_forget;
+mod gather;
+mod handle;
+mod kept_tasks;
 mod labels;
-mod leaving;
-mod listening;
-mod open_graph;
-mod reporting;
-mod resending;
-mod resuming;
-mod scattering;
-mod seeking;
-mod sending;
-mod sharing;
-mod streaming;
+mod listeners;
+mod permissions;
+mod queries;
+mod registry_lookup;
+mod replay_log;
+mod requests;
+mod resend;
+mod resume;
+mod retry;
+mod scatter;
+mod task_stream;
 #[cfg(test)]
 mod tests;
-mod viewing;
 mod warnings;
 mod workers;
+mod writer;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -68,22 +68,22 @@ use tokio::task::JoinHandle;
 use crate::locked::{Locked, Notifications, Notifies};
 use starling_link::LeaderRoute;
 
-pub(crate) use self::fetching::FutureOrigin;
-pub(crate) use self::hold::ClientHandle;
-pub(crate) use self::keeping::KeptResults;
-pub use self::listening::{EndListener, TaskEnd};
-pub use self::resending::ResendableValue;
-pub(crate) use self::streaming::PendingPage;
-pub(crate) use self::viewing::NO_JOB;
+pub(crate) use self::fetch::FutureOrigin;
+pub(crate) use self::handle::ClientHandle;
+pub(crate) use self::kept_tasks::KeptResults;
+pub use self::listeners::{EndListener, TaskEnd};
+pub(crate) use self::permissions::NO_JOB;
+pub use self::resend::ResendableValue;
+pub(crate) use self::task_stream::PendingPage;
 
-use self::detaching::Detaching;
-use self::keeping::KeptTask;
+use self::detach::PendingDetach;
+use self::kept_tasks::KeptTask;
 use self::labels::TaskLabels;
-use self::listening::Listening;
-use self::open_graph::OpenGraph;
-use self::resending::Resending;
-use self::sending::Queued;
+use self::listeners::RegisteredListener;
+use self::replay_log::ReplayLog;
+use self::resend::ResendState;
 use self::warnings::WarningListener;
+use self::writer::Queued;
 
 /// The maximum number of ids in one message.
 const IDS_MAX: usize = 64 * 1024;
@@ -160,7 +160,7 @@ struct JobState {
     weight: Option<Weight>,
     tasks: FixedMap<u32, TaskEntry>,
     /// The listeners for tasks that have not ended.
-    listening: FixedMap<u32, Listening>,
+    listeners: FixedMap<u32, RegisteredListener>,
     /// The ids of submitted functions, by the addresses of their definitions. Computing an id takes as long as the rest
     /// of a submission.
     kinds: FixedMap<usize, KindId>,
@@ -169,7 +169,7 @@ struct JobState {
     accepted: u32,
     /// All tasks below this number were sent.
     sent: u32,
-    open_graph: OpenGraph,
+    replay_log: ReplayLog,
     /// The cancelled tasks that have not ended yet.
     cancelled: BTreeSet<u32>,
     /// The tasks that were fired and forgotten. True once their futures are dropped.
@@ -186,18 +186,18 @@ struct JobState {
     next_token: u64,
     accept_waiters: Vec<(u32, oneshot::Sender<()>)>,
     /// The pending requests, by token.
-    answers: BTreeMap<u64, Question>,
+    answers: BTreeMap<u64, PendingRequest>,
     /// The detached jobs that the cluster has not recorded yet.
-    detaching: Vec<Detaching>,
+    detaching: Vec<PendingDetach>,
     /// The tokens of the unacknowledged batches of rejected detached jobs.
-    given_up: BTreeSet<u64>,
+    rejected_tokens: BTreeSet<u64>,
     /// The kept tasks whose outcome this client waits for, of any job.
     watched: FixedMap<TaskId, KeptTask>,
     workers: BTreeMap<WorkerId, WorkerInfo>,
     /// The nodes whose workers have disconnected. A worker may return while its node is still in the mesh.
     missing_nodes: BTreeSet<NodeId>,
     next_scatter: usize,
-    resending: Resending,
+    resending: ResendState,
     /// The notifications to send once the lock is free.
     notifications: Notifications,
     /// The reason, once no scheduler can be found.
@@ -205,7 +205,7 @@ struct JobState {
 }
 
 /// A request that is waiting for its reply.
-struct Question {
+struct PendingRequest {
     message: ClientMessage,
     answer: oneshot::Sender<ClientReply>,
 }
@@ -236,7 +236,7 @@ impl JobClient {
             state: Mutex::default(),
             queued: Arc::default(),
             workers_changed: Notify::new(),
-            asking: Semaphore::new(seeking::ASKING_MAX),
+            asking: Semaphore::new(registry_lookup::CONCURRENT_LOOKUPS_MAX),
             own: own.clone(),
             connection: OnceLock::new(),
             warning_listener: OnceLock::new(),
@@ -372,10 +372,10 @@ impl JobClient {
         let number = |input: &Input| match input {
             Input::Key(name) => Err(ClientError::KeyOutsideGraph(name.clone())),
             Input::Future(future) if future.is_of(self) => {
-                state.unusable(future.task()).map_or(Ok(future.task().index), Err)
+                state.argument_error(future.task()).map_or(Ok(future.task().index), Err)
             }
             Input::Future(future) if future.is_kept_for(self) => {
-                self.borrowed(state, future.task(), parts.options.priority)
+                self.copy_task_for(state, future.task(), parts.options.priority)
             }
             Input::Future(future) => Err(ClientError::ForeignFuture(future.task())),
             Input::Delayed(_) => Err(ClientError::DelayedOutsideGraph(parts.def.name.to_owned())),
@@ -479,18 +479,18 @@ impl JobClient {
                         self.resend(&mut state, task);
                     }
                 }
-                ToClient::JobOpened { token, job, .. } => state.detached_is_open(token, job),
+                ToClient::JobOpened { token, job, .. } => state.on_detached_opened(token, job),
                 ToClient::Accepted { token } => {
-                    state.detached_is_accepted(token);
+                    state.on_detached_accepted(token);
                     state.accept(token);
                 }
                 ToClient::Rejected { token, error } => {
-                    if let Some(error) = state.detached_is_rejected(token, error) {
+                    if let Some(error) = state.on_detached_rejected(token, error) {
                         rejected = Some(format!("it refused a submission: {error}"));
                         state.reject(token, &ClientError::Rejected(error));
                     }
                 }
-                ToClient::Done { token, ref problem, .. } if state.detached_is_kept(token, problem) => {}
+                ToClient::Done { token, ref problem, .. } if state.on_detached_kept(token, problem) => {}
                 ToClient::WhoHas { token, .. }
                 | ToClient::Explained { token, .. }
                 | ToClient::Report { token, .. }
@@ -541,12 +541,12 @@ impl JobClient {
         state.queue.clear();
         let unanswered = (std::mem::take(&mut state.answers), std::mem::take(&mut state.accept_waiters));
         state.notifications.drop_later(unanswered);
-        state.open_graph = OpenGraph::default();
+        state.replay_log = ReplayLog::default();
         state.fired.clear();
         state.retrying.clear();
         let error = ClientError::SchedulerLost(reason.to_owned());
-        state.lose_detaching(&error);
-        state.lose_watched(&error);
+        state.fail_pending_detaches(&error);
+        state.fail_watched(&error);
         let open: Vec<u32> =
             state.tasks.iter().filter(|(_, entry)| entry.outcome.is_none()).map(|(&index, _)| index).collect();
         for index in open {
@@ -616,7 +616,7 @@ impl JobState {
         if self.forgotten.contains(&index) {
             return;
         }
-        self.tell_listener(index, &outcome);
+        self.notify_listener(index, &outcome);
         self.end_fired(index, &outcome);
         if let Some(entry) = self.tasks.get_mut(&index) {
             entry.settle(outcome, &mut self.notifications);
@@ -627,7 +627,7 @@ impl JobState {
         if self.restoring.remove(&token) && self.restoring.is_empty() {
             // The scheduler knows all messages that were sent before, whether they had been accepted or not.
             self.submissions.clear();
-            return self.accept_below(self.open_graph.end());
+            return self.accept_below(self.replay_log.end());
         }
         if let Some(end) = self.submissions.remove(&token) {
             self.accept_below(end);
@@ -656,7 +656,7 @@ impl JobState {
 impl ResultSource for JobClient {
     fn release(&self, task: TaskId) {
         let mut state = self.lock();
-        if state.keeps_running(task.index) || !state.let_go(task) {
+        if state.keeps_running(task.index) || !state.release_task(task) {
             return;
         }
         drop(state);
@@ -671,7 +671,7 @@ impl ResultSource for JobClient {
 
     fn at_hand(&self, task: TaskId) -> Option<Value> {
         match self.lock().tasks.get(&task.index)?.outcome.as_ref()? {
-            Ok(ResultAt::Inline(bytes)) => fetching::decode_inline(task, bytes).ok(),
+            Ok(ResultAt::Inline(bytes)) => fetch::decode_inline(task, bytes).ok(),
             _ => None,
         }
     }
@@ -742,7 +742,7 @@ impl Drop for JobClient {
             // The mesh has another owner, or is closed already.
             _ if !self.owns_mesh || self.mesh.is_closed() => {}
             Some(connection) if connection.nodes.is_none() => {
-                leaving::take_leave(self.mesh.clone(), &connection.route.runtime);
+                disconnect::disconnect(self.mesh.clone(), &connection.route.runtime);
             }
             // No other process needs to be notified.
             _ => self.mesh.close(),

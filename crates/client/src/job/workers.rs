@@ -13,9 +13,9 @@ use super::JobClient;
 
 /// How long to wait for a missing worker whose node is still in the mesh. After a failover, workers normally register
 /// with the new scheduler almost immediately.
-const MISSED_FOR: Duration = Duration::from_secs(15);
+const MISSING_WORKER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for the first worker, if none was known.
-const FIRST_FOR: Duration = Duration::from_secs(3);
+const FIRST_WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between polls of the members of the mesh.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -48,7 +48,7 @@ impl JobClient {
         }
     }
 
-    /// Returns when this node has had no worker for [`MISSED_FOR`].
+    /// Returns when this node has had no worker for [`MISSING_WORKER_TIMEOUT`].
     #[inline(never)]
     pub(crate) fn worker_gone(&self, node: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(self.wait_until_gone(node))
@@ -66,7 +66,7 @@ impl JobClient {
         };
         loop {
             until_there(false).await;
-            if tokio::time::timeout(MISSED_FOR, until_there(true)).await.is_err() {
+            if tokio::time::timeout(MISSING_WORKER_TIMEOUT, until_there(true)).await.is_err() {
                 return;
             }
         }
@@ -94,8 +94,8 @@ impl JobClient {
                     (true, false) => return Ok(state.workers.clone()),
                     // An embedded cluster has no failover, so no worker is about to re-register.
                     (true, true) if self.embedded().is_some() => since,
-                    (true, true) => since + FIRST_FOR,
-                    (false, _) => since + MISSED_FOR,
+                    (true, true) => since + FIRST_WORKER_TIMEOUT,
+                    (false, _) => since + MISSING_WORKER_TIMEOUT,
                 }
             };
             if Instant::now() >= deadline {

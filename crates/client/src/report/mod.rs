@@ -3,7 +3,7 @@
 //! The report is the dashboard page with its data embedded. The data comes from a task stream and from worker metrics,
 //! which `sampler` polls. [`starling_page::report`] aggregates it.
 
-mod following;
+mod sampler;
 
 use std::future::Future as StdFuture;
 use std::io;
@@ -15,7 +15,7 @@ use starling_runtime::task::ClientError;
 use starling_runtime::unix_time;
 use starling_runtime::whole_file;
 
-use self::following::Following;
+use self::sampler::VitalsSampler;
 use crate::cluster::Cluster;
 
 /// The reasons why there is no report. No file is left of it.
@@ -57,12 +57,12 @@ impl Cluster {
         path: impl AsRef<Path>,
         work: F,
     ) -> Result<F::Output, ReportError> {
-        let following = Following::begin(self).await;
+        let sampler = VitalsSampler::start(self).await;
         let recording = self.record_tasks();
         let output = work.await;
         let ended_ms = unix_time::now_ms();
         let stream = recording.finish().await?;
-        write(path.as_ref(), &report::build(&stream, &following.finish().await, ended_ms))?;
+        write(path.as_ref(), &report::build(&stream, &sampler.finish().await, ended_ms))?;
         Ok(output)
     }
 }

@@ -127,14 +127,14 @@ impl<A: RemoteActor> IntoFuture for Spawning<A> {
         let spec = self.spec();
         let Spawning { actors, name, .. } = self;
         Box::pin(async move {
-            let holder = spawning(&actors, spec?).await?;
+            let holder = spawn_boxed(&actors, spec?).await?;
             Ok(actors.address(name, &holder))
         })
     }
 }
 
 #[inline(never)]
-fn spawning(actors: &Actors, spec: ActorSpec) -> BoxFuture<'_, Result<Holder, SpawnError>> {
+fn spawn_boxed(actors: &Actors, spec: ActorSpec) -> BoxFuture<'_, Result<Holder, SpawnError>> {
     Box::pin(spawn(actors, spec))
 }
 

@@ -16,7 +16,7 @@ use crate::health::LocalHealth;
 use crate::message::REPORTS_MAX;
 use crate::news::NewsQueue;
 use crate::scale::MeshSize;
-use crate::table::{Entry, MemberTable};
+use crate::table::{MemberEntry, MemberTable};
 use crate::{Departure, Ident, Message, Overlay, Profile, Report, State};
 
 /// The number of consecutive checksum mismatches after which a stable table is synced.
@@ -26,15 +26,15 @@ const MISMATCHES_MIN: u8 = 2;
 const MISMATCHES_MAX: u8 = 20;
 
 /// After a peer reports this node as down, a disconnect within this time is not evidence that the peer has exited.
-const VERDICT_VALID: Duration = Duration::from_secs(3);
+const DOWN_REPORT_TTL: Duration = Duration::from_secs(3);
 
 /// One node's view of the membership. Each input carries the time since the machine was created, and the caller drains
 /// the [effects](Membership::take_effects) afterwards.
 pub struct Membership<P> {
-    me: Entry<P>,
+    me: MemberEntry<P>,
     table: MemberTable<P>,
     /// All and only the connected nodes.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, PeerState>,
     overlay: Overlay,
     /// The overlay computed over the lost members.
     lost: Overlay,
@@ -53,7 +53,7 @@ pub struct Membership<P> {
 }
 
 #[derive(Default)]
-struct Peer {
+struct PeerState {
     /// From this time on, a closed connection means that the peer's process has exited. `None` before its `Hello`,
     /// since it may have aborted the handshake.
     committed_from: Option<Duration>,
@@ -100,7 +100,7 @@ impl<P: Profile> Membership<P> {
     /// Creates the state machine of a node with no peers.
     pub fn new(me: Ident<P>) -> Membership<P> {
         let mut membership = Membership {
-            me: Entry { ident: me.clone(), version: 0, departure: None },
+            me: MemberEntry { ident: me.clone(), version: 0, departure: None },
             table: MemberTable::new(),
             peers: BTreeMap::new(),
             overlay: Overlay::default(),
@@ -195,7 +195,7 @@ impl<P: Profile> Membership<P> {
         self.advance(time);
         if let Some(peer) = self.peers.get_mut(&sender) {
             peer.committed_from.get_or_insert(self.now);
-            self.hear(sender);
+            self.record_message(sender);
         }
         let me = self.me().node();
         match *message {
@@ -205,12 +205,12 @@ impl<P: Profile> Membership<P> {
             }
             Message::Heartbeat { checksum, slowness } => self.on_heartbeat(sender, checksum, slowness),
             Message::Sync(ref digest) => {
-                let reports: Vec<_> = self.table.differing(digest).map(|entry| self.report(entry)).collect();
+                let reports: Vec<_> = self.table.differing_members(digest).map(|entry| self.report(entry)).collect();
                 self.send_reports(sender, &reports);
                 self.send(sender, Message::Synced);
             }
             Message::Ping { from, to } if to == me => self.send(sender, Message::Ack { from: me, to: from }),
-            Message::Ack { from, to } if to == me => self.hear(from),
+            Message::Ack { from, to } if to == me => self.record_message(from),
             Message::Ping { from, to } | Message::Ack { from, to } if from == sender => self.send(to, message.clone()),
             Message::Ping { .. } | Message::Ack { .. } | Message::Synced => {}
         }
@@ -245,12 +245,12 @@ impl<P: Profile> Membership<P> {
         if was_frozen {
             // A disconnect may be noticed before the down report that was sent on that connection.
             let committed = self.peers.values_mut().filter_map(|peer| peer.committed_from.as_mut());
-            committed.for_each(|from| *from = self.now + VERDICT_VALID);
+            committed.for_each(|from| *from = self.now + DOWN_REPORT_TTL);
         }
     }
 
-    fn hear(&mut self, node: NodeId) {
-        self.detector.hear(self.now, node);
+    fn record_message(&mut self, node: NodeId) {
+        self.detector.record_message(self.now, node);
         // No other node knows of a suspicion of a client, so it needs no refutation.
         if self.detector.state(node) != State::Alive && self.member(node).is_some_and(Ident::is_client) {
             self.detector.drop_suspicion(node);

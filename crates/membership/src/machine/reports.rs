@@ -4,13 +4,13 @@ use std::cmp::Ordering;
 
 use starling_core::ids::NodeId;
 
-use super::{Effect, Membership, VERDICT_VALID};
+use super::{DOWN_REPORT_TTL, Effect, Membership};
 use crate::hash::hash_node;
-use crate::table::Entry;
+use crate::table::MemberEntry;
 use crate::{Departure, Ident, Message, Profile, Report, State};
 
 impl<P: Profile> Membership<P> {
-    pub(super) fn report(&self, entry: &Entry<P>) -> Report<P> {
+    pub(super) fn report(&self, entry: &MemberEntry<P>) -> Report<P> {
         entry.report(entry.departure.map_or_else(|| self.detector.state(entry.ident.node()), State::Down))
     }
 
@@ -39,10 +39,10 @@ impl<P: Profile> Membership<P> {
             state => state,
         };
         match order {
-            Ordering::Greater if known.is_none() && !self.table.has_room_for(&report.ident) => return None,
+            Ordering::Greater if known.is_none() && !self.table.has_capacity_for(&report.ident) => return None,
             Ordering::Greater => {
                 let departure = if let State::Down(departure) = state { Some(departure) } else { None };
-                self.store(Entry { ident: report.ident.clone(), version: report.version, departure });
+                self.store(MemberEntry { ident: report.ident.clone(), version: report.version, departure });
             }
             Ordering::Equal if is_live => {}
             Ordering::Equal | Ordering::Less => {
@@ -58,9 +58,9 @@ impl<P: Profile> Membership<P> {
             State::Alive | State::Down(_) => order == Ordering::Greater,
         };
         // A hub announces a new member to all nodes itself. Anti-entropy covers the few nodes that reach no hub.
-        let is_told_by_hub =
+        let is_announced_by_hub =
             is_newcomer && (self.relies_on_hub() || self.size().is_large() && self.overlay.hubs.contains(&sender));
-        if is_news && !is_told_by_hub {
+        if is_news && !is_announced_by_hub {
             self.spread(sender, Report { state, ..report.clone() });
         }
         None
@@ -70,7 +70,7 @@ impl<P: Profile> Membership<P> {
     fn refute(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
         let is_verdict = matches!(report.state, State::Down(_));
         if is_verdict && let Some(peer) = self.peers.get_mut(&sender) {
-            peer.committed_from = Some(self.now + VERDICT_VALID);
+            peer.committed_from = Some(self.now + DOWN_REPORT_TTL);
         }
         let (me, incarnation) = (self.me().clone(), report.ident.incarnation());
         // A later incarnation is from an earlier run under the same key, whose clock was ahead.
@@ -81,7 +81,7 @@ impl<P: Profile> Membership<P> {
             if report.stamp() < self.me.stamp() {
                 return Some(self.me.report(State::Alive));
             }
-            self.health.note_trouble(self.now);
+            self.health.record_trouble(self.now);
             self.announce(me, report.version + 1);
         }
         None
@@ -89,7 +89,7 @@ impl<P: Profile> Membership<P> {
 
     /// Updates this node's own entry, and notifies the peers immediately.
     pub(super) fn announce(&mut self, ident: Ident<P>, version: u32) {
-        self.me = Entry { ident, version, departure: None };
+        self.me = MemberEntry { ident, version, departure: None };
         self.store(self.me.clone());
         self.send_to_all(Message::News(vec![self.me.report(State::Alive)]));
     }
@@ -105,7 +105,7 @@ impl<P: Profile> Membership<P> {
         }
         let is_news = self.detector.accuse(self.now, node, accuser, hung_up, slowness);
         if hung_up || report.ident.is_client() {
-            self.detector.conclude(node);
+            self.detector.mark_conclusive(node);
         }
         if is_news {
             self.spread(me, report);
@@ -116,10 +116,10 @@ impl<P: Profile> Membership<P> {
     pub(super) fn declare_down(&mut self, node: NodeId, departure: Departure) {
         let Some(entry) = self.table.get_live(node).cloned() else { return };
         self.send_reports(node, &[entry.report(State::Down(departure))]);
-        self.store(Entry { departure: Some(departure), ..entry });
+        self.store(MemberEntry { departure: Some(departure), ..entry });
     }
 
-    fn store(&mut self, entry: Entry<P>) {
+    fn store(&mut self, entry: MemberEntry<P>) {
         let node = entry.ident.node();
         let before = self.table.get(node).map(|before| (before.ident.incarnation(), before.departure));
         let effect = match entry.departure {
@@ -130,7 +130,7 @@ impl<P: Profile> Membership<P> {
         self.is_overlay_stale |= effect.is_some();
         self.effects.extend(effect);
         self.detector.drop_suspicion(node);
-        self.detector.hear(self.now, node);
+        self.detector.record_message(self.now, node);
         if !entry.ident.is_client() {
             self.settled_at = self.now + self.size().settled_after();
         }

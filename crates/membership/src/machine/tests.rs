@@ -37,7 +37,7 @@ fn news(state: State, idents: impl IntoIterator<Item = Ident<TestProfile>>) -> M
 }
 
 /// Connects two machines, and delivers messages until they are quiescent. Returns the number of reports in `News`.
-fn meet(mut pair: [&mut Membership<TestProfile>; 2]) -> usize {
+fn connect_and_deliver(mut pair: [&mut Membership<TestProfile>; 2]) -> usize {
     pair[0].connected(START, pair[1].me().node(), false);
     pair[1].connected(START, pair[0].me().node(), false);
     let mut count = 0;
@@ -57,7 +57,7 @@ fn meet(mut pair: [&mut Membership<TestProfile>; 2]) -> usize {
 
 fn pair() -> [Membership<TestProfile>; 2] {
     let mut pair = [1, 2].map(|number| Membership::new(worker(number, 100)));
-    meet(pair.each_mut());
+    connect_and_deliver(pair.each_mut());
     pair
 }
 
@@ -76,30 +76,32 @@ fn departures(machine: &mut Membership<TestProfile>) -> Vec<Departure> {
 fn only_a_nodes_first_connection_carries_the_members() {
     let [mut first, mut second, mut third] = [1, 2, 3].map(|number| Membership::new(worker(number, 100)));
     first.receive(START, node(4), &news(State::Alive, (4..1_000).map(|number| worker(number, 100))));
-    assert!(meet([&mut first, &mut second]) > 990 && meet([&mut first, &mut third]) > 990);
-    assert_eq!(meet([&mut second, &mut third]), 0);
+    assert!(
+        connect_and_deliver([&mut first, &mut second]) > 990 && connect_and_deliver([&mut first, &mut third]) > 990
+    );
+    assert_eq!(connect_and_deliver([&mut second, &mut third]), 0);
     assert_eq!((second.node_count(), third.node_count()), (999, 999));
 }
 
 #[test]
-fn a_node_whose_clock_went_back_takes_a_later_incarnation_than_its_earlier_run() {
+fn a_restarted_node_supersedes_its_old_incarnation_despite_clock_skew() {
     let [mut first, _] = pair();
-    meet([&mut first, &mut Membership::new(worker(2, 5))]);
+    connect_and_deliver([&mut first, &mut Membership::new(worker(2, 5))]);
     assert_eq!(first.member(node(2)).unwrap().incarnation(), 101);
 }
 
 #[test]
-fn the_end_of_an_earlier_run_does_not_bring_down_the_later_one() {
+fn a_down_report_for_an_old_incarnation_is_ignored() {
     let [mut first, earlier] = pair();
     first.disconnected(START, node(2), Disconnect::HungUp);
-    meet([&mut first, &mut Membership::new(worker(2, 200))]);
+    connect_and_deliver([&mut first, &mut Membership::new(worker(2, 200))]);
     first.receive(START, node(3), &earlier.farewell());
     run_until(&mut first, 2, false);
     assert_eq!(departures(&mut first), []);
 }
 
 #[test]
-fn a_member_that_gives_up_a_handshake_has_not_ended() {
+fn an_aborted_handshake_does_not_mean_exit() {
     let [mut first, _] = pair();
     first.receive(START, node(2), &news(State::Alive, [worker(3, 100)]));
     first.connected(START, node(3), false);
@@ -109,7 +111,7 @@ fn a_member_that_gives_up_a_handshake_has_not_ended() {
 }
 
 #[test]
-fn a_peer_that_has_hung_up_on_a_frozen_node_has_not_ended() {
+fn a_disconnect_from_a_frozen_node_does_not_mean_exit() {
     let [mut first, _] = pair();
     first.disconnected(Duration::from_secs(30), node(2), Disconnect::HungUp);
     run_until(&mut first, 60, false);
@@ -135,17 +137,17 @@ fn a_node_that_refutes_a_suspicion_keeps_its_incarnation() {
     let suspicion = news(State::Suspect { accuser: 3, hung_up: false, slowness: 0 }, [worker(2, 100)]);
     first.receive(START, node(3), &suspicion);
     second.receive(START, node(3), &suspicion);
-    meet([&mut first, &mut second]);
+    connect_and_deliver([&mut first, &mut second]);
     assert_eq!((first.detector.state(node(2)), second.me().incarnation()), (State::Alive, 100));
 }
 
 #[test]
-fn a_client_is_known_only_from_itself_and_is_soon_forgotten() {
+fn a_client_is_not_gossiped_and_is_soon_forgotten() {
     let [mut first, _] = pair();
     let client = Ident::new(node(3), 100, Some(MemberKind::Client));
     first.receive(START, node(2), &news(State::Alive, [client.clone()]));
     assert!(first.member(node(3)).is_none());
-    meet([&mut first, &mut Membership::new(client)]);
+    connect_and_deliver([&mut first, &mut Membership::new(client)]);
     assert!(first.member(node(3)).is_some());
     first.disconnected(START, node(3), Disconnect::HungUp);
     run_until(&mut first, 8, false);
@@ -153,7 +155,7 @@ fn a_client_is_known_only_from_itself_and_is_soon_forgotten() {
 }
 
 #[test]
-fn what_is_out_of_bounds_is_not_remembered() {
+fn reports_beyond_the_limits_are_ignored() {
     let mut machine = Membership::new(worker(0, 1));
     machine.receive(START, node(1), &news(State::Alive, [Ident::new(node(1), 1, None), worker(2, u64::MAX)]));
     assert_eq!(machine.node_count(), 1);

@@ -7,8 +7,8 @@ use starling_core::ids::NodeId;
 use super::{Effect, Membership};
 use crate::detector::HEARTBEAT_INTERVAL;
 use crate::hash::distance;
-use crate::health::stretch;
-use crate::overlay::keep_least;
+use crate::health::scale_timeout;
+use crate::overlay::keep_smallest;
 use crate::{Ident, Message, Overlay, Profile, State};
 
 /// The time between two checks of the timeouts.
@@ -40,7 +40,7 @@ impl<P: Profile> Membership<P> {
         }
         if time >= self.heartbeat_at {
             // Peers extend their timeouts by the same factor, so an overloaded node can send fewer heartbeats.
-            self.heartbeat_at = time + stretch(HEARTBEAT_INTERVAL, self.announced_slowness());
+            self.heartbeat_at = time + scale_timeout(HEARTBEAT_INTERVAL, self.announced_slowness());
             self.send_to_all(self.heartbeat());
             self.is_overlay_stale |= self.table.forget_expired(self.now);
         }
@@ -49,7 +49,7 @@ impl<P: Profile> Membership<P> {
                 self.choose_overlay();
             }
             let peers: Vec<_> = self.peers.keys().copied().collect();
-            let next_due = self.now + stretch(self.size().news_interval(), self.health.slowness());
+            let next_due = self.now + scale_timeout(self.size().news_interval(), self.health.slowness());
             self.news.flush(next_due, &self.overlay.hubs, &peers, &mut self.effects);
         }
     }
@@ -69,7 +69,7 @@ impl<P: Profile> Membership<P> {
     fn check_silence(&mut self) {
         let overdue = self.detector.overdue(self.now, self.health.slowness(), |node| self.peers.contains_key(&node));
         if overdue.late_peers >= LATE_PEERS_MIN && 2 * overdue.late_peers > self.peers.len() {
-            self.health.note_deafness(self.now);
+            self.health.record_missed_heartbeats(self.now);
         }
         overdue.to_probe.into_iter().for_each(|node| self.probe(node));
         overdue.to_suspect.into_iter().for_each(|node| self.suspect(node, false));
@@ -79,7 +79,11 @@ impl<P: Profile> Membership<P> {
     fn probe(&mut self, target: NodeId) {
         let mut best = Vec::new();
         for &peer in self.peers.keys().filter(|peer| **peer != target && self.detector.state(**peer) == State::Alive) {
-            keep_least(&mut best, INDIRECT_PROBES, (!self.overlay.hubs.contains(&peer), distance(peer, target), peer));
+            keep_smallest(
+                &mut best,
+                INDIRECT_PROBES,
+                (!self.overlay.hubs.contains(&peer), distance(peer, target), peer),
+            );
         }
         let to = best.into_iter().map(|(.., peer)| peer).collect();
         self.effects.push(Effect::Send { to, message: Message::Ping { from: self.me().node(), to: target } });

@@ -10,7 +10,7 @@ use futures::TryFutureExt;
 use futures::future::try_join_all;
 use starling_core::ids::{NodeId, TaskId};
 
-use super::Site;
+use super::ServerState;
 use crate::api::{LargestView, OutputView};
 use crate::source::{HasWhat, SourceError};
 
@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 10;
 /// The output count above which the scheduler is not queried, since it would have to send all of them.
 const OUTPUTS_MAX: u64 = 100_000;
 
-pub(super) async fn largest(State(site): State<Arc<Site>>) -> Result<Json<LargestView>, SourceError> {
+pub(super) async fn largest(State(site): State<Arc<ServerState>>) -> Result<Json<LargestView>, SourceError> {
     let source = site.watcher.source();
     let workers = source.info().await?.workers;
     if workers.iter().map(|worker| worker.outputs).sum::<u64>() > OUTPUTS_MAX {
@@ -29,7 +29,7 @@ pub(super) async fn largest(State(site): State<Arc<Site>>) -> Result<Json<Larges
         let worker = workers.iter().find(|worker| worker.info.node == *node);
         worker.map_or_else(|| node.to_string(), |worker| worker.info.name.clone())
     };
-    let view = |Held { task, nbytes, holders }| {
+    let view = |HeldOutput { task, nbytes, holders }| {
         let holders = holders.iter().map(name_of).collect();
         source.explain(task).map_ok(move |told| OutputView { task: task.to_string(), name: told.name, nbytes, holders })
     };
@@ -39,14 +39,14 @@ pub(super) async fn largest(State(site): State<Arc<Site>>) -> Result<Json<Larges
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Held {
+struct HeldOutput {
     task: TaskId,
     nbytes: u64,
     holders: Vec<NodeId>,
 }
 
 /// The largest outputs, the largest first.
-fn largest_of(has_what: &HasWhat) -> Vec<Held> {
+fn largest_of(has_what: &HasWhat) -> Vec<HeldOutput> {
     let mut largest = BTreeSet::new();
     for (task, nbytes) in has_what.values().flatten() {
         largest.insert((Reverse(*nbytes), *task));
@@ -56,7 +56,7 @@ fn largest_of(has_what: &HasWhat) -> Vec<Held> {
     }
     let held = |(Reverse(nbytes), task): (Reverse<u64>, TaskId)| {
         let holders = has_what.iter().filter(|(_, outputs)| outputs.iter().any(|(other, _)| *other == task));
-        Held { task, nbytes, holders: holders.map(|(node, _)| *node).collect() }
+        HeldOutput { task, nbytes, holders: holders.map(|(node, _)| *node).collect() }
     };
     largest.into_iter().map(held).collect()
 }
@@ -73,6 +73,6 @@ mod tests {
         let output = |index: u32| (TaskId::new(JobId(1), index), u64::from(index));
         let largest = largest_of(&[(alpha, (0..30).map(output).collect()), (beta, vec![output(29)])].into());
         assert_eq!(largest.iter().map(|held| held.nbytes).collect::<Vec<_>>(), (20..30).rev().collect::<Vec<_>>());
-        assert_eq!(largest[0], Held { task: output(29).0, nbytes: 29, holders: vec![alpha, beta] });
+        assert_eq!(largest[0], HeldOutput { task: output(29).0, nbytes: 29, holders: vec![alpha, beta] });
     }
 }

@@ -14,17 +14,17 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-use super::Site;
-use crate::access::Verdict;
-use crate::listener::Caller;
+use super::ServerState;
+use crate::access::AccessDecision;
+use crate::listener::PeerAddr;
 use crate::watcher::Message;
 
 /// The time without a message after which a keep-alive is sent, so that no proxy closes the connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// One subscriber to the live stream.
-struct Viewer {
-    site: Arc<Site>,
+struct LiveSubscriber {
+    site: Arc<ServerState>,
     /// The request, which is authorized again for each message, since its token may expire.
     request: (IpAddr, HeaderMap),
     /// `None` before the first message, and after the viewer has lagged.
@@ -34,12 +34,12 @@ struct Viewer {
 
 /// Serves the live stream. A viewer that lags receives the full state again instead of the missed messages.
 pub(super) async fn stream(
-    State(site): State<Arc<Site>>,
-    ConnectInfo(Caller(peer)): ConnectInfo<Caller>,
+    State(site): State<Arc<ServerState>>,
+    ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
     headers: HeaderMap,
 ) -> impl IntoResponse {
     let closed = site.closed.clone();
-    let viewer = Viewer { site, request: (peer.ip(), headers), messages: None, closed };
+    let viewer = LiveSubscriber { site, request: (peer.ip(), headers), messages: None, closed };
     let events = stream::unfold(viewer, |mut viewer| async move {
         let message = viewer.next().await.filter(|_| viewer.is_admitted())?;
         Some((Ok::<_, Infallible>(Event::default().event(message.event).data(message.json)), viewer))
@@ -48,10 +48,10 @@ pub(super) async fn stream(
     ([("x-accel-buffering", "no")], Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }
 
-impl Viewer {
+impl LiveSubscriber {
     fn is_admitted(&self) -> bool {
         let (peer, headers) = &self.request;
-        self.site.access.judge(*peer, headers) == Verdict::Admitted
+        self.site.access.authorize(*peer, headers) == AccessDecision::Admitted
     }
 
     /// The next message; `None` once the dashboard is closed.

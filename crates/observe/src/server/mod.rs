@@ -18,15 +18,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::access::{Access, Tokens, Verdict};
+use crate::access::{Access, AccessDecision, TokenSource};
 use crate::api::Problem;
 use crate::assets;
-use crate::listener::{Caller, LimitedListener};
+use crate::listener::{LimitedListener, PeerAddr};
 use crate::names::own_names;
-use crate::source::{Asked, ClusterSource, Losses, Source, SourceError};
+use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses, SourceError};
 use crate::watcher::Watcher;
 
-mod answers;
+mod handlers;
 mod largest;
 mod live;
 mod nodes;
@@ -39,7 +39,7 @@ pub const PORT_DEFAULT: u16 = 8787;
 /// The number of ports that are tried after the first one.
 const PORTS_TRIED: u16 = 20;
 /// The response timeout. Queries to a cluster without a leader block until it has one.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of a dashboard.
 pub struct DashboardConfig {
@@ -73,7 +73,7 @@ pub struct Dashboard {
 }
 
 /// The shared state of the request handlers.
-pub(crate) struct Site {
+pub(crate) struct ServerState {
     watcher: Arc<Watcher>,
     access: Access,
     profiles: Semaphore,
@@ -98,10 +98,10 @@ impl Dashboard {
     }
 
     async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
-        let source = ClusterSource { asked: Asked::Node(node.clone()), losses: config.losses };
+        let source = ClusterSource { asked: ClusterHandle::Node(node.clone()), losses: config.losses };
         let tokens = config.secret.map(|secret| match node.mesh().secret() {
-            Some(_) => Tokens::OfMesh(node.mesh().clone()),
-            None => Tokens::Fixed(secret),
+            Some(_) => TokenSource::OfMesh(node.mesh().clone()),
+            None => TokenSource::Fixed(secret),
         });
         let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone(), is_private).await?;
         let token_for = Box::new(move |ticket| tokens.as_ref()?.text_for(ticket));
@@ -110,9 +110,9 @@ impl Dashboard {
     }
 
     pub(crate) async fn of_source(
-        source: Box<dyn Source>,
+        source: Box<dyn DashboardSource>,
         listen: SocketAddr,
-        tokens: Option<Tokens>,
+        tokens: Option<TokenSource>,
         is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
         let listening = |source| DashboardError::Listen { addr: listen, source };
@@ -122,9 +122,13 @@ impl Dashboard {
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
         let access = Access::new(tokens, addr.port(), own_names(), is_private);
-        let site =
-            Arc::new(Site { watcher, access, profiles: Semaphore::new(profile::AT_ONCE_MAX), closed: closed.clone() });
-        let service = router(site).into_make_service_with_connect_info::<Caller>();
+        let site = Arc::new(ServerState {
+            watcher,
+            access,
+            profiles: Semaphore::new(profile::CONCURRENT_PROFILES_MAX),
+            closed: closed.clone(),
+        });
+        let service = router(site).into_make_service_with_connect_info::<PeerAddr>();
         let serving = axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(async move {
             // The sender sends nothing, so this returns when it is dropped.
             let _ = closed.changed().await;
@@ -166,21 +170,21 @@ async fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     }
 }
 
-fn router(site: Arc<Site>) -> Router {
+fn router(site: Arc<ServerState>) -> Router {
     let guarded = Router::new()
-        .route("/metrics", get(answers::metrics_text))
-        .route("/api/session", post(answers::session))
-        .route("/api/v1/overview", get(answers::overview))
+        .route("/metrics", get(handlers::metrics_text))
+        .route("/api/session", post(handlers::session))
+        .route("/api/v1/overview", get(handlers::overview))
         .route("/api/v1/stream", get(live::stream))
-        .route("/api/v1/tasks", get(answers::tasks))
-        .route("/api/v1/tasks/{task}", get(answers::task))
-        .route("/api/v1/jobs/{job}/graph", get(answers::graph))
-        .route("/api/v1/outputs", get(answers::outputs))
+        .route("/api/v1/tasks", get(handlers::tasks))
+        .route("/api/v1/tasks/{task}", get(handlers::task))
+        .route("/api/v1/jobs/{job}/graph", get(handlers::graph))
+        .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/logs", get(nodes::logs))
         .route("/api/v1/round-trips", get(nodes::round_trips))
         .route("/api/v1/scaling", get(scaling::scaling))
-        .route("/api/v1/actors", get(answers::actors))
+        .route("/api/v1/actors", get(handlers::actors))
         .route_layer(middleware::from_fn(limit_time))
         // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
@@ -192,8 +196,8 @@ fn router(site: Arc<Site>) -> Router {
         .route("/app.js", get(assets::script))
         .route("/app.css", get(assets::style))
         .route("/api/openapi.json", get(assets::openapi))
-        .route("/health", get(answers::health))
-        .route("/ready", get(answers::ready))
+        .route("/health", get(handlers::health))
+        .route("/ready", get(handlers::ready))
         .merge(guarded)
         .fallback(not_found)
         .layer(middleware::map_response(restrict))
@@ -201,27 +205,27 @@ fn router(site: Arc<Site>) -> Router {
 }
 
 /// The error message for an unrecognized `Host` header, which may be DNS rebinding.
-const OTHER_NAME: &str = "this cluster has no secret, so its dashboard does not answer to this name: open it by the \
+const UNKNOWN_HOST_MESSAGE: &str = "this cluster has no secret, so its dashboard does not answer to this name: open it by the \
                           machine's IP address or own name, or run the cluster with a secret";
 
 /// The authentication middleware.
 async fn admit(
-    State(site): State<Arc<Site>>,
-    ConnectInfo(Caller(peer)): ConnectInfo<Caller>,
+    State(site): State<Arc<ServerState>>,
+    ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
     request: Request,
     next: Next,
 ) -> Response {
-    let text = match site.access.judge(peer.ip(), request.headers()) {
-        Verdict::Admitted => return next.run(request).await,
-        Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
-        Verdict::OtherName => return problem(StatusCode::FORBIDDEN, OTHER_NAME),
-        Verdict::NoToken => format!(
+    let text = match site.access.authorize(peer.ip(), request.headers()) {
+        AccessDecision::Admitted => return next.run(request).await,
+        AccessDecision::CrossSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
+        AccessDecision::UnknownHost => return problem(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),
+        AccessDecision::NoToken => format!(
             "give the token: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
             command_name()
         ),
-        Verdict::WrongToken => {
-            tracing::warn!(%peer, "a wrong token for the dashboard");
-            site.access.slow_down().await;
+        AccessDecision::WrongToken => {
+            tracing::warn!(%peer, "rejected an invalid dashboard token");
+            site.access.delay_rejection().await;
             format!(
                 "this token is wrong, has ended, or is of another cluster: `{} dashboard` prints a link with the \
                  right one",
@@ -236,10 +240,10 @@ async fn admit(
 
 /// The timeout middleware. It covers only the start of a response, so the live stream is not cut off.
 async fn limit_time(request: Request, next: Next) -> Response {
-    in_time(ANSWER_TIME_MAX, next.run(request)).await
+    with_timeout(RESPONSE_TIMEOUT, next.run(request)).await
 }
 
-async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Response {
+async fn with_timeout(limit: Duration, answer: impl Future<Output = Response>) -> Response {
     timeout(limit, answer).await.unwrap_or_else(|_| {
         let command = command_name();
         let text =
@@ -288,6 +292,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_that_does_not_answer_is_a_timeout() {
-        assert_eq!(in_time(Duration::ZERO, std::future::pending()).await.status(), StatusCode::GATEWAY_TIMEOUT);
+        assert_eq!(with_timeout(Duration::ZERO, std::future::pending()).await.status(), StatusCode::GATEWAY_TIMEOUT);
     }
 }

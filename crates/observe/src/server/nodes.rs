@@ -9,21 +9,21 @@ use starling_actors::{MemberStatus, NodeLog};
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Role;
 
-use super::Site;
+use super::ServerState;
 use crate::api::{Level, LogLineView, LogsView, RoundTrip};
-use crate::source::Source;
+use crate::source::DashboardSource;
 
 /// The total number of log lines requested, divided among the nodes.
-const LINES_ASKED: usize = 2_000;
+const LINES_REQUESTED: usize = 2_000;
 /// The minimum number of lines requested from each node.
 const LINES_EACH_MIN: usize = 3;
 /// The maximum number of lines in an answer.
 const LINES_MAX: usize = 500;
 
-pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
+pub(super) async fn logs(State(site): State<Arc<ServerState>>) -> Json<LogsView> {
     let source = site.watcher.source();
     let members = members(source);
-    let lines_each = (LINES_ASKED / members.len().max(1)).max(LINES_EACH_MIN);
+    let lines_each = (LINES_REQUESTED / members.len().max(1)).max(LINES_EACH_MIN);
     let mut answers = ask(source, &members, lines_each as u32).await;
     let mut view = LogsView::default();
     for MemberStatus { node, name, .. } in members {
@@ -43,7 +43,7 @@ pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
     Json(view)
 }
 
-pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<RoundTrip>> {
+pub(super) async fn round_trips(State(site): State<Arc<ServerState>>) -> Json<Vec<RoundTrip>> {
     let source = site.watcher.source();
     let members = members(source);
     // A request for zero lines serves as a ping.
@@ -56,11 +56,11 @@ pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<Round
 }
 
 /// The nodes that serve requests.
-fn members(source: &dyn Source) -> Vec<MemberStatus> {
+fn members(source: &dyn DashboardSource) -> Vec<MemberStatus> {
     source.status().members.into_iter().filter(|member| member.role != Role::Client).collect()
 }
 
-async fn ask(source: &dyn Source, members: &[MemberStatus], lines_max: u32) -> BTreeMap<NodeId, NodeLog> {
+async fn ask(source: &dyn DashboardSource, members: &[MemberStatus], lines_max: u32) -> BTreeMap<NodeId, NodeLog> {
     let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
     source.logs(&nodes, lines_max).await.into_iter().map(|log| (log.node, log)).collect()
 }

@@ -12,11 +12,11 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use starling_actors::Profile;
 
-use super::{Site, in_time, problem};
+use super::{ServerState, problem, with_timeout};
 use crate::api::{ProfileView, StackView};
 
 /// The number of profiles that are taken at the same time.
-pub(super) const AT_ONCE_MAX: usize = 2;
+pub(super) const CONCURRENT_PROFILES_MAX: usize = 2;
 /// The default length of a profile in seconds.
 const SECONDS: f32 = 5.0;
 const SECONDS_MIN: f32 = 0.1;
@@ -35,7 +35,7 @@ pub(super) struct ProfileQuery {
 
 /// Samples the running tasks for some seconds.
 pub(super) async fn profile(
-    State(site): State<Arc<Site>>,
+    State(site): State<Arc<ServerState>>,
     Query(ProfileQuery { seconds, node }): Query<ProfileQuery>,
 ) -> Response {
     let seconds = seconds.unwrap_or(SECONDS);
@@ -57,7 +57,7 @@ pub(super) async fn profile(
             Err(error) => error.into_response(),
         }
     };
-    in_time(TIME_MAX, answer).await
+    with_timeout(TIME_MAX, answer).await
 }
 
 fn view(profile: Profile) -> ProfileView {

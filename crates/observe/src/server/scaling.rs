@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
 
-use super::Site;
+use super::ServerState;
 use crate::source::SourceError;
 
 #[derive(Serialize)]
@@ -24,7 +24,7 @@ struct SurplusView {
     nbytes: u64,
 }
 
-pub(super) async fn scaling(State(site): State<Arc<Site>>) -> Result<Json<ScalingView>, SourceError> {
+pub(super) async fn scaling(State(site): State<Arc<ServerState>>) -> Result<Json<ScalingView>, SourceError> {
     let demand = site.watcher.source().demand().await?;
     let surplus = demand.surplus().into_iter();
     let surplus = surplus.map(|it| SurplusView { node: it.node.to_string(), name: it.name.clone(), nbytes: it.nbytes });

@@ -13,36 +13,36 @@ use starling_runtime::unix_time;
 use tokio::sync::{Mutex, Notify, broadcast, watch};
 use tokio::time::timeout;
 
-use self::numbers::WorkerNumbers;
-use self::past::Past;
-use self::stream::{Ended, Stream};
+use self::history::RecentHistory;
+use self::stream::{EndedTasks, Stream};
 use self::vitals::Vitals;
+use self::worker_numbers::WorkerNumbers;
 use crate::api::{Bars, Changes, Counts, JobView, Overview, Sample, Update};
-use crate::source::{Source, SourceError};
+use crate::source::{DashboardSource, SourceError};
 
 mod cluster_view;
-mod numbers;
-mod past;
+mod history;
 mod stream;
 mod vitals;
+mod worker_numbers;
 
 /// The poll interval.
-const TICK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The age at which cached metrics are refreshed.
-const FRESH: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The timeout for the scheduler.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of messages by which a viewer may lag before it is sent the full state again.
-const MESSAGES_WAITING: usize = 16;
+const VIEWER_LAG_MAX: usize = 16;
 /// The interval between progress queries, in nanoseconds per known task. The scheduler scans every task to answer,
 /// which should take at most 1% of its time.
 const PROGRESS_NS_EACH: u64 = 4_000;
 
 /// Polls a cluster on behalf of all viewers.
 pub(crate) struct Watcher {
-    source: Arc<dyn Source>,
+    source: Arc<dyn DashboardSource>,
     /// Held during a poll, so that polls do not overlap.
-    state: Mutex<Watched>,
+    state: Mutex<WatcherState>,
     messages: broadcast::Sender<Message>,
     /// Notified when a viewer subscribes.
     viewers: Notify,
@@ -64,14 +64,14 @@ impl Message {
 }
 
 #[derive(Default)]
-struct Watched {
+struct WatcherState {
     /// The latest state, without history.
     now: Overview,
     /// The state last broadcast to viewers. Other requests may have refreshed `now` since.
-    told: Overview,
+    last_sent: Overview,
     told_at: Option<Instant>,
-    past: Past,
-    looked_at: Option<Instant>,
+    past: RecentHistory,
+    polled_at: Option<Instant>,
     /// The tasks of each job's functions.
     functions: BTreeMap<u32, BTreeMap<String, Counts>>,
     /// When the per-function counts are next refreshed.
@@ -82,19 +82,19 @@ struct Watched {
 }
 
 impl Watcher {
-    pub(crate) fn new(source: Box<dyn Source>) -> Watcher {
-        let (messages, _) = broadcast::channel(MESSAGES_WAITING);
+    pub(crate) fn new(source: Box<dyn DashboardSource>) -> Watcher {
+        let (messages, _) = broadcast::channel(VIEWER_LAG_MAX);
         Watcher { source: source.into(), state: Mutex::default(), messages, viewers: Notify::new() }
     }
 
-    pub(crate) fn source(&self) -> &dyn Source {
+    pub(crate) fn source(&self) -> &dyn DashboardSource {
         self.source.as_ref()
     }
 
     /// The state of the cluster, at most a second old.
     pub(crate) async fn overview(&self) -> Overview {
         let mut state = self.state.lock().await;
-        if state.looked_at.is_none_or(|at| at.elapsed() >= FRESH) {
+        if state.polled_at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
             self.poll_cluster(&mut state).await;
         }
         state.past.before(&state.now)
@@ -105,29 +105,29 @@ impl Watcher {
         let mut state = self.state.lock().await;
         if self.messages.receiver_count() == 0 {
             self.poll_cluster(&mut state).await;
-            (state.told, state.told_at) = (state.now.clone(), None);
+            (state.last_sent, state.told_at) = (state.now.clone(), None);
         }
         // Messages are sent under the lock, so none is missed and none comes twice.
         let messages = self.messages.subscribe();
         self.viewers.notify_one();
-        (Message::new("overview", &state.past.before(&state.told)), messages)
+        (Message::new("overview", &state.past.before(&state.last_sent)), messages)
     }
 
     /// Polls the cluster while there are viewers, until the sender of `closed` is dropped.
     pub(crate) async fn run(self: Arc<Watcher>, mut closed: watch::Receiver<()>) {
         tokio::select! {
-            () = self.keep_looking() => {}
+            () = self.poll_loop() => {}
             _ = closed.changed() => {}
         }
     }
 
-    async fn keep_looking(&self) {
+    async fn poll_loop(&self) {
         loop {
             if self.messages.receiver_count() == 0 {
                 self.state.lock().await.stream.pause();
                 self.viewers.notified().await;
             }
-            let next = tokio::time::Instant::now() + TICK;
+            let next = tokio::time::Instant::now() + POLL_INTERVAL;
             self.tick().await;
             tokio::time::sleep_until(next).await;
         }
@@ -142,41 +142,41 @@ impl Watcher {
             // The next poll starts a new recording. The metrics report the error too.
             Ok(Err(_)) | Err(_) => {
                 state.stream.pause();
-                Ended::gap()
+                EndedTasks::gap()
             }
         };
-        let Watched { now, told, told_at, past, stream, .. } = &mut *state;
-        let time = told_at.replace(Instant::now()).map_or(TICK, |told_at| told_at.elapsed());
+        let WatcherState { now, last_sent, told_at, past, stream, .. } = &mut *state;
+        let time = told_at.replace(Instant::now()).map_or(POLL_INTERVAL, |told_at| told_at.elapsed());
         let sample = sample(now, &ended, time);
         let from_ms = now.at_ms;
         let mut rows = stream.lanes.take(from_ms * 1_000);
         // Viewers expect bars ordered by end time, and the first poll may return hours of them.
         rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
-        let mut events = events::between(told, now);
+        let mut events = events::between(last_sent, now);
         events.extend(ended.failures);
         past.add(sample, &events, &bars);
         let update = Update {
             at_ms: now.at_ms,
-            cluster: (told.cluster != now.cluster).then(|| now.cluster.clone()),
-            workers: Changes::between(&told.workers, &now.workers),
-            jobs: Changes::between(&told.jobs, &now.jobs),
-            functions: Changes::between(&told.functions, &now.functions),
+            cluster: (last_sent.cluster != now.cluster).then(|| now.cluster.clone()),
+            workers: Changes::between(&last_sent.workers, &now.workers),
+            jobs: Changes::between(&last_sent.jobs, &now.jobs),
+            functions: Changes::between(&last_sent.functions, &now.functions),
             sample,
             events,
             bars,
-            transfers: (told.transfers != now.transfers).then(|| now.transfers.clone()),
+            transfers: (last_sent.transfers != now.transfers).then(|| now.transfers.clone()),
         };
-        told.clone_from(now);
+        last_sent.clone_from(now);
         // An error means that the last viewer has gone.
         let _ = self.messages.send(Message::new("update", &update));
     }
 
     /// Refreshes everything but the task stream. If the scheduler does not respond, the old metrics are kept.
-    async fn poll_cluster(&self, state: &mut Watched) {
+    async fn poll_cluster(&self, state: &mut WatcherState) {
         let status = self.source.status();
         let asked = match status.leader {
-            Some(_) => timeout(REQUEST_TIMEOUT, self.ask(state)).await,
+            Some(_) => timeout(REQUEST_TIMEOUT, self.query_scheduler(state)).await,
             // A query would block until there is a leader.
             None => Ok(Ok(())),
         };
@@ -193,10 +193,10 @@ impl Watcher {
         state.now.cluster = cluster_view::of(&status, losses, problem);
         state.now.at_ms = unix_time::now_ms();
         // Requests that waited for this poll reuse its result, even if the scheduler did not respond.
-        state.looked_at = Some(Instant::now());
+        state.polled_at = Some(Instant::now());
     }
 
-    async fn ask(&self, state: &mut Watched) -> Result<(), SourceError> {
+    async fn query_scheduler(&self, state: &mut WatcherState) -> Result<(), SourceError> {
         let (info, shares) = tokio::try_join!(self.source.info(), self.source.shares())?;
         if state.functions_due.is_none_or(|due| due <= Instant::now()) {
             let functions = self.source.progress().await?;
@@ -207,7 +207,7 @@ impl Watcher {
                 state.functions.entry(function.job.0).or_default().insert(function.name, counts);
             }
             let known: u64 = info.jobs.iter().map(cluster_view::known_tasks).sum();
-            let pause = Duration::from_nanos(known.saturating_mul(PROGRESS_NS_EACH)).max(FRESH);
+            let pause = Duration::from_nanos(known.saturating_mul(PROGRESS_NS_EACH)).max(CACHE_TTL);
             state.functions_due = Some(Instant::now() + pause);
         }
         state.numbers.set(&info.workers.iter().map(|report| (report.worker, report.info.node)).collect::<Vec<_>>());
@@ -229,17 +229,17 @@ impl Watcher {
     }
 
     /// Reads the tasks that have ended since the last poll.
-    async fn read_stream(&self, state: &mut Watched) -> Result<Ended, SourceError> {
+    async fn read_stream(&self, state: &mut WatcherState) -> Result<EndedTasks, SourceError> {
         if state.now.cluster.leader.is_none() {
-            return Ok(Ended::gap());
+            return Ok(EndedTasks::gap());
         }
-        let Watched { now, stream, numbers, .. } = state;
+        let WatcherState { now, stream, numbers, .. } = state;
         stream.lanes.set_workers(now.workers.iter().map(|(id, worker)| (*id, worker.threads)));
         stream.read(self.source(), numbers, &mut now.functions).await
     }
 }
 
-fn sample(now: &Overview, ended: &Ended, time: Duration) -> Sample {
+fn sample(now: &Overview, ended: &EndedTasks, time: Duration) -> Sample {
     let workers = || now.workers.values();
     Sample {
         at_ms: now.at_ms,

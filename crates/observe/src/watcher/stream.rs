@@ -9,9 +9,9 @@ use starling_page::events::task_failure;
 use starling_page::lanes::{EndedTask, Lanes};
 use starling_runtime::unix_time;
 
-use super::numbers::WorkerNumbers;
+use super::worker_numbers::WorkerNumbers;
 use crate::api::{EventView, FunctionView};
-use crate::source::{Source, SourceError};
+use crate::source::{DashboardSource, SourceError};
 
 /// The maximum number of distinct functions.
 const FUNCTIONS_MAX: usize = 10_000;
@@ -34,7 +34,7 @@ pub(super) struct Stream {
 
 /// The tasks that have ended between two polls.
 #[derive(Default)]
-pub(super) struct Ended {
+pub(super) struct EndedTasks {
     pub(super) count: u64,
     /// The number of tasks that the scheduler has forgotten before they were read.
     pub(super) forgotten: u64,
@@ -43,10 +43,10 @@ pub(super) struct Ended {
     pub(super) is_after_gap: bool,
 }
 
-impl Ended {
+impl EndedTasks {
     /// An interval in which nothing was recorded.
-    pub(super) fn gap() -> Ended {
-        Ended { is_after_gap: true, ..Ended::default() }
+    pub(super) fn gap() -> EndedTasks {
+        EndedTasks { is_after_gap: true, ..EndedTasks::default() }
     }
 }
 
@@ -59,15 +59,15 @@ impl Stream {
     /// Reads the tasks that have ended since the last call, and adds them to the functions.
     pub(super) async fn read(
         &mut self,
-        source: &dyn Source,
+        source: &dyn DashboardSource,
         numbers: &WorkerNumbers,
         functions: &mut BTreeMap<u32, FunctionView>,
-    ) -> Result<Ended, SourceError> {
+    ) -> Result<EndedTasks, SourceError> {
         let is_resuming = self.recording.is_none();
         if is_resuming {
             self.recording = Some(source.record().await?);
         }
-        let mut ended = Ended { is_after_gap: self.term.is_none(), ..Ended::default() };
+        let mut ended = EndedTasks { is_after_gap: self.term.is_none(), ..EndedTasks::default() };
         loop {
             let page = source.stream(self.next).await?;
             if self.term.replace(page.term).is_some_and(|term| term != page.term) {
@@ -75,7 +75,7 @@ impl Stream {
                 // that knows its workers.
                 self.next = 0;
                 self.pause();
-                return Ok(Ended { is_after_gap: true, ..ended });
+                return Ok(EndedTasks { is_after_gap: true, ..ended });
             }
             self.next = page.first + page.records.len() as u64;
             if is_resuming {

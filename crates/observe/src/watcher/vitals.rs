@@ -9,32 +9,32 @@ use starling_page::vitals::LiveVitals;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::FRESH;
+use super::CACHE_TTL;
 use crate::api::Overview;
-use crate::source::Source;
+use crate::source::DashboardSource;
 
 /// The longest time for the answers of all workers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a poll waits for the replies. Later replies are picked up by the next poll.
-const WAIT: Duration = Duration::from_millis(200);
+const POLL_WAIT: Duration = Duration::from_millis(200);
 /// The interval between requests, in microseconds per node pair in the last replies. 1,000 workers that all fetch from
 /// each other report a million pairs.
 const PAUSE_US_EACH: u64 = 10;
 
 /// The answers, with the time at which they came. `None` if there are none.
-type Answers = Option<(Instant, Vec<WorkerVitals>)>;
+type VitalsReplies = Option<(Instant, Vec<WorkerVitals>)>;
 
 /// The workers' latest vitals, and the pending request for the next ones.
 #[derive(Default)]
 pub(super) struct Vitals {
     latest: LiveVitals,
     asked_at: Option<Instant>,
-    pending: Option<JoinHandle<Answers>>,
+    pending: Option<JoinHandle<VitalsReplies>>,
 }
 
 impl Vitals {
     /// Queries the workers if the vitals are stale. An unresponsive worker delays the poll only briefly.
-    pub(super) async fn refresh(&mut self, source: &Arc<dyn Source>) {
+    pub(super) async fn refresh(&mut self, source: &Arc<dyn DashboardSource>) {
         self.receive(Duration::ZERO).await;
         let is_fresh = self.asked_at.is_some_and(|at| at.elapsed() < self.pause());
         if self.pending.is_none() && !is_fresh {
@@ -45,12 +45,12 @@ impl Vitals {
                 Some((Instant::now(), answers))
             }));
         }
-        self.receive(WAIT).await;
+        self.receive(POLL_WAIT).await;
     }
 
     /// The interval between requests.
     fn pause(&self) -> Duration {
-        Duration::from_micros(self.latest.pair_count() as u64 * PAUSE_US_EACH).max(FRESH)
+        Duration::from_micros(self.latest.pair_count() as u64 * PAUSE_US_EACH).max(CACHE_TTL)
     }
 
     async fn receive(&mut self, wait: Duration) {

@@ -11,7 +11,7 @@ use crate::api::Bar;
 /// The bar rate, per second, above which short tasks are merged.
 const BARS_EACH_SECOND: u64 = 4_000;
 /// The minimum length up to which a bar absorbs further tasks, in microseconds.
-const GRAIN_US_MIN: u64 = 5_000;
+const MERGE_US_MIN: u64 = 5_000;
 /// The total number of lanes above which each worker gets only one.
 const LANES_MAX: u64 = 2_000;
 
@@ -64,7 +64,7 @@ impl Lanes {
         let threads: u64 = workers.clone().map(|(_, threads)| u64::from(threads.max(1))).sum();
         let has_one = threads > LANES_MAX;
         let lanes = if has_one { workers.clone().count() as u64 } else { threads };
-        self.grain_us = (lanes * 1_000_000 / BARS_EACH_SECOND).max(GRAIN_US_MIN);
+        self.grain_us = (lanes * 1_000_000 / BARS_EACH_SECOND).max(MERGE_US_MIN);
         let mut old = std::mem::take(&mut self.workers);
         for (worker, threads) in workers {
             let count = if has_one { 1 } else { threads.max(1) as usize };

@@ -44,7 +44,7 @@ fn recorded() -> Recorded {
 }
 
 #[test]
-fn names_in_a_report_are_only_names() {
+fn names_in_a_report_cannot_inject_markup() {
     let page = crate::with_data(&recorded()).unwrap();
     let found = ["</script><b>", "<worker>", "<x>"].map(|text| page.contains(text));
     assert_eq!(found, [false; 3]);
@@ -61,7 +61,7 @@ fn the_sums_are_those_of_the_tasks() {
 }
 
 #[test]
-fn a_failed_try_counts_for_its_worker() {
+fn a_failed_attempt_counts_for_its_worker() {
     let recorded = recorded();
     assert_eq!((recorded.by_worker[&7].finished, recorded.by_worker[&7].failed), (5, 1));
 }
@@ -73,7 +73,7 @@ fn a_failure_has_the_time_of_its_task() {
 }
 
 #[test]
-fn tasks_that_were_told_together_are_laid_one_after_the_other() {
+fn tasks_reported_together_are_laid_out_sequentially() {
     let mut rows = recorded().overview.bars.rows;
     rows.sort_by_key(|bar| (bar.1, bar.2));
     let expected = [
@@ -96,7 +96,7 @@ fn the_busy_threads_add_up_to_the_work() {
 }
 
 #[test]
-fn a_report_of_nothing_is_one_too() {
+fn an_empty_recording_gives_a_report() {
     let recorded = build(&TaskStream::default(), &RecordedVitals::default(), 0);
     assert!(crate::with_data(&recorded).unwrap().contains("\"functions\":{}"));
 }

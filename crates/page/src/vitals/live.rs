@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use starling_core::ids::NodeId;
 use starling_core::vitals::WorkerVitals;
 
-use super::{Received, TopTransfers, memory_view, rate_rounded_down, received_between};
+use super::{ReceivedBytes, TopTransfers, memory_view, rate_rounded_down, received_between};
 use crate::api::{Overview, Transfer, VitalsView};
 
 /// The latest vitals of each worker.
@@ -20,12 +20,12 @@ pub struct LiveVitals {
     answers: BTreeMap<NodeId, WorkerVitals>,
     answered_at: Option<Instant>,
     /// The fastest transfers.
-    fastest: Vec<Fetched>,
+    fastest: Vec<NodeTransfer>,
 }
 
 /// A transfer from one node to another, ordered by rate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Fetched {
+struct NodeTransfer {
     /// The bytes per second between the last two replies.
     rate: u64,
     nbytes: u64,
@@ -49,9 +49,9 @@ impl LiveVitals {
         for mut worker in workers {
             worker.received.sort_unstable();
             let before = old.get(&worker.node).unwrap_or(&worker);
-            for Received { from, total_bytes, new_bytes } in received_between(before, &worker) {
+            for ReceivedBytes { from, total_bytes, new_bytes } in received_between(before, &worker) {
                 let rate = rate_rounded_down(new_bytes, time);
-                fastest.push(Fetched { rate, nbytes: total_bytes, to: worker.node, from });
+                fastest.push(NodeTransfer { rate, nbytes: total_bytes, to: worker.node, from });
             }
             self.workers.insert(worker.node.to_string(), view(before, &worker, time));
             self.outputs.insert(worker.node.to_string(), (worker.memory_outputs, worker.disk_outputs));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_that_has_started_again_has_no_speed_yet() {
+    fn a_restarted_worker_has_no_rate_yet() {
         let mut vitals = vitals();
         vitals.set(Instant::now() + Duration::from_secs(4), vec![worker(10)]);
         assert_eq!(vitals.fastest[0].rate, 0);

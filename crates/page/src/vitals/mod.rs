@@ -21,7 +21,7 @@ use crate::api::VitalsView;
 const TRANSFERS_MAX: usize = 100;
 
 /// The bytes that a worker has fetched from one node.
-struct Received {
+struct ReceivedBytes {
     from: NodeId,
     /// Since the worker's start.
     total_bytes: u64,
@@ -30,12 +30,12 @@ struct Received {
 }
 
 /// The bytes that a worker fetched between two replies. `received` must be sorted in both.
-fn received_between(before: &WorkerVitals, now: &WorkerVitals) -> impl Iterator<Item = Received> {
+fn received_between(before: &WorkerVitals, now: &WorkerVitals) -> impl Iterator<Item = ReceivedBytes> {
     let mut earlier = before.received.iter().peekable();
     now.received.iter().map(move |&(from, total_bytes)| {
         while earlier.next_if(|(node, _)| *node < from).is_some() {}
         let before = earlier.next_if(|(node, _)| *node == from).map_or(0, |(_, nbytes)| *nbytes);
-        Received { from, total_bytes, new_bytes: total_bytes.saturating_sub(before) }
+        ReceivedBytes { from, total_bytes, new_bytes: total_bytes.saturating_sub(before) }
     })
 }
 

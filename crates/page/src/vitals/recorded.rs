@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use starling_core::ids::{NodeId, WorkerId};
 use starling_core::vitals::WorkerVitals;
 
-use super::{Received, TopTransfers, memory_view, rate_rounded_up, received_between};
+use super::{ReceivedBytes, TopTransfers, memory_view, rate_rounded_up, received_between};
 use crate::api::{EventView, Move, Sample, Transfer, WorkerView};
 use crate::events::WorkerEvent;
 
@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 300;
 /// The accumulated vitals of all workers.
 #[derive(Default)]
 pub struct RecordedVitals {
-    workers: BTreeMap<NodeId, WorkerPast>,
+    workers: BTreeMap<NodeId, WorkerHistory>,
     /// The nodes of the workers, as the latest scheduler has numbered them.
     nodes: BTreeMap<WorkerId, NodeId>,
     /// The peak total memory of the workers, in the interval from each sample to the next.
@@ -32,20 +32,20 @@ pub struct RecordedVitals {
     events: Vec<EventView>,
 }
 
-struct WorkerPast {
+struct WorkerHistory {
     last: WorkerVitals,
     /// The reply with the peak of process memory plus spilled bytes.
-    fullest: WorkerVitals,
+    peak: WorkerVitals,
     /// The bytes that the worker has fetched from each node during the work.
     fetched: BTreeMap<NodeId, u64>,
-    moved: Vec<Moved>,
+    moved: Vec<TransferInterval>,
     at_ms: u64,
     is_silent: bool,
     has_spilled: bool,
 }
 
 /// The bytes that a worker fetched and spilled in an interval.
-struct Moved {
+struct TransferInterval {
     from_ms: u64,
     to_ms: u64,
     fetched: u64,
@@ -64,15 +64,15 @@ impl RecordedVitals {
         // The system's clock may be set back.
         self.at_ms = at_ms.max(self.at_ms + 1);
         self.add_memory(&answers);
-        let (at_ms, grain_ms) = (self.at_ms, self.grain_ms());
+        let (at_ms, resolution_ms) = (self.at_ms, self.resolution_ms());
         let mut events = Vec::new();
         for mut answer in answers {
             answer.received.sort_unstable();
             let worker = self.workers.entry(answer.node).or_insert_with(|| {
                 events.extend((!is_first).then(|| WorkerEvent::Joined.view(at_ms, &answer.name)));
-                WorkerPast::new(at_ms, &answer)
+                WorkerHistory::new(at_ms, &answer)
             });
-            worker.add(at_ms, grain_ms, answer, &mut events);
+            worker.add(at_ms, resolution_ms, answer, &mut events);
         }
         for worker in self.workers.values_mut().filter(|worker| worker.at_ms < at_ms && !worker.is_silent) {
             worker.is_silent = true;
@@ -90,22 +90,22 @@ impl RecordedVitals {
             process: sum(|worker| worker.process_bytes),
             ..Sample::default()
         };
-        let grain_ms = self.grain_ms();
+        let resolution_ms = self.resolution_ms();
         match self.memory.last_mut() {
-            Some(last) if now.at_ms < last.at_ms + grain_ms => raise(last, &now),
+            Some(last) if now.at_ms < last.at_ms + resolution_ms => raise_memory(last, &now),
             _ => self.memory.push(now),
         }
     }
 
     /// The current resolution: 1% of the elapsed time.
-    fn grain_ms(&self) -> u64 {
+    fn resolution_ms(&self) -> u64 {
         self.memory.first().map_or(0, |first| (self.at_ms - first.at_ms) / 100)
     }
 
     /// The time until the next poll.
     pub fn pause_ms(&self) -> u64 {
         let pairs: usize = self.workers.values().map(|worker| 1 + worker.last.received.len()).sum();
-        self.grain_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
+        self.resolution_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
     }
 
     /// Sets each sample's memory to the peak since the previous sample. The last sample also covers later replies.
@@ -118,9 +118,9 @@ impl RecordedVitals {
             if let Some(first) = known.next_if(|known| known.at_ms <= until_ms) {
                 latest = Some(first);
             }
-            latest.into_iter().for_each(|latest| raise(sample, latest));
+            latest.into_iter().for_each(|latest| raise_memory(sample, latest));
             while let Some(next) = known.next_if(|known| known.at_ms <= until_ms) {
-                raise(sample, next);
+                raise_memory(sample, next);
                 latest = Some(next);
             }
         }
@@ -128,20 +128,20 @@ impl RecordedVitals {
 
     /// A worker at its peak memory, without its thread count.
     pub(crate) fn view(&self, worker: WorkerId) -> WorkerView {
-        let Some(WorkerPast { fullest, .. }) = self.of(worker) else { return WorkerView::default() };
+        let Some(WorkerHistory { peak, .. }) = self.of(worker) else { return WorkerView::default() };
         WorkerView {
-            node: fullest.node.to_string(),
-            memory_limit: fullest.memory_limit.unwrap_or_default(),
-            memory: fullest.memory_outputs,
-            on_disk: fullest.disk_outputs,
-            vitals: Some(memory_view(fullest)),
+            node: peak.node.to_string(),
+            memory_limit: peak.memory_limit.unwrap_or_default(),
+            memory: peak.memory_outputs,
+            on_disk: peak.disk_outputs,
+            vitals: Some(memory_view(peak)),
             ..WorkerView::default()
         }
     }
 
     /// The intervals in which a worker fetched or spilled outputs.
     pub(crate) fn moves(&self, worker: WorkerId) -> Vec<Move> {
-        let view = |&Moved { from_ms, to_ms, fetched, spilled }| Move {
+        let view = |&TransferInterval { from_ms, to_ms, fetched, spilled }| Move {
             from: from_ms,
             to: to_ms,
             fetch_rate: rate_rounded_up(fetched, to_ms - from_ms),
@@ -171,16 +171,16 @@ impl RecordedVitals {
         &self.events
     }
 
-    fn of(&self, worker: WorkerId) -> Option<&WorkerPast> {
+    fn of(&self, worker: WorkerId) -> Option<&WorkerHistory> {
         self.workers.get(self.nodes.get(&worker)?)
     }
 }
 
-impl WorkerPast {
-    fn new(at_ms: u64, first: &WorkerVitals) -> WorkerPast {
-        WorkerPast {
+impl WorkerHistory {
+    fn new(at_ms: u64, first: &WorkerVitals) -> WorkerHistory {
+        WorkerHistory {
             last: first.clone(),
-            fullest: first.clone(),
+            peak: first.clone(),
             fetched: BTreeMap::new(),
             moved: Vec::new(),
             at_ms,
@@ -189,15 +189,15 @@ impl WorkerPast {
         }
     }
 
-    fn add(&mut self, at_ms: u64, grain_ms: u64, answer: WorkerVitals, events: &mut Vec<EventView>) {
+    fn add(&mut self, at_ms: u64, resolution_ms: u64, answer: WorkerVitals, events: &mut Vec<EventView>) {
         let fetched = self.count_fetched(&answer);
         let spilled = answer.spilled.saturating_sub(self.last.spilled);
         match self.moved.last_mut() {
             _ if fetched + spilled == 0 => {}
-            Some(last) if at_ms < last.from_ms + grain_ms => {
+            Some(last) if at_ms < last.from_ms + resolution_ms => {
                 (last.to_ms, last.fetched, last.spilled) = (at_ms, last.fetched + fetched, last.spilled + spilled);
             }
-            _ => self.moved.push(Moved { from_ms: self.at_ms, to_ms: at_ms, fetched, spilled }),
+            _ => self.moved.push(TransferInterval { from_ms: self.at_ms, to_ms: at_ms, fetched, spilled }),
         }
         let name = &answer.name;
         if std::mem::take(&mut self.is_silent) {
@@ -206,11 +206,11 @@ impl WorkerPast {
         if spilled > 0 && !std::mem::replace(&mut self.has_spilled, true) {
             events.push(WorkerEvent::FirstSpill.view(at_ms, name));
         }
-        if is_short(&answer) && !is_short(&self.last) {
+        if is_paused_by_outputs(&answer) && !is_paused_by_outputs(&self.last) {
             events.push(WorkerEvent::Paused.view(at_ms, name));
         }
-        if fullness(&answer) >= fullness(&self.fullest) {
-            self.fullest.clone_from(&answer);
+        if footprint_bytes(&answer) >= footprint_bytes(&self.peak) {
+            self.peak.clone_from(&answer);
         }
         (self.last, self.at_ms) = (answer, at_ms);
     }
@@ -218,7 +218,7 @@ impl WorkerPast {
     /// Accumulates the bytes that the worker fetched since its last reply, and returns their sum.
     fn count_fetched(&mut self, answer: &WorkerVitals) -> u64 {
         let mut sum = 0;
-        for Received { from, new_bytes, .. } in received_between(&self.last, answer) {
+        for ReceivedBytes { from, new_bytes, .. } in received_between(&self.last, answer) {
             if new_bytes > 0 {
                 *self.fetched.entry(from).or_default() += new_bytes;
                 sum += new_bytes;
@@ -228,17 +228,17 @@ impl WorkerPast {
     }
 }
 
-fn fullness(worker: &WorkerVitals) -> u64 {
+fn footprint_bytes(worker: &WorkerVitals) -> u64 {
     worker.process_bytes.max(worker.memory_outputs) + worker.disk_outputs
 }
 
 /// True if outputs alone make the worker pause.
-fn is_short(worker: &WorkerVitals) -> bool {
+fn is_paused_by_outputs(worker: &WorkerVitals) -> bool {
     worker.pause_at.is_some_and(|pause_at| worker.memory_outputs > pause_at)
 }
 
 /// Sets a sample's memory to the maximum of its own and another's.
-fn raise(sample: &mut Sample, other: &Sample) {
+fn raise_memory(sample: &mut Sample, other: &Sample) {
     sample.memory = sample.memory.max(other.memory);
     sample.on_disk = sample.on_disk.max(other.on_disk);
     sample.process = sample.process.max(other.process);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     /// The history of replies that are one second apart.
-    fn past_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
+    fn history_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
         let mut past = RecordedVitals::default();
         past.know([(ALPHA, alpha().node)]);
         (1..).zip(answers).for_each(|(second, answers)| past.add(second * 1_000, answers));
@@ -292,23 +292,23 @@ mod tests {
     }
 
     fn using(sizes: &[u64]) -> RecordedVitals {
-        past_of(sizes.iter().map(|&process_bytes| vec![WorkerVitals { process_bytes, ..alpha() }]))
+        history_of(sizes.iter().map(|&process_bytes| vec![WorkerVitals { process_bytes, ..alpha() }]))
     }
 
     #[test]
-    fn a_worker_is_shown_at_its_fullest() {
+    fn a_worker_is_shown_at_its_peak_memory() {
         assert_eq!(using(&[100, 600, 200]).view(ALPHA).vitals.unwrap().process, 600);
     }
 
     #[test]
-    fn what_was_fetched_before_the_work_does_not_count() {
-        let transfers = past_of([5_000, 5_400, 5_600].map(fetching)).transfers(2_000);
+    fn transfers_before_the_recording_are_excluded() {
+        let transfers = history_of([5_000, 5_400, 5_600].map(fetching)).transfers(2_000);
         assert_eq!(transfers, [Transfer { from: "beta".to_owned(), to: "alpha".to_owned(), nbytes: 600, rate: 300 }]);
     }
 
     #[test]
     fn only_times_with_transfers_are_moves() {
-        let moves = past_of([0, 0, 400, 400].map(fetching)).moves(ALPHA);
+        let moves = history_of([0, 0, 400, 400].map(fetching)).moves(ALPHA);
         assert_eq!(moves, [Move { from: 2_000, to: 3_000, fetch_rate: 400, spill_rate: 0 }]);
     }
 
@@ -320,11 +320,11 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_workers_are_told_once() {
+    fn worker_changes_are_reported_once() {
         let short = WorkerVitals { memory_outputs: 900, spilled: 1, ..alpha() };
         let shorter = WorkerVitals { spilled: 2, ..short.clone() };
         let answers = [vec![alpha()], vec![short, beta()], vec![shorter.clone()], vec![shorter]];
-        let past = past_of(answers);
+        let past = history_of(answers);
         let texts: Vec<&str> = past.events().iter().map(|event| event.text.as_str()).collect();
         let expected = [
             "worker alpha begins to spill outputs to disk",
@@ -341,8 +341,8 @@ mod tests {
     }
 
     #[test]
-    fn a_day_has_few_figures_and_all_its_bytes() {
-        let past = past_of((0..=86_400).map(fetching));
+    fn a_day_is_downsampled_without_losing_bytes() {
+        let past = history_of((0..=86_400).map(fetching));
         assert!(past.memory.len().max(past.moves(ALPHA).len()) < 1_000);
         assert_eq!(past.of(ALPHA).unwrap().moved.iter().map(|moved| moved.fetched).sum::<u64>(), 86_400);
     }

@@ -60,7 +60,7 @@ impl Collector {
             self.send(&batch).await;
             batch.clear();
             if waiting.lost() > 0 {
-                self.warn("it takes spans more slowly than tasks end");
+                self.warn("it accepts spans more slowly than tasks produce them");
             }
         }
     }
@@ -70,7 +70,7 @@ impl Collector {
         let body = otlp::request(&self.node, spans).to_string();
         for attempt in 1..=ATTEMPTS_MAX {
             sleep_until(self.paused_until).await;
-            let Err(Failure { problem, retry_delay }) = self.post(body.clone()).await else { return };
+            let Err(ExportFailure { problem, retry_delay }) = self.post(body.clone()).await else { return };
             self.paused_until = Instant::now() + retry_delay.unwrap_or_default();
             if retry_delay.is_none() || attempt == ATTEMPTS_MAX {
                 return self.warn(&problem);
@@ -78,12 +78,12 @@ impl Collector {
         }
     }
 
-    async fn post(&self, body: String) -> Result<(), Failure> {
+    async fn post(&self, body: String) -> Result<(), ExportFailure> {
         let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
         match request.send().await {
             Ok(response) if response.status().is_success() => Ok(()),
-            Ok(response) => Err(Failure::of_response(response.status(), response.headers())),
-            Err(error) => Err(Failure { problem: reason(&error), retry_delay: Some(RETRY_DELAY_MIN) }),
+            Ok(response) => Err(ExportFailure::of_response(response.status(), response.headers())),
+            Err(error) => Err(ExportFailure { problem: root_cause(&error), retry_delay: Some(RETRY_DELAY_MIN) }),
         }
     }
 
@@ -98,14 +98,14 @@ impl Collector {
 }
 
 /// A request that has failed.
-struct Failure {
+struct ExportFailure {
     problem: String,
     /// `None` if the same request would fail again.
     retry_delay: Option<Duration>,
 }
 
-impl Failure {
-    fn of_response(status: StatusCode, headers: &HeaderMap) -> Failure {
+impl ExportFailure {
+    fn of_response(status: StatusCode, headers: &HeaderMap) -> ExportFailure {
         let problem = match status.as_u16() {
             401 | 403 => format!("it answers {status}; check the credentials in {HEADERS_VARIABLE}"),
             404 | 405 | 415 => format!("it answers {status}; the port for HTTP is usually 4318"),
@@ -113,7 +113,7 @@ impl Failure {
         };
         let is_transient = matches!(status.as_u16(), 429 | 502..=504);
         let delay = parse_retry_after(headers).unwrap_or_default().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        Failure { problem, retry_delay: is_transient.then_some(delay) }
+        ExportFailure { problem, retry_delay: is_transient.then_some(delay) }
     }
 }
 
@@ -127,7 +127,7 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// The root cause of an error, which is the most informative and contains no password.
-fn reason(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     let sources = std::iter::successors(std::error::Error::source(error), |&error| error.source());
     sources.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }

@@ -8,9 +8,9 @@ fn start(responses: &'static [&'static str]) -> (Collector, MockCollector) {
     (Collector::new(mock.url.clone(), HeaderMap::new(), "alpha".to_owned()).unwrap(), mock)
 }
 
-fn failure(status: u16, retry_after: &str) -> Failure {
+fn failure(status: u16, retry_after: &str) -> ExportFailure {
     let headers = HeaderMap::from_iter([(RETRY_AFTER, retry_after.parse().unwrap())]);
-    Failure::of_response(StatusCode::from_u16(status).unwrap(), &headers)
+    ExportFailure::of_response(StatusCode::from_u16(status).unwrap(), &headers)
 }
 
 #[tokio::test]
@@ -22,7 +22,7 @@ async fn a_bad_request_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_collector_that_hangs_up_is_given_up_with_a_warning() {
+async fn a_collector_that_disconnects_causes_a_dropped_batch_and_a_warning() {
     let (mut collector, mock) = start(&[HANG_UP; 4]);
     collector.send(&[]).await;
     assert_eq!(mock.requests().len(), 3);

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use super::CoordinationError;
-use super::keeper;
+use super::session_link;
 use crate::locked::{Locked, Notifications, Notifies};
 use starling_link::LeaderRoute;
 use starling_link::background::spawn_on;
@@ -47,7 +47,7 @@ impl ClientSessions {
             route().ok_or_else(|| CoordinationError::SchedulerLost("the client is not connected".to_owned()))?;
         let session = Arc::new(ClientSession::default());
         let runtime = route.runtime.clone();
-        spawn_on(&runtime, keeper::keep(Arc::clone(&session), SessionId(rand::random()), route));
+        spawn_on(&runtime, session_link::keep_connected(Arc::clone(&session), SessionId(rand::random()), route));
         *current = Some(Arc::clone(&session));
         Ok(session)
     }
@@ -75,13 +75,13 @@ pub(crate) struct ClientSession {
 struct SessionState {
     next_number: u64,
     /// The requests without an answer, by number.
-    open: BTreeMap<u64, UnansweredRequest>,
+    open: BTreeMap<u64, InFlightRequest>,
     /// The messages for the current link, in order. Unanswered requests are sent again over the next link.
     queue: VecDeque<FromSession>,
-    seen: SeenAnswers,
+    seen: ReceivedReplies,
     leases: BTreeMap<u64, HeldLease>,
     /// A lower bound on the time at which the scheduler last received a message from this session.
-    heard_at: Option<Instant>,
+    acknowledged_at: Option<Instant>,
     /// The times at which the unanswered pings were sent, by number.
     pings: BTreeMap<u64, Instant>,
     last_ping: u64,
@@ -93,7 +93,7 @@ struct SessionState {
     notifications: Notifications,
 }
 
-struct UnansweredRequest {
+struct InFlightRequest {
     ask: Ask,
     deadline: Option<Instant>,
     /// The time at which the request was last sent.
@@ -112,14 +112,14 @@ struct HeldLease {
 
 /// The sequence numbers of the received replies. The coordinator numbers every operation of the session.
 #[derive(Default)]
-struct SeenAnswers {
+struct ReceivedReplies {
     /// All replies up to this number were received.
     upto: u64,
     /// The replies received out of order, beyond `upto + 1`.
     beyond: BTreeSet<u64>,
 }
 
-impl SeenAnswers {
+impl ReceivedReplies {
     fn add(&mut self, seq: u64) {
         self.beyond.insert(seq);
         while self.beyond.remove(&(self.upto + 1)) {
@@ -161,7 +161,7 @@ impl ClientSession {
     }
 
     /// Sends a request without waiting for the reply.
-    pub(super) fn say(&self, change: Change) {
+    pub(super) fn send_one_way(&self, change: Change) {
         let mut state = self.lock();
         if state.ended.is_none() {
             state.begin(Ask::Change(change), None, None);
@@ -181,7 +181,9 @@ impl ClientSession {
     pub(super) fn holds(&self, token: u64) -> bool {
         let state = self.lock();
         let lease = state.leases.get(&token);
-        lease.is_some_and(|lease| state.heard_at.is_some_and(|heard_at| Instant::now() < heard_at + lease.length))
+        lease.is_some_and(|lease| {
+            state.acknowledged_at.is_some_and(|acknowledged_at| Instant::now() < acknowledged_at + lease.length)
+        })
     }
 
     /// Removes a lease. Returns whether it was held.
@@ -218,7 +220,7 @@ impl ClientSession {
     pub(super) fn link_opened(&self, hello_at: Instant) {
         let mut state = self.lock();
         let state = &mut *state;
-        state.was_heard(hello_at);
+        state.renew_leases(hello_at);
         state.pings.clear();
         state.queue.clear();
         let seen = state.seen.upto;
@@ -237,7 +239,7 @@ impl ClientSession {
         let mut state = self.lock();
         let now = Instant::now();
         let mut messages: Vec<FromSession> = state.queue.drain(..).collect();
-        let pause = state.ping_every();
+        let pause = state.ping_interval();
         if state.pinged_at.is_none_or(|at| at + pause <= now) {
             state.last_ping += 1;
             let number = state.last_ping;
@@ -256,7 +258,7 @@ impl ClientSession {
     }
 
     /// Handles a message of the coordinator. Fails if the session has ended.
-    pub(super) fn hear(&self, message: ToSession) -> Result<(), CoordinationError> {
+    pub(super) fn handle_message(&self, message: ToSession) -> Result<(), CoordinationError> {
         let mut state = self.lock();
         match message {
             ToSession::Opened => {}
@@ -264,7 +266,7 @@ impl ClientSession {
             ToSession::Answer { number, seq, outcome } => {
                 if let Some(open) = state.open.remove(&number) {
                     seq.into_iter().for_each(|seq| state.seen.add(seq));
-                    state.was_heard(open.sent_at);
+                    state.renew_leases(open.sent_at);
                     if let (Ask::Change(Change::Acquire { of, lease_ms, .. }), Ok(Outcome::Granted(token))) =
                         (&open.ask, &outcome)
                     {
@@ -281,14 +283,14 @@ impl ClientSession {
                     };
                     state = self.lock();
                     if let Some(Ok(outcome)) = unwanted {
-                        state.undo(&open.ask, outcome);
+                        state.release_abandoned_grant(&open.ask, outcome);
                     }
                 }
                 self.leases_changed.notify_one();
             }
             ToSession::Pong { number } => {
                 let sent_at = state.pings.remove(&number);
-                sent_at.into_iter().for_each(|sent_at| state.was_heard(sent_at));
+                sent_at.into_iter().for_each(|sent_at| state.renew_leases(sent_at));
                 self.leases_changed.notify_one();
             }
             ToSession::Lost { token } => {
@@ -303,13 +305,13 @@ impl ClientSession {
     }
 
     /// Expires overdue leases, and returns the next expiry time.
-    pub(super) fn end_leases(&self) -> Option<Instant> {
+    pub(super) fn expire_leases(&self) -> Option<Instant> {
         let mut state = self.lock();
-        if state.end_leases() {
+        if state.expire_leases() {
             self.queued.notify_one();
         }
-        let heard_at = state.heard_at?;
-        state.leases.values().map(|lease| heard_at + lease.length).min()
+        let acknowledged_at = state.acknowledged_at?;
+        state.leases.values().map(|lease| acknowledged_at + lease.length).min()
     }
 }
 
@@ -337,7 +339,7 @@ impl SessionState {
     ) -> u64 {
         self.next_number += 1;
         let number = self.next_number;
-        let mut open = UnansweredRequest { ask, deadline, sent_at: Instant::now(), answer };
+        let mut open = InFlightRequest { ask, deadline, sent_at: Instant::now(), answer };
         let request = open.request(number, self.seen.upto);
         self.queue.push_back(request);
         self.open.insert(number, open);
@@ -346,15 +348,15 @@ impl SessionState {
 
     /// Renews the leases: the scheduler received a message from this session at or after this time. Leases that have
     /// already expired stay lost, because the scheduler may have granted them to other clients.
-    fn was_heard(&mut self, at: Instant) {
-        self.end_leases();
-        self.heard_at = self.heard_at.max(Some(at));
+    fn renew_leases(&mut self, at: Instant) {
+        self.expire_leases();
+        self.acknowledged_at = self.acknowledged_at.max(Some(at));
     }
 
     /// Expires overdue leases. Returns whether there were any.
-    fn end_leases(&mut self) -> bool {
-        let (now, Some(heard_at)) = (Instant::now(), self.heard_at) else { return false };
-        let is_over = |_: &u64, lease: &mut HeldLease| heard_at + lease.length <= now;
+    fn expire_leases(&mut self) -> bool {
+        let (now, Some(acknowledged_at)) = (Instant::now(), self.acknowledged_at) else { return false };
+        let is_over = |_: &u64, lease: &mut HeldLease| acknowledged_at + lease.length <= now;
         let over: Vec<(u64, HeldLease)> = self.leases.extract_if(.., is_over).collect();
         let has_ended = !over.is_empty();
         for (token, lease) in over {
@@ -367,7 +369,7 @@ impl SessionState {
     }
 
     /// Releases whatever was granted to an abandoned request.
-    fn undo(&mut self, ask: &Ask, outcome: Outcome) {
+    fn release_abandoned_grant(&mut self, ask: &Ask, outcome: Outcome) {
         let change = match (ask, outcome) {
             (Ask::Change(Change::Acquire { of, .. }), Outcome::Granted(token)) => {
                 self.leases.remove(&token);
@@ -382,7 +384,7 @@ impl SessionState {
     }
 
     /// The time between two pings, which is a third of the shortest lease that is held or requested.
-    fn ping_every(&self) -> Duration {
+    fn ping_interval(&self) -> Duration {
         let held = self.leases.values().map(|lease| lease.length);
         let asked = self.open.values().filter_map(|open| match &open.ask {
             Ask::Change(Change::Acquire { lease_ms, .. }) => Some(Duration::from_millis(u64::from(*lease_ms))),
@@ -392,7 +394,7 @@ impl SessionState {
     }
 }
 
-impl UnansweredRequest {
+impl InFlightRequest {
     /// Builds the message for this request, with its remaining timeout.
     fn request(&mut self, number: u64, seen: u64) -> FromSession {
         self.sent_at = Instant::now();
@@ -415,7 +417,7 @@ impl Drop for PendingRequest<'_> {
         let untaken = self.answer.try_recv();
         let mut state = self.session.lock();
         if let Ok(Ok(outcome)) = untaken {
-            state.undo(&self.ask, outcome);
+            state.release_abandoned_grant(&self.ask, outcome);
         } else if let Some(open) = state.open.get_mut(&self.number) {
             open.answer = None;
             state.queue.push_back(FromSession::Cancel { number: self.number });

@@ -48,20 +48,20 @@ fn poll<F: Future>(future: std::pin::Pin<&mut F>) -> Poll<F::Output> {
 }
 
 #[test]
-fn an_answer_comes_to_the_one_who_asked_and_the_next_request_says_that_it_was_seen() {
+fn a_reply_reaches_its_caller_and_the_next_request_acknowledges_it() {
     let session = opened(Duration::ZERO);
     let mut asking = Box::pin(session.ask(get(), None));
     assert!(poll(asking.as_mut()).is_pending());
     assert_eq!(queued_messages(&session), [request(1, 0, get())]);
-    session.hear(answer(1, Outcome::Value(Bytes::from_static(b"x")))).unwrap();
+    session.handle_message(answer(1, Outcome::Value(Bytes::from_static(b"x")))).unwrap();
     assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Value(_)))));
     drop(asking);
-    session.say(Change::SetEvent("e".to_owned()));
+    session.send_one_way(Change::SetEvent("e".to_owned()));
     assert_eq!(queued_messages(&session), [request(2, 1, Ask::Change(Change::SetEvent("e".to_owned())))]);
 }
 
 #[test]
-fn what_is_given_to_one_who_waits_no_more_is_given_back() {
+fn a_grant_to_an_abandoned_request_is_released() {
     let session = opened(Duration::ZERO);
     let value = Bytes::from_static(b"x");
     let put_back = Change::PutBack { queue: "q".to_owned(), value: value.clone() };
@@ -73,7 +73,7 @@ fn what_is_given_to_one_who_waits_no_more_is_given_back() {
         drop(asking);
         let number = session.lock().next_number;
         assert_eq!(queued_messages(&session).last(), Some(&FromSession::Cancel { number }));
-        session.hear(answer(number, outcome.clone())).unwrap();
+        session.handle_message(answer(number, outcome.clone())).unwrap();
         let given = queued_messages(&session);
         assert!(
             matches!(&given[..], [FromSession::Request { ask: Ask::Change(change), .. }] if *change == back),
@@ -83,7 +83,7 @@ fn what_is_given_to_one_who_waits_no_more_is_given_back() {
         let mut asking = Box::pin(session.ask(ask, None));
         assert!(poll(asking.as_mut()).is_pending());
         let number = session.lock().next_number;
-        session.hear(answer(number, outcome)).unwrap();
+        session.handle_message(answer(number, outcome)).unwrap();
         drop(asking);
         let given = queued_messages(&session);
         assert!(
@@ -95,30 +95,30 @@ fn what_is_given_to_one_who_waits_no_more_is_given_back() {
 }
 
 #[test]
-fn a_lease_lasts_from_when_the_session_was_heard_and_is_heard_of_three_times_as_often() {
+fn a_lease_runs_from_the_last_acknowledgement_and_is_pinged_three_times_per_period() {
     let session = opened(Duration::from_secs(5));
-    session.say(Change::Acquire { of: of(), limit: 1, lease_ms: LEASE.as_millis() as u32 });
+    session.send_one_way(Change::Acquire { of: of(), limit: 1, lease_ms: LEASE.as_millis() as u32 });
     let (_, idle) = session.take_queue();
     session.lock().open.clear();
     let mut asking = Box::pin(session.ask(acquire(), None));
     assert!(poll(asking.as_mut()).is_pending());
     let number = session.lock().next_number;
-    session.hear(answer(number, Outcome::Granted(7))).unwrap();
+    session.handle_message(answer(number, Outcome::Granted(7))).unwrap();
     assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
     assert!(session.holds(7) && !*session.watch_lease(7).borrow());
     let (_, next) = session.take_queue();
     assert!(next <= idle && next <= Instant::now() + LEASE / 3);
-    let ends = session.end_leases().unwrap();
+    let ends = session.expire_leases().unwrap();
     assert!(ends <= Instant::now() + LEASE && ends > Instant::now());
 }
 
 #[test]
-fn a_lease_whose_time_is_over_stays_lost_whatever_is_heard_after_that() {
+fn an_expired_lease_is_not_revived_by_later_messages() {
     let session = opened(Duration::ZERO);
     session.lock().leases.insert(7, HeldLease { of: of(), length: LEASE, lost: watch::Sender::new(false) });
     let lost = session.watch_lease(7);
     assert!(session.holds(7));
-    session.lock().heard_at = Some(Instant::now() - LEASE);
+    session.lock().acknowledged_at = Some(Instant::now() - LEASE);
     // A new link opens before the expiry was noticed.
     session.link_opened(Instant::now());
     assert!(!session.holds(7) && *lost.borrow() && *session.watch_lease(7).borrow());
@@ -131,20 +131,20 @@ fn a_lease_whose_loss_comes_with_its_grant_is_not_held() {
     let session = opened(Duration::ZERO);
     let mut asking = Box::pin(session.ask(acquire(), None));
     assert!(poll(asking.as_mut()).is_pending());
-    session.hear(answer(1, Outcome::Granted(7))).unwrap();
-    session.hear(ToSession::Lost { token: 7 }).unwrap();
+    session.handle_message(answer(1, Outcome::Granted(7))).unwrap();
+    session.handle_message(ToSession::Lost { token: 7 }).unwrap();
     assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
     assert!(!session.holds(7) && *session.watch_lease(7).borrow());
 }
 
 #[test]
-fn a_new_link_is_told_again_what_has_no_answer_and_nothing_else() {
+fn only_unanswered_requests_are_resent_after_a_reconnect() {
     let session = opened(Duration::ZERO);
     let mut first = Box::pin(session.ask(get(), None));
     let mut second = Box::pin(session.ask(acquire(), None));
     assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
     queued_messages(&session);
-    session.hear(answer(1, Outcome::Value(Bytes::new()))).unwrap();
+    session.handle_message(answer(1, Outcome::Value(Bytes::new()))).unwrap();
     session.link_opened(Instant::now());
     assert_eq!(queued_messages(&session), [request(2, 1, acquire())]);
     // A request that was cancelled in the meantime does not wait.
@@ -155,13 +155,13 @@ fn a_new_link_is_told_again_what_has_no_answer_and_nothing_else() {
 }
 
 #[test]
-fn when_it_is_over_everybody_is_told() {
+fn ending_the_session_notifies_all_waiters() {
     let session = opened(Duration::ZERO);
     let mut asking = Box::pin(session.ask(get(), None));
     assert!(poll(asking.as_mut()).is_pending());
     session.lock().leases.insert(7, HeldLease { of: of(), length: LEASE, lost: watch::Sender::new(false) });
     let lost = session.watch_lease(7);
-    let Err(error) = session.hear(ToSession::NotOpened(Refused::Expired)) else { panic!("it goes on") };
+    let Err(error) = session.handle_message(ToSession::NotOpened(Refused::Expired)) else { panic!("it goes on") };
     session.end(error);
     let told = poll(asking.as_mut());
     assert!(matches!(told, Poll::Ready(Err(CoordinationError::Refused(Refused::Expired)))), "{told:?}");

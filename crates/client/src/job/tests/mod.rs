@@ -1,9 +1,9 @@
 //! Unit tests of the client, in which the test acts as the scheduler.
 
-mod again;
-mod keeping;
-mod listening;
-mod seeking;
+mod kept_tasks;
+mod listeners;
+mod registry_lookup;
+mod retry;
 
 use std::future::Future as StdFuture;
 use std::sync::{Arc, Mutex};
@@ -19,8 +19,8 @@ use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
 use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSource, TaskDef, key};
 
-use super::borrowing::KEPT_OUTPUT;
-use super::sending::{NextToSend, Queued, SENT_MAX, TAKEN_MAX};
+use super::cross_job_inputs::KEPT_OUTPUT;
+use super::writer::{NextToSend, Queued, SENT_MAX, TAKEN_MAX};
 use super::{IDS_MAX, JobClient, UNSENT_FROM};
 use starling_link::NoOutputs;
 use starling_link::remote_actors;
@@ -77,7 +77,7 @@ async fn next_message(client: &JobClient) -> FromClient {
 }
 
 /// Runs `run` on another thread, and fails if it does not end in time.
-fn in_time<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
+fn run_with_timeout<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(run()));
     receiver.recv_timeout(Duration::from_secs(20)).expect("it waits for ever")
@@ -88,7 +88,7 @@ fn is_lost<T: std::fmt::Debug>(outcome: Result<T, ClientError>) -> bool {
 }
 
 #[tokio::test]
-async fn a_question_is_answered_by_its_token_and_by_no_other() {
+async fn a_reply_is_matched_to_its_request_by_token() {
     let client = client().await;
     let task = TaskId::new(JobId(1), 2);
     let asking = tokio::spawn({
@@ -118,7 +118,7 @@ impl Wake for Orphan {
 }
 
 #[tokio::test]
-async fn waking_who_waits_may_drop_the_last_future() {
+async fn waking_a_waiter_may_drop_the_last_future() {
     let client = client().await;
     let future = submit(&client, call());
     let task = future.task();
@@ -127,15 +127,15 @@ async fn waking_who_waits_may_drop_the_last_future() {
     let mut context = Context::from_waker(&waker);
     assert!(orphan.0.lock().unwrap().as_mut().unwrap().as_mut().poll(&mut context).is_pending());
     let settled = Arc::clone(&client);
-    in_time(move || {
+    run_with_timeout(move || {
         let result = starling_core::wire::ResultAt::Workers(smallvec::smallvec![WorkerId(1)]);
         settled.handle(vec![ToClient::Finished { task, nbytes: 1, result }]);
     });
-    assert_eq!(keeping::released(&client), [task]);
+    assert_eq!(kept_tasks::released(&client), [task]);
 }
 
 #[tokio::test]
-async fn an_answer_of_another_kind_is_an_error() {
+async fn a_reply_of_the_wrong_type_is_an_error() {
     let client = client().await;
     let asking = tokio::spawn({
         let client = Arc::clone(&client);
@@ -147,7 +147,7 @@ async fn an_answer_of_another_kind_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_question_that_is_given_up_is_forgotten() {
+async fn an_abandoned_request_is_unregistered() {
     let client = client().await;
     let question = client.explain(TaskId::new(JOB, 0));
     assert!(futures::FutureExt::now_or_never(question).is_none());
@@ -156,7 +156,7 @@ async fn a_question_that_is_given_up_is_forgotten() {
 }
 
 #[tokio::test]
-async fn questions_fail_when_the_scheduler_is_lost() {
+async fn requests_fail_when_the_scheduler_is_lost() {
     let client = client().await;
     let asking = tokio::spawn({
         let client = Arc::clone(&client);
@@ -171,7 +171,7 @@ async fn questions_fail_when_the_scheduler_is_lost() {
 }
 
 #[tokio::test]
-async fn an_order_in_parts_adds_up_and_tells_the_first_problem() {
+async fn a_split_request_sums_its_replies_and_reports_the_first_error() {
     let client = client().await;
     let ordering = tokio::spawn({
         let client = Arc::clone(&client);
@@ -189,7 +189,7 @@ async fn an_order_in_parts_adds_up_and_tells_the_first_problem() {
 }
 
 #[tokio::test]
-async fn retiring_nobody_that_is_known_says_nothing() {
+async fn retiring_an_unknown_worker_sends_nothing() {
     let client = client().await;
     let refused = client.retire(&["one".to_owned()]).await.unwrap_err();
     assert_eq!(refused.to_string(), "there is no worker one: the cluster has none");
@@ -211,7 +211,7 @@ fn named(name: &str) -> starling_core::wire::WorkerInfo {
 }
 
 #[tokio::test]
-async fn cancelling_is_said_in_bounded_messages_and_the_result_says_it() {
+async fn cancellation_is_sent_in_bounded_messages_and_shows_in_the_result() {
     let client = client().await;
     let future = submit(&client, call());
     let never_sent = TaskId::new(JOB, UNSENT_FROM);
@@ -238,7 +238,7 @@ async fn cancelling_is_said_in_bounded_messages_and_the_result_says_it() {
 }
 
 #[tokio::test]
-async fn calls_that_say_no_priority_get_their_clients() {
+async fn calls_without_a_priority_get_the_clients_default() {
     let client = client().await;
     let _held = [submit(&client, call()), submit(&client, call().priority(0))];
     let mut graph = Graph::new();
@@ -254,7 +254,7 @@ async fn calls_that_say_no_priority_get_their_clients() {
 }
 
 #[tokio::test]
-async fn what_only_a_graph_needs_is_let_go_after_all_of_it_was_said() {
+async fn intermediate_tasks_are_released_after_the_whole_graph_is_sent() {
     let client = client().await;
     let mut graph = Graph::new();
     graph.add("b", call().arg::<u64>(key::<u64>("a"))).unwrap();
@@ -270,7 +270,7 @@ async fn what_only_a_graph_needs_is_let_go_after_all_of_it_was_said() {
 }
 
 #[tokio::test]
-async fn what_is_out_of_bounds_is_the_futures_error_and_is_not_sent() {
+async fn a_call_beyond_the_limits_fails_its_future_and_is_not_sent() {
     let client = client().await;
     let error = call().timeout(std::time::Duration::ZERO).into_parts().err().unwrap();
     let task = client.fail(error.clone());
@@ -325,7 +325,7 @@ fn sends(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
 }
 
 #[tokio::test]
-async fn the_queue_waits_while_the_scheduler_accepts_nothing_and_giving_up_does_not() {
+async fn backpressure_stalls_the_queue_but_not_cancellation() {
     let client = client().await;
     let held: Vec<_> = (0..TAKEN_MAX + 10).map(|_| submit(&client, call())).collect();
     assert_eq!(sends(&client), Some((TAKEN_MAX, vec![])));

@@ -1,0 +1,46 @@
+//! "Did you mean" suggestions for misspelled keys in the configuration file.
+
+use starling_runtime::suggest::nearest;
+
+use super::config::ConfigError;
+
+/// Formats a configuration error. An unknown key is followed by the closest known key, or else by all known keys.
+pub(super) fn describe_error(error: &ConfigError) -> String {
+    let ConfigError::Parse { path, line, message } = error else { return error.to_string() };
+    let Some((key, near)) = find_misspelled_key(message) else { return error.to_string() };
+    let path = path.display();
+    format!("the configuration file {path} is wrong in line {line}: unknown field `{key}`: did you mean {near}?")
+}
+
+/// Extracts the unknown key from serde's message, and picks the closest of the expected keys listed after it.
+fn find_misspelled_key(message: &str) -> Option<(&str, &str)> {
+    let (key, known) = message.strip_prefix("unknown field `")?.split_once('`')?;
+    Some((key, nearest(key, known.split('`').skip(1).step_by(2))?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::config::ConfigFile;
+    use super::*;
+
+    fn error(text: &str) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("node.toml");
+        std::fs::write(&path, text).unwrap();
+        describe_error(&ConfigFile::load(Some(&path)).unwrap_err())
+    }
+
+    #[test]
+    fn a_misspelled_key_reports_its_line_and_a_suggestion() {
+        let error = error("name = 'a'\nmemory-limt = '1GiB'");
+        assert!(
+            error.ends_with("node.toml is wrong in line 2: unknown field `memory-limt`: did you mean memory-limit?")
+        );
+    }
+
+    #[test]
+    fn a_key_without_a_close_match_lists_all_keys() {
+        let error = error("xyzzy = 1");
+        assert!(error.contains("`memory-limit`"), "{error}");
+    }
+}

@@ -1,0 +1,376 @@
+//! The run loop of a node: startup, readiness reporting (to the user, the service manager and the scheduler file), and
+//! graceful shutdown.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+
+use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped};
+use starling_pyhost::has_seceded_work;
+use starling_runtime::command::command_name;
+use starling_runtime::mesh::Multiaddr;
+use starling_runtime::secret::ClusterSecret;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::dashboard::DashboardPlan;
+use super::lifeline::Lifeline;
+use super::parse::parse_addrs;
+use super::scheduler_file::{self, WrittenFile, find_cluster};
+use super::service_manager::ServiceManager;
+use super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
+use super::ssh::mark_own_copy;
+use super::status::StatusView;
+use super::{CliError, eprint_line, resume_message};
+
+/// How long a stopping worker waits for the scheduler to move its outputs and retire it.
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time between two checks for a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The prefix of the line that reports a listen address. `node ssh` parses it.
+pub(super) const LISTENING: &str = "listening on ";
+/// The marker in the line that reports readiness.
+pub(super) const IS_READY: &str = " is ready";
+/// The message printed when a node's lifetime expires, even if it has not joined yet.
+const LIFETIME_OVER: &str = "the lifetime of this node is over";
+
+/// Whether a node writes or reads the scheduler file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum SchedulerFileUse {
+    /// The node writes its addresses there.
+    Write(PathBuf),
+    /// The node joins by the addresses there.
+    Join(PathBuf),
+}
+
+impl SchedulerFileUse {
+    pub(super) fn path(&self) -> &Path {
+        let (SchedulerFileUse::Write(path) | SchedulerFileUse::Join(path)) = self;
+        path
+    }
+}
+
+/// The timeouts after which a node exits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimeLimits {
+    /// The longest time until the node has joined a cluster that has a leader.
+    pub(super) death_timeout: Option<Duration>,
+    pub(super) lifetime: Option<Duration>,
+    /// The longest time without a leader, once the node has started.
+    pub(super) scheduler_timeout: Option<Duration>,
+}
+
+/// The event that triggers a node's shutdown.
+enum ShutdownTrigger {
+    /// It has stopped by itself.
+    Stopped(Stopped),
+    /// A stop signal arrived.
+    Signal(StopSignal),
+    /// Its lifetime expired.
+    LifetimeExpired,
+    /// Its standard input closed or timed out.
+    InputClosed,
+    /// It has had no scheduler for too long.
+    Leaderless,
+}
+
+/// Why a node exited without an error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ExitReason {
+    /// Its lifetime expired, and no stop was requested. Holds its last secret, if it ever started.
+    LifetimeExpired(Option<ClusterSecret>),
+    /// A stop was requested, or the node was no longer needed.
+    Requested,
+}
+
+/// Runs a node until it stops, is interrupted, reaches a time limit, or, if `is_attached`, loses its standard input.
+pub(super) async fn serve_until_stopped(
+    config: NodeConfig,
+    mesh: MeshOptions,
+    scheduler_file: Option<SchedulerFileUse>,
+    dashboard: DashboardPlan,
+    is_attached: bool,
+    limits: TimeLimits,
+) -> Result<ExitReason, CliError> {
+    let mut lifetime = pin!(async {
+        match limits.lifetime {
+            Some(lifetime) => sleep(lifetime).await,
+            None => std::future::pending().await,
+        }
+    });
+    let mut interrupts = StopSignals::listen()?;
+    let mut lifeline = Lifeline::new(is_attached);
+    if is_attached {
+        tokio::spawn(mark_own_copy());
+    }
+    let manager = ServiceManager::of_process();
+    let listens = !config.listen.is_empty();
+    let node = tokio::select! {
+        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
+        () = interrupts.next() => return Ok(ExitReason::Requested),
+        () = lifetime.as_mut() => {
+            eprint_line(format_args!("{LIFETIME_OVER}"));
+            return Ok(ExitReason::LifetimeExpired(None));
+        }
+        () = lifeline.ends() => return Ok(ExitReason::Requested),
+    };
+    let addrs = node.listen_addrs();
+    for addr in &addrs {
+        eprint_line(format_args!("{LISTENING}{addr}"));
+    }
+    // The file is removed when this function returns.
+    let written = match &scheduler_file {
+        Some(SchedulerFileUse::Write(path)) => WrittenFile::write(path, node.id(), advertised_addrs(&addrs)).map(Some),
+        _ => Ok(None),
+    };
+    let _written = match written {
+        Ok(written) => written,
+        Err(error) => {
+            node.shutdown().await;
+            return Err(error);
+        }
+    };
+    let (role, is_led) = (node.role(), node.has_leader());
+    if is_led {
+        report_resumed(&node);
+    }
+    let ready = ready_line(&node, listens);
+    eprint_line(format_args!("{ready}"));
+    let _dashboard = dashboard.start(&node).await;
+    manager.notify_ready(&ready);
+    let status = node.status();
+    // A node that has just joined may not know the voters yet.
+    if status.quorum.as_ref().is_some_and(|quorum| !quorum.voters.is_empty()) {
+        for sentence in StatusView::of(&status).cannot_survive {
+            eprint_line(format_args!("{sentence}"));
+        }
+    }
+    #[cfg(target_os = "linux")]
+    super::startup_pages::release();
+    let end = tokio::select! {
+        stopped = node.stopped() => ShutdownTrigger::Stopped(stopped),
+        signal = next_stop_signal(&mut interrupts, role) => ShutdownTrigger::Signal(signal),
+        () = lifetime => ShutdownTrigger::LifetimeExpired,
+        () = lifeline.ends() => ShutdownTrigger::InputClosed,
+        () = wait_until_leaderless(&node, limits.scheduler_timeout) => ShutdownTrigger::Leaderless,
+        never = report_resumed_later(&node), if !is_led => match never {},
+    };
+    manager.notify_stopping();
+    let mesh = node.mesh().clone();
+    let (is_old, is_alone) =
+        (matches!(end, ShutdownTrigger::LifetimeExpired), matches!(end, ShutdownTrigger::InputClosed));
+    let (asked, is_asked) = watch::channel(match end {
+        ShutdownTrigger::Signal(signal) => Some(signal),
+        ShutdownTrigger::Stopped(_)
+        | ShutdownTrigger::LifetimeExpired
+        | ShutdownTrigger::InputClosed
+        | ShutdownTrigger::Leaderless => None,
+    });
+    // For an attached node, Ctrl-C goes to the parent command instead.
+    let hint = || if is_attached { String::new() } else { format!("; {}", force_stop_hint(*asked.borrow())) };
+    let leaving = async {
+        match end {
+            ShutdownTrigger::Stopped(stopped) => return exit_status(stopped),
+            ShutdownTrigger::Signal(_) => leave(node, &manager, is_asked, hint()).await,
+            ShutdownTrigger::LifetimeExpired => {
+                eprint_line(format_args!("{LIFETIME_OVER}"));
+                leave(node, &manager, is_asked, hint()).await;
+            }
+            ShutdownTrigger::Leaderless => {
+                eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
+                node.shutdown().await;
+                return Err(CliError::NoLeader);
+            }
+            // The whole cluster is shutting down, so no other worker needs this one's outputs.
+            ShutdownTrigger::InputClosed => {
+                eprint_line(format_args!("standard input has ended: leaving"));
+                node.shutdown().await;
+            }
+        }
+        Ok(())
+    };
+    let hastened = async {
+        loop {
+            let (signal, mut strongest) = (interrupts.next_signal().await, *asked.borrow());
+            if forces_stop(&mut strongest, signal) {
+                return;
+            }
+            // SIGXCPU comes every second.
+            if asked.send_replace(strongest).is_none() || signal > StopSignal::Warning {
+                eprint_line(format_args!("leaving already{}", hint()));
+            }
+        }
+    };
+    let has_left = tokio::select! {
+        outcome = leaving => outcome.map(|()| true)?,
+        () = hastened => false,
+        () = lifeline.ends(), if !is_alone => false,
+    };
+    if !has_left {
+        eprint_line(format_args!("stopping at once"));
+    }
+    let may_restart = is_old && has_left && asked.borrow().is_none();
+    Ok(if may_restart { ExitReason::LifetimeExpired(mesh.secret()) } else { ExitReason::Requested })
+}
+
+/// Waits for a signal that stops a node of this role. A scheduler ignores warning signals, since the workers of its
+/// batch job need it to hand over their outputs.
+async fn next_stop_signal(interrupts: &mut StopSignals, role: NodeRole) -> StopSignal {
+    loop {
+        let signal = interrupts.next_signal().await;
+        if signal > StopSignal::Warning || role.runs_tasks() {
+            return signal;
+        }
+    }
+}
+
+/// Prints what the node restored from its data directory, if anything.
+fn report_resumed(node: &Node) {
+    if let Some((directory, ledger)) = node.resumed() {
+        eprint_line(format_args!("{}", resume_message::message(directory, &ledger)));
+    }
+}
+
+/// Like `report_resumed`, for a node without a leader, which does not yet know which log entries are committed.
+async fn report_resumed_later(node: &Node) -> Infallible {
+    if let Some((directory, _)) = node.resumed() {
+        eprint_line(format_args!("resuming the cluster in {}, once it has a leader", directory.display()));
+        while !node.has_leader() {
+            sleep(LEADER_CHECK_INTERVAL).await;
+        }
+        report_resumed(node);
+    }
+    std::future::pending().await
+}
+
+/// Waits until the node has known no leader for this long. Without a timeout it never returns.
+async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
+    let Some(timeout) = timeout else { return std::future::pending().await };
+    let mut led_at = Instant::now();
+    while led_at.elapsed() < timeout {
+        sleep(LEADER_CHECK_INTERVAL).await;
+        if node.has_leader() {
+            led_at = Instant::now();
+        }
+    }
+}
+
+/// Starts the node, reading the scheduler file if it joins through one. With a death timeout, it retries for that long,
+/// and must have a leader by then.
+async fn start(
+    mut config: NodeConfig,
+    mut mesh: MeshOptions,
+    scheduler_file: Option<&SchedulerFileUse>,
+    death_timeout: Option<Duration>,
+) -> Result<Node, CliError> {
+    let begun = Instant::now();
+    if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
+        let secret = config.secret.clone();
+        let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
+        let file_timeout = death_timeout.unwrap_or(scheduler_file::WAIT_TIMEOUT);
+        config.join = parse_addrs(&find_cluster(path, &connect, file_timeout).await?)?;
+        mesh = mesh.joined_by_file(path.clone(), scheduler_file::is_written_by_member);
+    }
+    let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
+    let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;
+    // A worker has registered by now. A node that may lead starts without a leader, too.
+    while node.role().may_lead() && !node.has_leader() {
+        if begun.elapsed() >= timeout {
+            node.shutdown().await;
+            return Err(CliError::NoLeader);
+        }
+        sleep(LEADER_CHECK_INTERVAL).await;
+    }
+    Ok(node)
+}
+
+/// The readiness message.
+fn ready_line(node: &Node, listens: bool) -> String {
+    let id = node.id();
+    let join = || advertised_addrs(&node.listen_addrs()).first().map_or("ADDRESS".to_owned(), ToString::to_string);
+    let command = command_name();
+    match node.role() {
+        NodeRole::Scheduler => {
+            format!("scheduler {id}{IS_READY}; on the other machines run: {command} --join {}", join())
+        }
+        NodeRole::Auto => format!("node {id}{IS_READY}; on the other machines run: {command} --join {}", join()),
+        NodeRole::Service => format!("service {id}{IS_READY}"),
+        NodeRole::Joining | NodeRole::Worker if listens => format!("worker {id}{IS_READY}"),
+        NodeRole::Joining | NodeRole::Worker => format!("worker {id}{IS_READY}; it opens no port"),
+    }
+}
+
+/// The message of a worker whose outputs are all on other workers.
+const RETIRED_MESSAGE: &str = "the cluster has retired this worker";
+
+/// The command's outcome after the node has stopped by itself.
+fn exit_status(stopped: Stopped) -> Result<(), CliError> {
+    match stopped {
+        Stopped::Retired => {
+            eprint_line(format_args!("{RETIRED_MESSAGE}"));
+            Ok(())
+        }
+        stopped => Err(CliError::Stopped(stopped)),
+    }
+}
+
+/// Stops the node gracefully. A worker first finishes its tasks, and moves outputs that only it holds to other workers.
+/// Its tasks have no time limit until `asked` holds a signal stronger than a warning. `hint` tells the user how to
+/// force an immediate stop.
+async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<Option<StopSignal>>, hint: String) {
+    match node.role() {
+        NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving{hint}")),
+        NodeRole::Auto | NodeRole::Joining | NodeRole::Worker => {
+            eprint_line(format_args!("leaving, once other workers hold all of this worker's outputs{hint}"));
+            let retire = async {
+                tokio::select! {
+                    biased;
+                    _ = asked.wait_for(|signal| *signal > Some(StopSignal::Warning)) => {}
+                    is_let_go = node.retire_after_tasks(RETIRE_TIMEOUT, has_seceded_work) => return is_let_go,
+                }
+                node.retire(RETIRE_TIMEOUT).await
+            };
+            if manager.extend(retire).await {
+                eprint_line(format_args!("{RETIRED_MESSAGE}"));
+            } else {
+                eprint_line(format_args!(
+                    "the scheduler did not retire this worker: outputs that only it holds are lost"
+                ));
+            }
+        }
+    }
+    node.shutdown().await;
+}
+
+/// The addresses to advertise: the non-loopback ones, or all if there are none.
+pub(super) fn advertised_addrs(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
+    let others: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr)).collect();
+    if others.is_empty() { addrs.iter().collect() } else { others }
+}
+
+/// True for a loopback address.
+pub(super) fn is_loopback(addr: &Multiaddr) -> bool {
+    ["/ip4/127.", "/ip6/::1/"].iter().any(|own| addr.to_string().starts_with(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_runtime::mesh::parse_addr;
+
+    use super::*;
+
+    #[test]
+    fn only_reachable_addresses_are_advertised() {
+        let addrs = ["/ip4/127.0.0.1/tcp/8786", "/ip4/10.12.0.10/tcp/8786"].map(|text| parse_addr(text).unwrap());
+        assert_eq!(advertised_addrs(&addrs), [&addrs[1]]);
+    }
+
+    #[test]
+    fn a_loopback_only_node_advertises_loopback() {
+        let addrs = [parse_addr("/ip4/127.0.0.1/tcp/8786").unwrap()];
+        assert_eq!(advertised_addrs(&addrs), [&addrs[0]]);
+    }
+}

@@ -1,0 +1,256 @@
+//! Detached jobs and published data sets, which outlive their client.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use starling_core::ids::{JobId, TaskId};
+use starling_core::wire::{JobSummary, KeptName};
+use starling_runtime::task::{Call, ClientError, Future, Graph, ResultSource};
+
+use super::Cluster;
+use crate::job::KeptResults;
+
+/// A handle on a job that continues without its client. The cluster keeps the results, of type `R`, until the job is
+/// forgotten. Dropping the handle has no effect: any client that knows the job id can call [`Cluster::detached`].
+pub struct Detached<R> {
+    job: JobId,
+    result: PhantomData<fn() -> R>,
+}
+
+impl<R> Detached<R> {
+    fn new(job: JobId) -> Detached<R> {
+        Detached { job, result: PhantomData }
+    }
+
+    /// The job's id.
+    pub fn job(&self) -> JobId {
+        self.job
+    }
+}
+
+impl<R> Clone for Detached<R> {
+    fn clone(&self) -> Detached<R> {
+        Detached::new(self.job)
+    }
+}
+
+impl<R> fmt::Debug for Detached<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Detached({})", self.job.0)
+    }
+}
+
+impl Cluster {
+    /// Submits a call as a detached job, which continues without this client. Once this resolves, the job is in the
+    /// ledger and survives the exit of the client and the loss of the scheduler, provided that a majority of the voters
+    /// recovers. The ledger entry holds everything needed to compute the result, including arguments, and is limited to
+    /// 8 MiB.
+    ///
+    /// If this future is dropped before it resolves, the job may be submitted or not. If the scheduler is lost
+    /// in the meantime, the whole job is submitted again at the next one.
+    ///
+    /// ```no_run
+    /// # use starling_client::{Cluster, ClusterError};
+    /// # use starling_runtime::task::Call;
+    /// # async fn run(count: fn(&str) -> Call<u64>) -> Result<(), ClusterError> {
+    /// let cluster = Cluster::connect("10.12.0.10:8786").await?;
+    /// let job = cluster.submit_detached(count("a.txt")).await?.job();
+    /// cluster.shutdown().await;
+    ///
+    /// let cluster = Cluster::connect("10.12.0.11:8786").await?; // later, elsewhere
+    /// println!("{}", cluster.detached::<u64>(job).await?[0].result().await?);
+    /// cluster.forget(job).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError::FutureInDetached`] if an argument is a future, and other errors of submitting: then nothing was
+    /// submitted. [`ClientError::NotKept`] if the voters do not record the job: then it is cancelled. After
+    /// [`ClientError::SchedulerLost`] the job may be recorded or not, and [`Cluster::jobs`] shows it.
+    pub async fn submit_detached<R>(&self, call: Call<R>) -> Result<Detached<R>, ClientError> {
+        self.submit_all_detached([call]).await
+    }
+
+    /// Like [`Cluster::submit_detached`], with many calls in one job. [`Cluster::detached`] returns the results in the
+    /// order of the calls.
+    ///
+    /// # Errors
+    /// As [`Cluster::submit_detached`]. Either all calls are submitted, or none.
+    pub async fn submit_all_detached<R>(
+        &self,
+        calls: impl IntoIterator<Item = Call<R>>,
+    ) -> Result<Detached<R>, ClientError> {
+        let calls = calls.into_iter().map(Call::into_parts).collect::<Result<Vec<_>, _>>()?;
+        Ok(Detached::new(self.client.detach_calls(self.name.to_string(), calls, self.priority).await?))
+    }
+
+    /// Like [`Cluster::submit_detached`], with a named graph, which is checked as a whole. The cluster keeps the
+    /// outputs of the `wanted` tasks, and [`Cluster::detached`] returns them in this order. Other outputs are dropped
+    /// when no task needs them any more.
+    ///
+    /// ```no_run
+    /// # use starling_client::Cluster;
+    /// # use starling_runtime::task::{Call, ClientError, Graph, Key, key};
+    /// # async fn run(
+    /// #     cluster: Cluster,
+    /// #     load: fn(&str) -> Call<String>,
+    /// #     count: fn(Key<String>) -> Call<u64>,
+    /// # ) -> Result<(), ClientError> {
+    /// let mut graph = Graph::new();
+    /// graph.add("text", load("a.txt"))?;
+    /// graph.add("count", count(key("text")))?;
+    /// let job = cluster.submit_graph_detached::<u64>(graph, ["count"]).await?.job();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Cluster::submit_graph`] and [`Cluster::submit_detached`].
+    pub async fn submit_graph_detached<T>(
+        &self,
+        graph: Graph,
+        wanted: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<Detached<T>, ClientError> {
+        let wanted: Vec<String> = wanted.into_iter().map(Into::into).collect();
+        Ok(Detached::new(self.client.detach_graph(self.name.to_string(), graph, &wanted, self.priority).await?))
+    }
+
+    /// All jobs that the cluster knows, by their ids: those of connected clients, among them this client's
+    /// [`Cluster::job`], detached jobs, and jobs that data sets belong to.
+    ///
+    /// ```no_run
+    /// # use starling_client::Cluster;
+    /// # use starling_runtime::task::ClientError;
+    /// # async fn run(cluster: Cluster) -> Result<(), ClientError> {
+    /// for job in cluster.jobs().await?.iter().filter(|job| job.is_detached) {
+    ///     println!("{} ({}): {} done, {} failed", job.job.0, job.name, job.memory, job.erred);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClientError::SchedulerLost`] if no scheduler can be found.
+    pub async fn jobs(&self) -> Result<Vec<JobSummary>, ClientError> {
+        self.client.jobs().await
+    }
+
+    /// The job of the tasks that this client submits without detaching them.
+    pub fn job(&self) -> JobId {
+        self.client.job()
+    }
+
+    /// Futures of the results of a detached job, which any client may have submitted. They are in the order of its
+    /// calls or wanted names. The job need not have finished. If `T` is not the type of a result, its future says so.
+    ///
+    /// Dropping or cancelling such a future does not end the job. [`Cluster::forget`] does. The future can be an
+    /// argument of this client's calls, and then the output is copied once into the client's job. Methods that look at
+    /// this client's futures, such as [`Cluster::who_has`], ignore it.
+    ///
+    /// # Errors
+    /// [`ClientError::NoSuchJob`] if there is no such job, or if it was forgotten. [`ClientError::SchedulerLost`] if no
+    /// scheduler can be found.
+    pub async fn detached<T>(&self, job: JobId) -> Result<Vec<Future<T>>, ClientError> {
+        let tasks = self.client.kept_tasks(KeptName::Job(job)).await?.ok_or(ClientError::NoSuchJob(job))?;
+        self.watch(&tasks)
+    }
+
+    /// Ends a detached job, and drops its results. Tasks that are still running are cancelled.
+    ///
+    /// # Errors
+    /// [`ClientError::NoSuchJob`] if there is no such job. [`ClientError::NotForgotten`] if the voters do not record
+    /// it. After [`ClientError::SchedulerLost`] the job may be forgotten or not.
+    pub async fn forget(&self, job: JobId) -> Result<(), ClientError> {
+        if self.client.forget(KeptName::Job(job)).await? { Ok(()) } else { Err(ClientError::NoSuchJob(job)) }
+    }
+
+    /// Publishes the outputs of these futures as a data set under a name. The cluster keeps them, with everything that
+    /// is needed to compute them again, until the data set is [withdrawn](Cluster::unpublish). It outlives this client
+    /// and the loss of the scheduler. Resolves when the voters have recorded that. The tasks have to be submitted, but
+    /// not finished. A scattered value lasts as long as one of its workers.
+    ///
+    /// ```no_run
+    /// # use starling_client::{Cluster, ClusterError};
+    /// # use starling_runtime::task::Call;
+    /// # async fn run(load: fn(i64) -> Call<Vec<f64>>) -> Result<(), ClusterError> {
+    /// let cluster = Cluster::connect("10.12.0.10:8786").await?;
+    /// let months = cluster.map((1..=12).map(load));
+    /// cluster.publish("prices-2026", &months).await?;
+    /// cluster.shutdown().await;
+    ///
+    /// let cluster = Cluster::connect("10.12.0.10:8786").await?; // another client, another day
+    /// let january: Vec<f64> = cluster.data_set("prices-2026").await?[0].result().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The first known failure among the futures. [`ClientError::ForeignFuture`] if one is not of this client's job.
+    /// [`ClientError::NotKept`] if the name is taken, empty, or longer than 256 bytes, or if the voters do not record
+    /// the data set. After [`ClientError::SchedulerLost`] it may be published or not.
+    pub async fn publish<'a, T: 'a>(
+        &self,
+        name: impl Into<String>,
+        futures: impl IntoIterator<Item = &'a Future<T>>,
+    ) -> Result<(), ClientError> {
+        let futures: Vec<&Future<T>> = futures.into_iter().collect();
+        self.check_own_futures(futures.iter().copied())?;
+        let tasks: Vec<TaskId> = futures.iter().map(|future| future.task()).collect();
+        self.client.keep_tasks(KeptName::DataSet(name.into()), &tasks, false).await
+    }
+
+    /// Futures of the outputs of a data set, in the order in which they were published. They behave as those of
+    /// [`Cluster::detached`].
+    ///
+    /// # Errors
+    /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::SchedulerLost`] if no
+    /// scheduler can be found.
+    pub async fn data_set<T>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, ClientError> {
+        let name = name.into();
+        let tasks = self.client.kept_tasks(KeptName::DataSet(name.clone())).await?;
+        self.watch(&tasks.ok_or(ClientError::NoSuchDataSet(name))?)
+    }
+
+    /// The names of all data sets, in alphabetical order.
+    ///
+    /// # Errors
+    /// [`ClientError::SchedulerLost`] if no scheduler can be found.
+    pub async fn data_sets(&self) -> Result<Vec<String>, ClientError> {
+        let mut names: Vec<String> = self.jobs().await?.into_iter().flat_map(|job| job.data_sets).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Unpublishes a data set. Its unfinished tasks are cancelled unless something else needs them.
+    ///
+    /// # Errors
+    /// [`ClientError::NoSuchDataSet`] if there is no data set of this name. [`ClientError::NotForgotten`] and
+    /// [`ClientError::SchedulerLost`] as for [`Cluster::forget`].
+    pub async fn unpublish(&self, name: impl Into<String>) -> Result<(), ClientError> {
+        let name = name.into();
+        let was_there = self.client.forget(KeptName::DataSet(name.clone())).await?;
+        if was_there { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
+    }
+
+    /// Like [`Cluster::publish`], also for tasks that have failed.
+    #[doc(hidden)]
+    pub async fn publish_outcomes<T>(&self, name: String, futures: &[Future<T>]) -> Result<(), ClientError> {
+        self.check_own_futures(futures)?;
+        let tasks: Vec<TaskId> = futures.iter().map(Future::task).collect();
+        self.client.keep_tasks(KeptName::DataSet(name), &tasks, true).await
+    }
+
+    /// True if this client has submitted the future's task, and so can publish it.
+    #[doc(hidden)]
+    pub fn owns<T>(&self, future: &Future<T>) -> bool {
+        self.check_own_futures([future]).is_ok()
+    }
+
+    fn watch<T>(&self, tasks: &[TaskId]) -> Result<Vec<Future<T>>, ClientError> {
+        self.client.watch(tasks)?;
+        let results: Arc<dyn ResultSource> = Arc::new(KeptResults(self.client.shared()));
+        Ok(tasks.iter().map(|task| Future::new(*task, Arc::clone(&results))).collect())
+    }
+}

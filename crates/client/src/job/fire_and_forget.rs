@@ -1,0 +1,155 @@
+//! Fire-and-forget tasks, which run to completion without a future, even after the client has disconnected.
+//!
+//! The client holds such a task until it finishes, so that it can report a failure and resubmit the task after a
+//! failover. Before disconnecting, it waits until the scheduler has the tasks and workers have their scattered inputs.
+
+use std::time::Duration;
+
+use starling_core::ids::TaskId;
+use starling_core::protocol::{ClientMessage, V11};
+use starling_core::wire::ResultAt;
+use starling_runtime::task::{ClientError, FutureStatus};
+use tokio::time::{sleep, timeout};
+
+use super::warnings::print_unless_logged;
+use super::writer::Queued;
+use super::{IDS_MAX, JobClient, JobState};
+
+/// How long a disconnecting client waits for the cluster to accept its fire-and-forget tasks.
+pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay before the client logs why it is waiting.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
+/// The interval at which the client checks that workers have received the scattered values.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl JobClient {
+    /// Marks a task of this job to run to completion, even if its futures are dropped and the client disconnects.
+    pub(crate) fn fire_and_forget(&self, task: TaskId) {
+        let mut state = self.lock();
+        match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
+            Some(None) => state.fired.insert(task.index, (task, false)),
+            Some(Some(Err(error))) => return report_fired_failure(task, error),
+            Some(Some(Ok(_))) | None => return,
+        };
+        match state.queue.back_mut() {
+            Some(Queued::Message(ClientMessage::FireAndForget { tasks })) if tasks.len() < IDS_MAX => tasks.push(task),
+            _ => state.queue.push_back(Queued::Message(ClientMessage::FireAndForget { tasks: vec![task] })),
+        }
+        drop(state);
+        self.queued.notify_one();
+        self.warn_if_scheduler_is_old();
+    }
+
+    /// Records the protocol version of a new scheduler link.
+    pub(crate) fn set_protocol(&self, protocol: u32) {
+        self.lock().is_scheduler_old = protocol < V11;
+        self.warn_if_scheduler_is_old();
+    }
+
+    fn warn_if_scheduler_is_old(&self) {
+        let mut state = self.lock();
+        if state.is_scheduler_old && !state.fired.is_empty() && !std::mem::replace(&mut state.has_warned_of_old, true) {
+            drop(state);
+            self.warn(
+                "the scheduler runs an earlier release, which cancels fire_and_forget tasks when their client leaves: \
+                 stay connected until they have ended, or upgrade the scheduler",
+            );
+        }
+    }
+
+    /// An unfinished fire-and-forget task, unless the cluster ends with this client.
+    pub(super) fn task_to_hand_over(&self) -> Option<TaskId> {
+        self.lock().fired.values().next().filter(|_| self.embedded().is_none()).map(|(task, _)| *task)
+    }
+
+    /// Waits until the fire-and-forget tasks do not need this client any more. Logs an error if that fails, also when
+    /// this future is dropped.
+    pub(crate) fn hand_over_fired(&self) -> impl Future<Output = ()> + Send + use<> {
+        let client = self.own.upgrade().zip(self.task_to_hand_over());
+        let unconfirmed = HandOverGuard(client.is_some());
+        async move {
+            let mut unconfirmed = unconfirmed;
+            let Some((client, task)) = client else { return };
+            if client.lock().is_scheduler_old {
+                unconfirmed.0 = false;
+                return report("the unfinished fire_and_forget tasks end with this client: upgrade the scheduler");
+            }
+            let mut confirming = std::pin::pin!(client.confirm_fired(task));
+            let mut outcome = timeout(WAIT_NOTICE_DELAY, &mut confirming).await;
+            if outcome.is_err() {
+                let text =
+                    "waiting for the scheduler to take the fire-and-forget tasks, and for a worker to take their data";
+                report(&format!("{text}, for up to {} s", HAND_OVER_TIMEOUT.as_secs()));
+                outcome = timeout(HAND_OVER_TIMEOUT - WAIT_NOTICE_DELAY, confirming).await;
+            }
+            unconfirmed.0 = !matches!(outcome, Ok(Ok(())));
+        }
+    }
+
+    async fn confirm_fired(&self, task: TaskId) -> Result<(), ClientError> {
+        loop {
+            // The scheduler replies after processing all earlier messages, and after requesting any missing values.
+            self.who_has(&[task]).await?;
+            let is_done = {
+                let state = self.lock();
+                !state.resending.is_sending() && state.queue.iter().all(|queued| matches!(queued, Queued::Release(_)))
+            };
+            if is_done {
+                return self.who_has(&[task]).await.map(drop);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// A guard that, if dropped while true, warns that fire-and-forget tasks may be lost.
+struct HandOverGuard(bool);
+
+impl Drop for HandOverGuard {
+    fn drop(&mut self) {
+        if self.0 {
+            report("disconnecting before the cluster has accepted all fire-and-forget tasks: some may not run");
+        }
+    }
+}
+
+/// Logs an error that cannot be returned to a caller.
+fn report(text: &str) {
+    tracing::error!("{text}");
+    print_unless_logged(text);
+}
+
+/// Logs the failure of a fire-and-forget task. Since no one awaits the task, the failure also goes to stderr if the
+/// program has no log subscriber.
+fn report_fired_failure(task: TaskId, error: &ClientError) {
+    if FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error {
+        tracing::error!(%task, %error, "a fire-and-forget task has failed");
+        print_unless_logged(&format!("a fire-and-forget task has failed: {error}"));
+    } else {
+        tracing::warn!(%task, %error, "a fire-and-forget task did not complete");
+    }
+}
+
+impl JobState {
+    /// The messages that redeclare the fire-and-forget tasks after a reconnect.
+    pub(super) fn fired_messages(&self) -> Vec<ClientMessage> {
+        let tasks: Vec<TaskId> = self.fired.values().map(|(task, _)| *task).collect();
+        tasks.chunks(IDS_MAX).map(|tasks| ClientMessage::FireAndForget { tasks: tasks.to_vec() }).collect()
+    }
+
+    /// Records that a task's futures were dropped. Returns true if the task must still run to completion.
+    pub(super) fn keeps_running(&mut self, index: u32) -> bool {
+        self.fired.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
+    }
+
+    /// Records that a task has finished, and releases its result if it is fire-and-forget.
+    pub(super) fn end_fired(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
+        let Some((task, is_dropped)) = self.fired.remove(&index) else { return };
+        if let Err(error) = outcome {
+            report_fired_failure(task, error);
+        }
+        if is_dropped {
+            self.release_task(task);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Tests of task completion listeners.
+
+use super::*;
+use crate::job::{EndListener, TaskEnd};
+
+/// Records each notification: the token, and whether the task failed.
+#[derive(Default)]
+struct RecordingListener(Mutex<Vec<(u64, bool)>>);
+
+impl EndListener for RecordingListener {
+    fn hear(&self, token: u64, end: TaskEnd) {
+        self.0.lock().unwrap().push((token, end.at_hand().is_err()));
+    }
+}
+
+fn listen(client: &JobClient, future: &Future<u64>) -> Arc<RecordingListener> {
+    let heard = Arc::new(RecordingListener::default());
+    client.listen(future.task(), Arc::<RecordingListener>::clone(&heard), 9);
+    heard
+}
+
+fn fail(client: &JobClient, task: TaskId) {
+    let failure = TaskFailure { task, name: String::new(), node: None, cause: FailureCause::Cancelled };
+    client.handle(vec![ToClient::Failed { task, failure }]);
+}
+
+#[tokio::test]
+async fn a_listener_is_notified_once() {
+    let client = client().await;
+    let future = submit(&client, call());
+    let heard = listen(&client, &future);
+    fail(&client, future.task());
+    fail(&client, future.task());
+    assert_eq!(*heard.0.lock().unwrap(), [(9, true)]);
+}
+
+#[tokio::test]
+async fn a_listener_is_notified_of_an_already_finished_task() {
+    let client = client().await;
+    let future = submit(&client, call());
+    fail(&client, future.task());
+    assert_eq!(*listen(&client, &future).0.lock().unwrap(), [(9, true)]);
+}
+
+#[tokio::test]
+async fn a_listener_is_notified_when_the_scheduler_is_lost() {
+    let client = client().await;
+    let future = submit(&client, call());
+    let heard = listen(&client, &future);
+    client.lose("gone");
+    assert_eq!(*heard.0.lock().unwrap(), [(9, true)]);
+}
+
+#[tokio::test]
+async fn a_released_task_keeps_no_listener() {
+    let client = client().await;
+    let heard = listen(&client, &submit(&client, call()));
+    assert_eq!(Arc::strong_count(&heard), 1);
+}
