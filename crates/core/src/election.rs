@@ -1,5 +1,5 @@
-//! The choice of voters, and of the voter that stands for election first. These are pure functions; `starling-quorum`
-//! calls them and carries out what they decide.
+//! Raft membership policy: which nodes are voters, and which voter campaigns first. These are pure functions;
+//! `starling-quorum` calls them and applies their decisions.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
-/// The distance from which a node can be dialled. Higher is better.
+/// A node's reachability. Higher is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Reach {
     /// The node cannot be dialled. It only dials others.
@@ -24,33 +24,32 @@ pub enum Reach {
 /// A node's preference as scheduler. The highest rank is preferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Rank {
-    /// True if a person has chosen this node as the scheduler.
+    /// True if the user has designated this node as the scheduler.
     pub pinned: bool,
-    /// The distance from which the node can be dialled.
+    /// The node's reachability.
     pub reach: Reach,
     /// A measure of the node's size, such as its memory in megabytes. It decides between nodes that are equal
     /// otherwise.
     pub room: u64,
 }
 
-/// A node that could vote now.
+/// A candidate for the voter set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The node's id.
     pub node: NodeId,
     /// The node's preference as scheduler.
     pub rank: Rank,
-    /// True if the node holds the log up to its end, or nearly so. Only such a node becomes a voter.
+    /// True if the node's log has caught up, or nearly so. Only such a node becomes a voter.
     pub is_ready: bool,
 }
 
 /// The voters that should replace `current`; `None` if nothing should change.
 ///
-/// `live` are the nodes that could vote now. `gone` are those that have been away for so long that others may take
-/// their places. There is 1 voter until 3 nodes are ready, then there are 3, then 5, at most `voters_max`, and never an
-/// even number. A voter that is not gone stays, so each set shares a majority of live voters with the one that replaces
-/// it. Sets grow by the nodes with the highest ranks. Five voters of which at least two are gone become the three that
-/// are left.
+/// `live` are the candidates. `gone` are the nodes that have been absent long enough to be replaced. There is 1 voter
+/// until 3 nodes are ready, then 3, then 5, at most `voters_max`, and never an even number. A voter that is not gone
+/// stays, so each set shares a majority of live voters with its successor. The highest-ranked candidates are added
+/// first. Five voters of which at least two are gone shrink to three.
 pub fn next_voters(
     current: &BTreeSet<NodeId>,
     live: &[Standing],
@@ -75,8 +74,8 @@ pub fn next_voters(
     (!next.is_empty() && next.len() % 2 == 1 && next != *current).then_some(next)
 }
 
-/// The place of a node in the order in which the voters stand for election when the leader `without` is gone; 0 is the
-/// first. Voters that are not live come last, and so does a node that is not a voter.
+/// A node's position in the order in which voters campaign after the leader `without` is lost; 0 is first. Voters that
+/// are not live come last, as does a node that is not a voter.
 pub fn position(node: NodeId, voters: &BTreeSet<NodeId>, live: &[(NodeId, Rank)], without: Option<NodeId>) -> usize {
     let mut order: Vec<(Rank, NodeId)> = live
         .iter()
@@ -87,7 +86,7 @@ pub fn position(node: NodeId, voters: &BTreeSet<NodeId>, live: &[(NodeId, Rank)]
     order.iter().position(|(_, other)| *other == node).unwrap_or(voters.len())
 }
 
-/// The largest number of voters, whatever the configuration says.
+/// The maximum number of voters, whatever the configuration says.
 const VOTERS_MAX: usize = 5;
 
 /// The largest odd number up to `count`, and at least 1.
@@ -95,7 +94,7 @@ fn odd_at_most(count: usize) -> usize {
     if count % 2 == 1 { count } else { count.saturating_sub(1).max(1) }
 }
 
-/// The smallest number of voters that may replace `current` voters of which `kept` are not gone.
+/// The minimum number of voters that may replace `current` voters of which `kept` are not gone.
 fn at_least(current: usize, kept: usize) -> usize {
     if current > 3 && kept <= 3 { 3 } else { current }
 }
@@ -114,7 +113,7 @@ mod tests {
         numbers.iter().copied().map(node).collect()
     }
 
-    /// Nodes that are ready, each with its number as its room.
+    /// Nodes that are ready, each with its number as its size.
     fn ready(numbers: &[u8]) -> Vec<Standing> {
         let rank = |number| Rank { room: u64::from(number), ..Rank::default() };
         numbers.iter().map(|&number| Standing { node: node(number), rank: rank(number), is_ready: true }).collect()
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn ranks_prefer_what_is_pinned_then_reach_then_room() {
+    fn rank_orders_by_pinned_then_reach_then_size() {
         let rank = |pinned, reach, room| Rank { pinned, reach, room };
         let worst_first = [
             rank(false, Reach::None, 900),
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_ready_does_not_become_a_voter() {
+    fn lagging_node_does_not_become_a_voter() {
         let mut live = ready(&[1, 2, 3]);
         live[2].is_ready = false;
         assert_eq!(next_voters(&set(&[1]), &live, &set(&[]), 5), None);
@@ -171,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn the_best_live_voter_stands_first_and_the_old_leader_not_at_all() {
+    fn best_live_voter_campaigns_first_and_the_old_leader_is_skipped() {
         let voters = set(&[1, 2, 3, 4]);
         let rank = |room| Rank { room, ..Rank::default() };
         let live = [(node(1), rank(1)), (node(2), rank(9)), (node(3), rank(5)), (node(7), rank(99))];
         let order = |without| [1, 2, 3, 4].map(|number| position(node(number), &voters, &live, without));
         assert_eq!(order(None), [2, 0, 1, 4]);
-        assert_eq!(order(Some(node(2))), [1, 0, 0, 4], "who is asked for is never left out");
+        assert_eq!(order(Some(node(2))), [1, 0, 0, 4], "the node itself is never excluded");
     }
 
     proptest! {

@@ -1,4 +1,4 @@
-//! Explanations of a task's state.
+//! The result of `explain`: why a task is in its current state, and how that is displayed.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::ids::{Attempt, TaskId};
 use crate::protocol::ObstacleReason;
 use crate::task_state::TaskState;
 
-/// The largest number of inputs or workers that an explanation names. It counts the others.
+/// The maximum number of inputs or workers that an explanation names. It counts the others.
 pub const NAMED_MAX: usize = 16;
 
 /// A task's state at this moment, and the reason for it.
@@ -34,7 +34,7 @@ pub struct Awaited {
     pub state: TaskState,
 }
 
-/// A worker that does not get the task now, and the reason.
+/// A worker to which the task cannot be assigned now, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obstacle {
     /// The worker's name.
@@ -46,7 +46,7 @@ pub struct Obstacle {
 /// The reason why a worker does not get a task now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObstacleKind {
-    /// The worker has as many tasks as it should have.
+    /// The worker is saturated.
     Full {
         /// The number of tasks that the worker has.
         processing: u32,
@@ -55,7 +55,7 @@ pub enum ObstacleKind {
     },
     /// The task is restricted to other workers.
     Restricted,
-    /// The worker has less of a resource in all than the task needs.
+    /// The worker's total amount of a resource is less than the task needs.
     Lacks {
         /// The resource's name.
         resource: String,
@@ -78,7 +78,7 @@ pub enum ObstacleKind {
     },
     /// The worker is short of memory.
     Paused,
-    /// The worker is about to leave.
+    /// The worker is retiring.
     Retiring,
     /// There is no obstacle: the worker is about to get a task.
     Free,
@@ -96,12 +96,12 @@ impl ObstacleKind {
 pub enum Why {
     /// The scheduler does not know the task: it never was submitted, or everybody has released it.
     Forgotten,
-    /// The task waits in its client's backlog, because the scheduler knows as many tasks as it may.
+    /// The task waits in its client's backlog, because the scheduler has reached its task limit.
     Kept {
-        /// The largest number of tasks that the scheduler may know.
+        /// The maximum number of tasks that the scheduler may know.
         tasks_max: u64,
     },
-    /// Nobody needs the task now. Its description is kept because the task may have to be computed again.
+    /// Nobody needs the task now. Its description is kept because the task may have to be recomputed.
     Released,
     /// The task waits for inputs.
     Waiting {
@@ -110,7 +110,7 @@ pub enum Why {
         /// The number of unfinished inputs that are not named.
         more: u32,
     },
-    /// The task is ready, but no worker has room for it.
+    /// The task is ready, but no worker has free capacity.
     Queued {
         /// The number of tasks in the same queue.
         queue_len: u32,
@@ -132,11 +132,11 @@ pub enum Why {
     Processing {
         /// The worker's name.
         worker: String,
-        /// The number of this try.
+        /// The number of this attempt.
         attempt: Attempt,
         /// The number of tasks that the worker has, this one included.
         processing: u32,
-        /// The number of tasks that the worker runs at once.
+        /// The number of tasks that the worker runs concurrently.
         nthreads: u32,
         /// The inputs that the same worker computes first.
         inputs: Vec<Awaited>,
@@ -157,7 +157,7 @@ pub enum Why {
 }
 
 impl fmt::Display for Explanation {
-    /// Writes several lines for a person, without a line break at the end.
+    /// Writes several human-readable lines, without a trailing newline.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() {
             write!(f, "task {}", self.task)?;
@@ -199,11 +199,11 @@ impl fmt::Display for Explanation {
                 write_obstacles(f, obstacles, *more)
             }
             Why::Processing { worker, attempt, processing, nthreads, inputs, is_suspended, is_stolen } => {
-                write!(f, " is with worker {worker}, attempt {}", attempt.number())?;
+                write!(f, " is assigned to worker {worker}, attempt {}", attempt.number())?;
                 if *is_suspended {
                     write!(f, ", and waits for tasks that it has submitted itself")?;
                 } else if processing > nthreads {
-                    write!(f, "; that one runs {nthreads} tasks at once and has {processing}")?;
+                    write!(f, "; the worker runs {nthreads} tasks at once and has {processing}")?;
                 }
                 if *is_stolen {
                     write!(f, "; it is being stolen, because another worker is idle")?;
@@ -270,7 +270,7 @@ impl fmt::Display for ObstacleKind {
             }
             ObstacleKind::Paused => write!(f, "is paused, because its memory is low"),
             ObstacleKind::Retiring => write!(f, "is about to leave"),
-            ObstacleKind::Free => write!(f, "has room: it is about to get a task"),
+            ObstacleKind::Free => write!(f, "has free capacity: it is about to get a task"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The reasons why a task has no result.
+//! Task failures: the errors that clients receive in place of a result.
 
 use std::fmt;
 
@@ -38,12 +38,12 @@ pub enum FailureCause {
         /// The position of the panic as `file:line:column`, if it is known.
         location: Option<String>,
     },
-    /// Each worker that ran the task was lost, until the task was given up.
+    /// Too many workers died while running the task, like Dask's `KilledWorker`.
     WorkersLost {
         /// The number of workers that were lost.
         count: u32,
     },
-    /// An input cannot be computed again: a client had scattered it, and every node that held it is gone.
+    /// An input cannot be recomputed: a client had scattered it, and every node that held it is gone.
     DataLost {
         /// The lost input.
         input: TaskId,
@@ -81,12 +81,12 @@ pub enum FailureCause {
 const TEXT_BYTES_MAX: usize = 8 * 1024;
 /// The largest exception of another language that a failure keeps, in bytes.
 const DATA_BYTES_MAX: usize = 17 * 1024;
-/// The largest number of sources that a failure keeps.
+/// The maximum number of sources that a failure keeps.
 const SOURCES_MAX: usize = 16;
 
 impl FailureCause {
-    /// Cuts long strings and drops the last sources. A failure is sent to every client that waits for a task which
-    /// needs the failed one, so its size is bounded.
+    /// Truncates long strings and the source chain. A failure is sent to every client that waits for a dependent of the
+    /// failed task, so its size must be bounded.
     pub fn shortened(mut self) -> FailureCause {
         match &mut self {
             FailureCause::Error { message, sources } => {
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_texts_are_cut_between_characters() {
+    fn long_strings_are_truncated_at_character_boundaries() {
         let long = FailureCause::Error { message: "ä".repeat(10_000), sources: vec!["x".repeat(9_000); 100] };
         let FailureCause::Error { message, sources } = long.shortened() else { panic!("another cause") };
         assert!(message.starts_with('ä') && message.ends_with("(cut)") && message.len() < 8_300);

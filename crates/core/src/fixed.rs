@@ -1,8 +1,8 @@
-//! Hash maps without a random seed, whose order depends only on their history.
+//! Deterministic hash maps: without a random seed, iteration order depends only on the sequence of operations.
 //!
-//! The machines must behave the same on every run, and the default hasher of the standard library has a random seed.
-//! The keys are ids that the cluster gives out, or names that a program gives its own tasks, so nobody gains from
-//! collisions. Code that iterates over such a map sorts whatever becomes an effect.
+//! The state machines must behave identically on every run, but the standard library's default hasher is randomly
+//! seeded. Keys are ids that the cluster issues, or names that a program gives its own tasks, so hash flooding is not a
+//! concern. Code that iterates over such a map sorts whatever becomes an effect.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -20,16 +20,16 @@ pub type FixedSet<K> = std::collections::HashSet<K, FixedState>;
 /// A hasher that multiplies and folds each word. It takes a few cycles a word and spreads dense ids and short names
 /// well enough.
 ///
-/// Numbers that differ only in their last five bits get neighbouring places in a table. Tasks mostly pass through a map
-/// in the order of their ids, so few of them miss the CPU's caches, however large the map is.
+/// Numbers that differ only in their low five bits land in adjacent buckets. Tasks mostly pass through a map in id
+/// order, so few lookups miss the CPU cache, however large the map is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FixedHasher(u64);
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
-/// The last bits of a number, which are added to the hash of the others.
+/// The number of low bits that are added to the hash of the remaining bits.
 const NEAR_BITS: u32 = 5;
-/// The step from the hash of a number to that of the next. The standard library's tables take the place from the lowest
-/// bits, and tell neighbours apart by the highest seven.
+/// The difference between the hashes of consecutive numbers. The standard library's tables take the bucket from the low
+/// bits, and the control tag from the top seven.
 const NEAR_STEP: u64 = 1 | 1 << 57;
 
 impl FixedHasher {
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
     use crate::ids::{JobId, TaskId};
 
-    /// The number of places that 4,096 ids take in a table of 65,536.
-    fn places(id: impl Fn(u32) -> TaskId) -> usize {
+    /// The number of buckets that 4,096 ids occupy in a table of 65,536.
+    fn buckets(id: impl Fn(u32) -> TaskId) -> usize {
         (0..4_096).map(|number| FixedState::default().hash_one(id(number)) as u16).collect::<BTreeSet<_>>().len()
     }
 
@@ -96,16 +96,16 @@ mod tests {
     }
 
     #[test]
-    fn few_ids_share_a_place_whatever_their_pattern() {
+    fn id_patterns_cause_few_collisions() {
         let task = |job, index| TaskId::new(JobId(job), index);
         let found = [
-            places(|number| task(1, number)),
-            places(|number| task(1, number * 32)),
-            places(|number| task(1, number << 16)),
-            places(|number| task(number, 0)),
-            places(|number| task(number / 64, number % 64)),
-            places(|number| task(1, number / 64).part(number % 64)),
+            buckets(|number| task(1, number)),
+            buckets(|number| task(1, number * 32)),
+            buckets(|number| task(1, number << 16)),
+            buckets(|number| task(number, 0)),
+            buckets(|number| task(number / 64, number % 64)),
+            buckets(|number| task(1, number / 64).part(number % 64)),
         ];
-        assert!(found.iter().all(|places| *places > 3_600), "{found:?}");
+        assert!(found.iter().all(|buckets| *buckets > 3_600), "{found:?}");
     }
 }

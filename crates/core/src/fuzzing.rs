@@ -1,5 +1,5 @@
-//! The machines under any messages of their peers, and the reader of records. A machine's input is a sequence of steps:
-//! the messages, and between them what its own node does.
+//! Fuzz targets for the state machines and the recording reader. A machine's input is a sequence of steps: arbitrary
+//! messages from its peers, interleaved with local events.
 
 use std::sync::Arc;
 
@@ -122,8 +122,8 @@ fn scheduler_sessions() -> Vec<Vec<u8>> {
     for (first, [open, submit]) in (0..).zip(beginnings) {
         let start = [ClientJoins(0), joins(0), joins(1), Client(0, open.into()), Client(0, submit.into()), Recovered];
         let run = [Finish(10), Finish(1 << 30), Logged, Wait(1), Finish(10), WorkerLost(0), Finish(10), ClientLost(0)];
-        let sound: Vec<_> = start.into_iter().chain(run).collect();
-        samples.extend(sessions(&sound, &others).into_iter().map(|steps| [vec![first], steps].concat()));
+        let valid: Vec<_> = start.into_iter().chain(run).collect();
+        samples.extend(sessions(&valid, &others).into_iter().map(|steps| [vec![first], steps].concat()));
     }
     samples
 }
@@ -162,7 +162,7 @@ fn record_of(header: &Header, items: &[Item]) -> Vec<u8> {
     file
 }
 
-/// The record with the checksums of its damaged blocks, so that the reader gets to their content.
+/// Recomputes the checksums of mutated blocks, so that the reader parses their content.
 fn with_checksums(mut file: Vec<u8>) -> Vec<u8> {
     let mut rest = file.get_mut(16..).unwrap_or_default();
     while let Some(([a, b, c, d, checksum @ ..], after)) = rest.split_first_chunk_mut::<8>() {
@@ -212,7 +212,7 @@ fn worker_messages(bytes: &[u8]) {
     }
 }
 
-/// The event with which a node ends what this effect has begun.
+/// The event that completes this effect.
 fn end_of(effect: Effect, nbytes: Option<u64>) -> Option<worker::Event> {
     Some(match effect {
         Effect::Fetch { from, tasks, .. } => {
@@ -251,9 +251,9 @@ fn worker_sessions() -> Vec<Vec<u8>> {
     };
     let peer = Scheduler(ToWorker::Worker { worker: WorkerId(1), node: node(1) });
     let done = || End(Some(10));
-    let sound =
+    let valid =
         [peer, compute(0, &[]), compute(1, &[2, 3]), compute(4, &[1]), done(), done(), Wait(1), Reconnect, done()];
-    sessions(&sound, &invent().into_iter().map(Scheduler).collect::<Vec<_>>())
+    sessions(&valid, &invent().into_iter().map(Scheduler).collect::<Vec<_>>())
 }
 
 /// A step of a machine whose peers have links. Each peer has the number of its node.
@@ -267,14 +267,14 @@ enum LinkStep<M> {
     Wait(u8),
 }
 
-/// Two peers say the `first` messages, and then any.
+/// Seed inputs: two peers send the `first` messages, and then arbitrary ones.
 fn link_sessions<M: Serialize + for<'de> Deserialize<'de>>(first: impl IntoIterator<Item = M>) -> Vec<Vec<u8>> {
     use LinkStep::{Closes, Logged, NodeDown, Opens, Says, Wait};
     let first = first.into_iter().flat_map(|message| [Says(0, message), Logged]);
     let last = [Wait(30), Logged, Closes(0), Wait(200), NodeDown(0), Logged];
-    let sound: Vec<_> = [Opens(0), Opens(1)].into_iter().chain(first).chain(last).collect();
+    let valid: Vec<_> = [Opens(0), Opens(1)].into_iter().chain(first).chain(last).collect();
     let others = (0..2).cycle().zip(invent()).map(|(peer, message)| Says(peer, message));
-    sessions(&sound, &others.collect::<Vec<_>>())
+    sessions(&valid, &others.collect::<Vec<_>>())
 }
 
 decoder!(
@@ -372,18 +372,18 @@ enum RegistryStep {
 
 decoder!(registry_messages, "machines", {
     let mut peer = Registry::new(node(1), 1);
-    let mut sound = Vec::new();
+    let mut valid = Vec::new();
     for index in 0..3 {
         let digest = peer.digest();
         peer.publish(task(index), 10);
         peer.withdraw(task(index.wrapping_sub(1)));
-        sound.extend(
+        valid.extend(
             peer.lacking(&if index == 0 { Digest::new() } else { digest }, 10).into_iter().map(RegistryStep::Delta),
         );
     }
-    sound.push(RegistryStep::Digest([(node(1), 2)].into()));
+    valid.push(RegistryStep::Digest([(node(1), 2)].into()));
     let others = invent().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
-    sessions(&sound, &others.collect::<Vec<_>>())
+    sessions(&valid, &others.collect::<Vec<_>>())
 });
 
 fn registry_messages(bytes: &[u8]) {

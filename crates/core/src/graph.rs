@@ -1,8 +1,8 @@
-//! A named task graph, checked before it is sent.
+//! A task graph with string keys, validated on the client before submission.
 //!
-//! A [`TaskGraph`] holds tasks under keys of the program's choosing, in any order. [`TaskGraph::lower`] numbers them in
-//! their [order](crate::order), every input before its users: the scheduler begins tasks in the order of their numbers.
-//! Nothing here recurses, so a chain may be as long as a job.
+//! A [`TaskGraph`] holds tasks under user-defined keys, in any order. [`TaskGraph::lower`] numbers them in a
+//! topological [order](crate::order), and the scheduler starts tasks in that order. Nothing here recurses, so chains
+//! may be arbitrarily long.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub enum GraphError {
         /// The key.
         key: String,
     },
-    /// An input is the key of no task.
+    /// An input refers to an unknown key.
     #[error("task {key} has the input {input}, which is not a task of the graph: add it, or correct the name")]
     DanglingInput {
         /// The task's key.
@@ -179,7 +179,7 @@ impl TaskGraph {
             return Err(GraphError::JobFull);
         }
         let edges = self.edges(first_index)?;
-        let order = reordered(depth_first(&edges).map_err(|cycle| self.name_cycle(&cycle))?, &edges);
+        let order = improve_order(depth_first(&edges).map_err(|cycle| self.cycle_error(&cycle))?, &edges);
         let mut index_of = vec![0u32; self.nodes.len()];
         for (index, number) in (first_index..).zip(&order) {
             index_of[*number as usize] = index;
@@ -226,7 +226,7 @@ impl TaskGraph {
         self.by_key.iter().find(|entry| *entry.1 == number).map(|entry| entry.0.clone()).unwrap_or_default()
     }
 
-    fn name_cycle(&self, cycle: &[u32]) -> GraphError {
+    fn cycle_error(&self, cycle: &[u32]) -> GraphError {
         let keys = cycle.iter().take(CYCLE_KEYS_MAX).map(|number| self.key_of(*number)).collect();
         GraphError::Cycle { keys }
     }
@@ -234,26 +234,26 @@ impl TaskGraph {
 
 type Edges = SmallVec<[u32; 3]>;
 
-/// The largest number of tasks that an error names of a cycle.
+/// The maximum number of keys in a cycle error.
 const CYCLE_KEYS_MAX: usize = 100;
 
-/// Improves an order of all numbers, in which each one stands after its inputs.
-fn reordered(order: Vec<u32>, edges: &[Edges]) -> Vec<u32> {
-    let mut place_of = vec![0; order.len()];
-    order.iter().zip(0..).for_each(|(number, place)| place_of[*number as usize] = place);
-    let by_place = |number: &u32| edges[*number as usize].iter().map(|input| place_of[*input as usize]).collect();
-    let inputs: Vec<Edges> = order.iter().map(by_place).collect();
-    let Some(places) = low_memory(0, order.len(), |at| &inputs[at]) else { return order };
+/// Improves a topological order, so that it needs less memory.
+fn improve_order(order: Vec<u32>, edges: &[Edges]) -> Vec<u32> {
+    let mut position_of = vec![0; order.len()];
+    order.iter().zip(0..).for_each(|(number, position)| position_of[*number as usize] = position);
+    let by_position = |number: &u32| edges[*number as usize].iter().map(|input| position_of[*input as usize]).collect();
+    let inputs: Vec<Edges> = order.iter().map(by_position).collect();
+    let Some(positions) = low_memory(0, order.len(), |at| &inputs[at]) else { return order };
     let mut better = vec![0; order.len()];
-    order.into_iter().zip(places).for_each(|(number, place)| better[place as usize] = number);
+    order.into_iter().zip(positions).for_each(|(number, position)| better[position as usize] = number);
     better
 }
 
-/// Orders all numbers depth first, beginning with those that are nobody's input, and each one after its inputs. The
-/// error is a cycle in the order of its edges, with its first number repeated at the end.
+/// Sorts the nodes topologically, depth-first from the sinks. The error is a cycle in edge order, with its first node
+/// repeated at the end.
 fn depth_first(edges: &[Edges]) -> Result<Vec<u32>, Vec<u32>> {
     #[derive(Clone, Copy, PartialEq)]
-    enum Mark {
+    enum VisitState {
         New,
         Open,
         Done,
@@ -266,31 +266,31 @@ fn depth_first(edges: &[Edges]) -> Result<Vec<u32>, Vec<u32>> {
     // starting points as well.
     let sinks = (0..edges.len() as u32).filter(|number| !is_input[*number as usize]);
     let others = (0..edges.len() as u32).filter(|number| is_input[*number as usize]);
-    let mut marks = vec![Mark::New; edges.len()];
+    let mut marks = vec![VisitState::New; edges.len()];
     let mut order = Vec::with_capacity(edges.len());
     // The path to the current number: each number with the position of its next edge to follow.
     let mut path: Vec<(u32, usize)> = Vec::new();
     for start in sinks.chain(others) {
-        if marks[start as usize] != Mark::New {
+        if marks[start as usize] != VisitState::New {
             continue;
         }
-        marks[start as usize] = Mark::Open;
+        marks[start as usize] = VisitState::Open;
         path.push((start, 0));
         while let Some((number, next)) = path.last_mut() {
             let Some(input) = edges[*number as usize].get(*next).copied() else {
-                marks[*number as usize] = Mark::Done;
+                marks[*number as usize] = VisitState::Done;
                 order.push(*number);
                 path.pop();
                 continue;
             };
             *next += 1;
             match marks[input as usize] {
-                Mark::Done => {}
-                Mark::New => {
-                    marks[input as usize] = Mark::Open;
+                VisitState::Done => {}
+                VisitState::New => {
+                    marks[input as usize] = VisitState::Open;
                     path.push((input, 0));
                 }
-                Mark::Open => {
+                VisitState::Open => {
                     let on_cycle = path.iter().map(|step| step.0).skip_while(|number| *number != input);
                     return Err(on_cycle.chain([input]).collect());
                 }

@@ -1,3 +1,5 @@
+//! Tests of graph validation and lowering.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -18,7 +20,7 @@ fn keys_in_order(lowered: &Lowered) -> Vec<String> {
 }
 
 #[test]
-fn a_key_that_names_two_tasks_is_refused_and_changes_nothing() {
+fn duplicate_key_is_rejected_and_changes_nothing() {
     let mut graph = graph(&[("a", &[])]);
     assert_eq!(add(&mut graph, "a", &["b"]), Err(GraphError::DuplicateKey { key: "a".into() }));
     assert_eq!(graph.len(), 1);
@@ -26,13 +28,13 @@ fn a_key_that_names_two_tasks_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn an_input_that_names_no_task_is_named() {
+fn dangling_input_is_reported() {
     let error = graph(&[("a", &[]), ("b", &["a", "x"])]).lower(JobId(0), 0).unwrap_err();
     assert_eq!(error, GraphError::DanglingInput { key: "b".into(), input: "x".into() });
 }
 
 #[test]
-fn the_tasks_of_one_cycle_are_named_in_order() {
+fn cycle_error_lists_its_keys_in_order() {
     let cyclic = graph(&[("out", &["a"]), ("a", &["leaf", "b"]), ("b", &["c"]), ("c", &["a"]), ("leaf", &[])]);
     let Err(GraphError::Cycle { keys }) = cyclic.lower(JobId(0), 0) else { panic!("no cycle was found") };
     assert_eq!(keys, ["a", "b", "c", "a"]);
@@ -41,7 +43,7 @@ fn the_tasks_of_one_cycle_are_named_in_order() {
 }
 
 #[test]
-fn a_cycle_that_no_output_leads_to_is_found() {
+fn cycle_that_no_sink_reaches_is_detected() {
     let error = graph(&[("x", &["y"]), ("y", &["x"]), ("out", &[])]).lower(JobId(0), 0).unwrap_err();
     assert!(matches!(error, GraphError::Cycle { .. }));
 }
@@ -64,7 +66,7 @@ fn tasks_are_numbered_depth_first_from_the_first_index_on() {
 }
 
 #[test]
-fn a_job_without_indices_left_takes_no_more_tasks() {
+fn job_without_free_indices_rejects_tasks() {
     let error = graph(&[("a", &[]), ("b", &[])]).lower(JobId(0), u32::MAX - 1).unwrap_err();
     assert_eq!(error, GraphError::JobFull);
 }
@@ -108,7 +110,7 @@ proptest! {
 
     /// Adds one backward edge to a path, and checks that the named cycle exists.
     #[test]
-    fn a_named_cycle_is_one(length in 2..50usize, from in 0..50usize, to in 0..50usize) {
+    fn reported_cycle_exists(length in 2..50usize, from in 0..50usize, to in 0..50usize) {
         let (low, high) = (from.min(to) % length, from.max(to) % length);
         let (low, high) = (low.min(high), low.max(high));
         let mut graph = TaskGraph::new();
@@ -125,7 +127,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_submitted_earlier_is_an_input_in_its_place() {
+fn earlier_submissions_can_be_inputs() {
     let mut graph = graph(&[("a", &[])]);
     let inputs = vec![GraphInput::Submitted(7), GraphInput::Key("a".into()), GraphInput::Submitted(3)];
     graph.add_with("b".into(), KindId(1), Bytes::new(), inputs.clone(), TaskOptions::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Typed ids, so that the compiler rejects a wrong id.
+//! Newtypes for ids, terms and time, so that the compiler rejects a mix-up.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -28,7 +28,7 @@ impl NodeId {
 }
 
 impl fmt::Display for NodeId {
-    /// Writes the first 12 hexadecimal digits, enough for a person to tell two nodes apart.
+    /// Writes the first 12 hexadecimal digits, which is enough to distinguish nodes in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..6].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -48,12 +48,12 @@ pub struct WorkerId(pub u32);
 impl WorkerId {
     const BITS: u32 = 16;
 
-    /// The first id that a scheduler of this term gives out. Neighbouring terms use different ids.
+    /// The first id that a scheduler of this term issues. Neighbouring terms use different ids.
     pub const fn first_of(term: Term) -> WorkerId {
         WorkerId((term.0 as u32) << WorkerId::BITS)
     }
 
-    /// The worker's number within its term, counted from 0, for people.
+    /// The worker's number within its term, counted from 0, for display.
     pub const fn number(self) -> u32 {
         self.0 & ((1 << WorkerId::BITS) - 1)
     }
@@ -141,15 +141,15 @@ impl fmt::Debug for KindId {
     }
 }
 
-/// The scheduler's term of office. A message with an older term comes from a deposed scheduler.
+/// The scheduler's election term. A message with an older term comes from a deposed scheduler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Term(pub u64);
 
 impl Term {
     const BITS: u32 = 20;
 
-    /// The term before the first one of a cluster that is founded at this time. It is later than every term of a
-    /// cluster that was founded earlier, so that nodes which knew that cluster follow the new one. `chance` makes the
+    /// The term before the first one of a cluster that is founded at this time. It is later than every term of an older
+    /// cluster, so that nodes which knew that cluster follow the new one. `chance` is a random number that makes the
     /// attempts of two clusters differ.
     pub const fn before_founding(unix_seconds: u64, chance: u32) -> Term {
         Term(unix_seconds << Term::BITS | (chance & 0x7ff) as u64)
@@ -160,27 +160,26 @@ impl Term {
         Term(self.0.saturating_add(elections))
     }
 
-    /// The term's number within its cluster, for people.
+    /// The term's number within its cluster, for display.
     pub const fn number(self) -> u64 {
         self.0 & ((1 << Term::BITS) - 1)
     }
 }
 
-/// The number of one try of a task. A message with another attempt than the current one is late or duplicated, and is
-/// ignored. A scheduler counts from [`Attempt::first_of`] its term, so that no two terms give out the same number.
+/// The number of one attempt of a task. A message with another attempt than the current one is late or duplicated, and
+/// is ignored. A scheduler counts from [`Attempt::first_of`] its term, so that no two terms issue the same number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Attempt(pub u32);
 
 impl Attempt {
     const BITS: u32 = 20;
 
-    /// The number after which a scheduler of this term counts on. Two terms share it only if 4096 terms lie between
-    /// them.
+    /// The base from which a scheduler of this term numbers attempts. It repeats only every 4096 terms.
     pub const fn first_of(term: Term) -> Attempt {
         Attempt((term.0 as u32) << Attempt::BITS)
     }
 
-    /// The attempt's number within its term, counted from 1, for people.
+    /// The attempt's number within its term, counted from 1, for display.
     pub const fn number(self) -> u32 {
         self.0 & ((1 << Attempt::BITS) - 1)
     }
@@ -191,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_named_after_its_whole_and_is_another_key() {
+    fn part_id_derives_from_its_task_and_is_a_distinct_key() {
         let whole = TaskId::new(JobId(3), 7);
         let part = whole.part(0);
         assert_eq!(

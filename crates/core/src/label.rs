@@ -1,10 +1,10 @@
-//! Labels: names that tasks go by in place of their function's.
+//! Task labels: display names that replace the function name, like Dask's task prefixes.
 //!
-//! Some functions run work of every kind, such as all calls of Python functions, or all stages of queries. Labels tell
-//! their tasks apart. Whatever groups tasks by function groups labelled ones by label.
+//! Some functions run all kinds of work, such as every Python call or every query stage. Labels distinguish their
+//! tasks. Everything that groups tasks by function groups labelled tasks by label.
 //!
-//! A client sends each label once, in [`FromClient::Labels`](crate::wire::FromClient::Labels). Its tasks then name the
-//! id of the label in place of that of the function, so that a label makes no task larger.
+//! A client sends each label once, in [`FromClient::Labels`](crate::wire::FromClient::Labels). Its tasks then carry the
+//! label's id in place of the function's, so a label adds nothing to a task's size.
 
 use std::borrow::Cow;
 
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::KindId;
 
-/// The largest number of different labels that a client has. Its tasks with further ones go by their function's name.
+/// The maximum number of distinct labels per client. Tasks with further labels are shown under their function name.
 pub const LABELS_MAX: usize = 4_096;
 
-/// The largest size of a label's text, in bytes.
+/// The maximum size of a label's text, in bytes.
 pub const LABEL_BYTES_MAX: usize = 200;
 
 /// A name for tasks of one function.
@@ -75,18 +75,18 @@ mod tests {
     }
 
     #[test]
-    fn a_label_is_told_from_the_same_one_of_another_function() {
+    fn same_label_on_another_function_has_another_id() {
         assert_ne!(label(1, "sum").kind(), label(2, "sum").kind());
     }
 
     #[test]
-    fn a_long_text_is_cut_between_characters() {
+    fn long_label_is_truncated_at_a_character_boundary() {
         let text = label_text(&"ä".repeat(LABEL_BYTES_MAX)).into_owned();
         assert_eq!(text, format!("{}…", "ä".repeat(98)));
     }
 
     #[test]
-    fn a_text_of_any_length_becomes_a_valid_label() {
+    fn any_length_yields_a_valid_label() {
         for length in [1, LABEL_BYTES_MAX, LABEL_BYTES_MAX + 1, 10_000] {
             assert!(label(1, &label_text(&"\u{1b}".repeat(length))).is_valid(), "{length}");
         }

@@ -1,5 +1,5 @@
-//! The ledger: the little that voters remember for later schedulers because neither workers nor clients could tell it.
-//! Every voter applies the same entries in the same order, so all voters have the same ledger.
+//! The ledger: the Raft-replicated state that a new scheduler cannot rebuild from workers and clients. Every voter
+//! applies the same entries in the same order, so all voters have the same ledger.
 //!
 //! The ledger holds neither tasks that a client could submit again nor outputs: clients repeat their submissions to a
 //! new scheduler, and workers report their stores.
@@ -16,16 +16,16 @@ use crate::label::Label;
 use crate::spec::TaskSpec;
 use crate::wire::KeptName;
 
-/// The largest size of an encoded entry, in bytes.
+/// The maximum size of an encoded entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The largest number of names under which outputs are kept.
+/// The maximum number of names under which outputs are kept.
 pub const KEPT_MAX: usize = 10_000;
 
 /// One change of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The cluster was founded. Its terms begin after this one.
+    /// The cluster was founded. Its terms start after this one.
     Founded(Term),
     /// Job ids below this one may be in use.
     JobsBelow(JobId),
@@ -54,7 +54,7 @@ pub struct KeptEntry {
     pub label: String,
     /// All tasks that are needed to compute the wanted ones, in the order of their indices.
     pub tasks: Vec<TaskSpec>,
-    /// Scattered values, which cannot be computed again: task index and size in bytes.
+    /// Scattered values, which cannot be recomputed: task index and size in bytes.
     pub values: Vec<(u32, u64)>,
     /// The indices of the tasks whose outputs are kept, in the order in which the client named them.
     pub wanted: Vec<u32>,
@@ -69,7 +69,7 @@ pub struct KeptLabels {
     pub job: JobId,
     /// The labels.
     pub labels: Vec<Label>,
-    /// For each task with a label its index and the place of the label in `labels`.
+    /// For each labelled task, its index and the label's index in `labels`.
     pub tasks: Vec<(u32, u32)>,
 }
 
@@ -80,9 +80,9 @@ pub type Kept = KeptEntry;
 /// The state that all voters share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The cluster's terms begin after this one. It is the default term if the founding is not recorded.
+    /// The cluster's terms start after this one. It is the default term if the founding is not recorded.
     pub terms_after: Term,
-    /// The lowest job id that no scheduler has given out. The half of all ids that follows it is free as well.
+    /// The lowest job id that no scheduler has issued. The half of all ids that follows it is free as well.
     pub jobs_below: JobId,
     /// The detached jobs and data sets, by name.
     pub kept: BTreeMap<KeptName, Arc<KeptEntry>>,
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stands_for_the_last_thing_that_was_kept_under_it() {
+    fn keep_replaces_the_entry_of_the_same_name() {
         let mut ledger = Ledger::default();
         let [job, set] = [KeptName::Job(JobId(7)), KeptName::DataSet("a".to_owned())];
         for entry in [kept(job.clone(), "x"), kept(set.clone(), "y"), kept(set.clone(), "z")] {
@@ -177,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn labels_go_with_the_tasks_that_have_them() {
+    fn labels_are_removed_with_their_tasks() {
         let set = KeptName::DataSet("a".to_owned());
         let ledger = ledger_of(vec![kept(set.clone(), "x"), labels(7), Entry::Forget(set)]);
         assert_eq!(ledger, Ledger::default());
     }
 
     #[test]
-    fn labels_of_another_job_are_passed_over() {
+    fn labels_of_another_job_are_ignored() {
         let ledger = ledger_of(vec![kept(KeptName::DataSet("a".to_owned()), "x"), labels(8)]);
         assert!(ledger.labels.is_empty());
     }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_read_again() {
+    fn labels_round_trip() {
         let ledger = ledger_of(vec![kept(KeptName::DataSet("a".to_owned()), "x"), labels(7)]);
         let bytes = postcard::to_stdvec(&ledger).unwrap();
         assert_eq!(postcard::from_bytes::<Ledger>(&bytes).unwrap().labels.len(), 1);

@@ -1,28 +1,27 @@
-//! The pure part of Starling: the decisions of a cluster, without clock, network or threads.
+//! Starling's scheduling logic as pure state machines, without clock, network or threads.
 //!
-//! [`scheduler::Scheduler`] and [`worker::Worker`] are deterministic machines: `apply(now, event, &mut effects)` takes
-//! an event and appends effects, and the same events give the same effects. Time, identity and randomness are
-//! arguments. This crate has no clock, no async runtime, no threads and no maps in random order; its `clippy.toml` and
+//! [`scheduler::Scheduler`] and [`worker::Worker`] are deterministic: `apply(now, event, &mut effects)` consumes an
+//! event and appends effects, and the same events produce the same effects. Time, identity and randomness are
+//! arguments. This crate has no clock, no async runtime, no threads and no randomly ordered maps; its `clippy.toml` and
 //! `Cargo.toml` enforce that.
 //!
 //! - [`ids`]: the typed ids of everything that crosses a boundary.
 //! - [`spec`]: the description of a task ([`spec::TaskSpec`]).
-//! - [`graph`]: a named task graph, checked before it is sent; [`order`]: the order in which tasks should run.
-//! - [`label`]: names that tasks go by in place of their function's.
-//! - [`wire`]: the released messages between client, scheduler and worker, and the protocol's version; [`protocol`]:
-//!   the envelopes around them, which have all later messages.
-//! - [`failure`]: the reasons why a task has no result; [`explain`]: the reasons why it does not run.
-//! - [`task_state`]: the states of a task; [`task_stream`]: the tasks that ran, with worker and time.
-//! - [`ledger`]: the state that a quorum of nodes keeps for later schedulers; [`election`]: the choice of voters and
-//!   leader.
+//! - [`graph`]: a keyed task graph and its validation; [`order`]: static task ordering.
+//! - [`label`]: display names for tasks.
+//! - [`wire`]: the released messages between client, scheduler and worker, and the protocol version; [`protocol`]: the
+//!   envelopes that add later messages.
+//! - [`failure`]: task errors; [`explain`]: why a task is not running.
+//! - [`task_state`]: the states of a task; [`task_stream`]: completed tasks, with worker and time.
+//! - [`ledger`]: the replicated state that survives a failover; [`election`]: the choice of voters and leader.
 //! - [`coordination`]: locks, semaphores, events, queues, variables, barriers, metadata, topics.
-//! - [`scheduler`], [`worker`], [`registry`]: the machines; [`directory`]: the machine that maps names to actors.
-//! - [`scaling`]: the demand for workers, and the controller that follows it.
-//! - [`share`]: the weights of jobs, and their use of the cluster.
+//! - [`scheduler`], [`worker`]: the state machines; [`registry`]: gossiped output locations; [`directory`]: actor
+//!   names.
+//! - [`scaling`]: adaptive scaling.
+//! - [`share`]: job weights and usage, for fair sharing.
 //! - [`record`]: a scheduler's event log and its replay.
-//! - [`query`]: the questions that clients ask about workers, tasks and outputs; [`vitals`]: what a worker reports
-//!   about itself.
-//! - [`fixed`]: hash maps without a random seed.
+//! - [`query`]: introspection of workers, tasks and outputs; [`vitals`]: worker metrics.
+//! - [`fixed`]: deterministic hash maps.
 
 pub mod coordination;
 pub mod directory;

@@ -1,4 +1,4 @@
-//! The questions that clients ask the scheduler about workers, tasks and outputs, and the answers.
+//! Introspection queries about workers, tasks and outputs (`has_what`, `processing`, `nbytes`), and their results.
 //!
 //! Tasks with the same [label](crate::label) count as one function, whose name is the label.
 
@@ -8,11 +8,11 @@ use crate::ids::{JobId, TaskId, WorkerId};
 use crate::task_state::TaskState;
 use crate::wire::{WorkerInfo, WorkerStatus};
 
-/// The largest number of tasks or workers in one [`Report`].
+/// The maximum number of tasks or workers in one [`Report`].
 pub const REPORT_MAX: usize = 64 * 1024;
 
-/// A question about the scheduler's records. Long answers come in pages of at most [`REPORT_MAX`] entries; the last
-/// entry of one page is the `after` of the next question. If a job is named, only its tasks count.
+/// A query of the scheduler's state. Long results are paginated at [`REPORT_MAX`] entries; the last entry of one page
+/// is the `after` of the next query. If a job is given, only its tasks count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// Asks for the outputs that a worker holds. Answered by [`Report::Outputs`].
@@ -54,14 +54,14 @@ pub enum Query {
         state: TaskState,
         /// Restricts the answer to this job.
         job: Option<JobId>,
-        /// The largest number of tasks in the answer.
+        /// The maximum number of tasks in the answer.
         limit: u32,
     },
     /// Asks for the graph of a job. Answered by [`Report::Graph`].
     Graph {
         /// The job.
         job: JobId,
-        /// The largest number of tasks that are listed one by one. Those of a larger job are grouped by function.
+        /// The maximum number of tasks that are listed one by one. Those of a larger job are grouped by function.
         tasks_max: u32,
     },
 }
@@ -116,7 +116,7 @@ pub struct FunctionProgress {
 pub struct JobGraph {
     /// The tasks, or one node for each function if there are too many tasks.
     pub nodes: Vec<GraphNode>,
-    /// The arrows: position of the input in `nodes`, position of the task that takes it, and number of such pairs.
+    /// The edges: index of the input in `nodes`, index of the dependent, and number of such pairs.
     pub edges: Vec<(u32, u32, u64)>,
 }
 
@@ -153,7 +153,7 @@ pub struct WorkerReport {
     pub status: WorkerStatus,
     /// The number of unfinished tasks that are assigned to the worker.
     pub processing: u64,
-    /// The number of tasks that wait at the scheduler for room on this worker.
+    /// The number of tasks that wait at the scheduler for capacity on this worker.
     pub queued: u64,
     /// The number of outputs that the worker holds.
     pub outputs: u64,

@@ -1,4 +1,4 @@
-//! The weights of jobs, and their use of the cluster.
+//! Job weights and usage, for weighted fair sharing.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The description of a task as its client submits it.
+//! Task specifications: the function, arguments, options and restrictions that a client submits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,13 +32,13 @@ pub struct TaskSpec {
 pub struct TaskOptions {
     /// Tasks with a higher priority run first, whenever they were submitted.
     pub priority: i32,
-    /// The number of times that the task is tried again after it returned an error, panicked or ran out of time. Lost
-    /// workers do not count.
+    /// The number of times that the task is retried after it returned an error, panicked or timed out. Lost workers do
+    /// not count.
     pub retries: u16,
-    /// True if the client holds the result. The client is then told the outcome, and the output is kept until the
-    /// client releases it.
+    /// True if the client holds a future for the result. The client is then notified of the outcome, and the output is
+    /// kept until the client releases it.
     pub wanted: bool,
-    /// The time limit of one try, in milliseconds; 0 for no limit.
+    /// The time limit of one attempt, in milliseconds; 0 for no limit.
     pub timeout_ms: u32,
     /// The resources and workers that the task needs; `None` if any worker will do.
     pub requirements: Option<Arc<Requirements>>,
@@ -86,7 +86,7 @@ impl PartOf {
         at >= self.from as usize
     }
 
-    /// Describes for a person why these values do not fit a task with this many inputs; `None` if they do.
+    /// A message for the user if these values are invalid for a task with this many inputs; otherwise `None`.
     pub fn problem(self, inputs: usize) -> Option<String> {
         if self.index >= self.of.get() {
             let Self { index, of, .. } = self;
@@ -98,7 +98,7 @@ impl PartOf {
     }
 }
 
-/// The largest number of resources, and of workers, that a task may name.
+/// The maximum number of resources, and of workers, that a task may name.
 pub const REQUIREMENTS_MAX: usize = 64;
 
 /// The longest name of a resource or worker, in bytes.
@@ -110,8 +110,8 @@ pub struct Requirements {
     /// The amounts of the worker's resources that the task uses while it runs. An amount of 0 names a *capability*,
     /// such as a version of Python: the worker has to have the resource, in any amount.
     pub resources: Resources,
-    /// The workers that may run the task, each by its name, its host or the beginning of its node's id. Every worker
-    /// may if the list is empty.
+    /// The workers that may run the task, each by its name, its host or a prefix of its node's id. Every worker may if
+    /// the list is empty.
     pub workers: Vec<String>,
     /// True if other workers may run the task while none of `workers` is connected.
     pub allow_other_workers: bool,
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_has_a_share_of_what_is_taken_in_part() {
+    fn partial_input_counts_its_share_of_the_bytes() {
         let part = PartOf { index: 7, of: NonZeroU32::new(8).unwrap(), from: 1 };
         let shares = [0, 1, 2].map(|at| PartOf::share(Some(part), at, 81));
         assert_eq!((shares, PartOf::share(None, 5, 81)), ([81, 11, 11], 81));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_read_as_it_is_written() {
+    fn amount_round_trips_through_its_string() {
         for (text, thousandths) in [("2", 2000), ("0.5", 500), ("1.25", 1250), ("0.001", 1), ("0", 0)] {
             assert_eq!(Amount::parse(text), Some(Amount(thousandths)));
             assert_eq!(Amount(thousandths).to_string(), text);

@@ -1,6 +1,7 @@
 //! SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).
 //!
-//! The results must not change: nodes compare hashes that [`mix`] makes, and seeds replay simulations and generated files.
+//! The results must not change: nodes compare hashes that [`mix`] makes, and seeds replay simulations and generated
+//! files.
 
 /// A small and fast generator that gives the same numbers on every machine.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ pub enum TaskState {
     Released,
     /// An input of the task is not finished.
     Waiting,
-    /// The task is ready, but no worker has room.
+    /// The task is ready, but no worker has free capacity.
     Queued,
     /// The task is ready, but no connected worker may run it.
     NoWorker,
@@ -19,7 +19,7 @@ pub enum TaskState {
     Processing,
     /// The task's output is in the store of a worker.
     Memory,
-    /// The task has failed and is not tried again.
+    /// The task has failed and is not retried.
     Erred,
     /// The scheduler does not know the task, or has forgotten it.
     Forgotten,

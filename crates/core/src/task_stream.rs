@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, KindId, TaskId, Term, Time, WorkerId};
 
-/// The outcome of one try of a task.
+/// The outcome of one attempt of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskOutcome {
     /// The task has its output.
     Finished,
-    /// The task failed and is tried again.
+    /// The task failed and is retried.
     Retried,
-    /// The task failed and is not tried again.
+    /// The task failed and is not retried.
     Failed,
 }
 
-/// One try of a task whose end a worker has reported.
+/// One attempt of a task whose end a worker has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRecord {
     /// The task.
@@ -26,16 +26,16 @@ pub struct TaskRecord {
     pub kind: KindId,
     /// The worker that ran the task.
     pub worker: WorkerId,
-    /// The number of this try.
+    /// The number of this attempt.
     pub attempt: Attempt,
-    /// The time at which the scheduler heard of the end, by the scheduler's clock. Ends of short tasks are reported
+    /// The time at which the scheduler learned of the end, by the scheduler's clock. Ends of short tasks are reported
     /// together, up to some milliseconds late.
     pub ended: Time,
     /// The run time, in microseconds, by the worker's clock; 0 for a failed task, as workers do not report it.
     pub run_us: u64,
     /// The output's size in bytes; 0 if there is none.
     pub nbytes: u64,
-    /// The outcome of this try.
+    /// The outcome of this attempt.
     pub outcome: TaskOutcome,
 }
 
@@ -44,9 +44,9 @@ pub struct TaskRecord {
 pub struct StreamWorker {
     /// The worker's id.
     pub worker: WorkerId,
-    /// The worker's name for people.
+    /// The worker's display name.
     pub name: String,
-    /// The number of tasks that the worker runs at once.
+    /// The number of tasks that the worker runs concurrently.
     pub nthreads: u32,
 }
 
@@ -55,12 +55,12 @@ pub struct StreamWorker {
 pub struct StreamFailure {
     /// The number of the task's record.
     pub number: u64,
-    /// The message for people, cut if it is long.
+    /// The message, truncated if it is long.
     pub message: String,
 }
 
 /// One page of the scheduler's records of ended tasks. The records are numbered in the order in which the scheduler
-/// heard of the ends.
+/// learned of the ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPage {
     /// The scheduler's term. A scheduler of another term restarts the count of records, and by another clock.
@@ -73,7 +73,7 @@ pub struct StreamPage {
     pub end: u64,
     /// The number of requested records that the scheduler has already dropped.
     pub forgotten: u64,
-    /// The records, at most [`PAGE_RECORDS_MAX`](crate::scheduler::PAGE_RECORDS_MAX). The next page begins at `first`
+    /// The records, at most [`PAGE_RECORDS_MAX`](crate::scheduler::PAGE_RECORDS_MAX). The next page starts at `first`
     /// plus their number.
     pub records: Vec<TaskRecord>,
     /// The names of the records' functions and labels.
@@ -87,7 +87,7 @@ pub struct StreamPage {
 /// The tasks of all clients that ended during a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStream {
-    /// The tasks, in the order in which the scheduler heard of their ends.
+    /// The tasks, in the order in which the scheduler learned of their completion.
     pub records: Vec<TaskRecord>,
     /// The names of the tasks' functions.
     pub kinds: BTreeMap<KindId, String>,
@@ -97,7 +97,7 @@ pub struct TaskStream {
     pub failures: Vec<StreamFailure>,
     /// The number of tasks that are missing, because the scheduler remembers only the last ones.
     pub forgotten: u64,
-    /// The time at which the recording began, in microseconds by the scheduler's clock, as are the ends of tasks.
+    /// The time at which the recording started, in microseconds by the scheduler's clock, as are the ends of tasks.
     pub began_us: u64,
     /// The time at which the recording ended, by the same clock.
     pub ended_us: u64,

@@ -31,7 +31,7 @@ pub const PROTOCOL_VERSION: u32 = 11;
 /// worker.
 pub const INLINE_RESULT_BYTES_MAX: usize = 16 * 1024;
 
-/// The largest number of outputs, and of tasks, in one piece of an inventory.
+/// The maximum number of outputs, and of tasks, in one chunk of an inventory.
 pub const INVENTORY_MAX: usize = 16 * 1024;
 
 /// A function that a binary contains.
@@ -50,11 +50,11 @@ pub struct KindInfo {
 pub struct WorkerInfo {
     /// The node that the worker runs on.
     pub node: NodeId,
-    /// The worker's name for people.
+    /// The worker's display name.
     pub name: String,
     /// The name of the machine that the worker runs on.
     pub host: String,
-    /// The number of tasks that the worker runs at once, at least 1.
+    /// The number of tasks that the worker runs concurrently, at least 1.
     pub nthreads: u32,
     /// The memory that the worker may use, in bytes; 0 for no limit.
     pub memory_limit: u64,
@@ -67,16 +67,16 @@ pub struct WorkerInfo {
 pub enum FromClient {
     /// Opens a job. Answered by [`ToClient::JobOpened`].
     OpenJob {
-        /// The job's name for people.
+        /// The job's display name.
         name: String,
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
     },
     /// Submits tasks. Either all are accepted or none: answered by [`ToClient::Accepted`] or [`ToClient::Rejected`].
     Submit {
         /// The tasks' job.
         job: JobId,
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The names of functions that no earlier submission of this job has named.
         kinds: Vec<KindInfo>,
@@ -85,8 +85,8 @@ pub enum FromClient {
     },
     /// Reports values that the client has put on workers. They count as outputs that the client wants.
     ///
-    /// Without any values, it says that this client may be able to send its values again when the scheduler asks for them
-    /// by [`ToClient::Recomputing`].
+    /// Without any values, it announces that this client may be able to resend its values when the scheduler requests
+    /// them with [`ToClient::Recomputing`].
     Scattered {
         /// The values' job.
         job: JobId,
@@ -100,12 +100,12 @@ pub enum FromClient {
     },
     /// Asks for the holders of these outputs. Answered by [`ToClient::WhoHas`].
     WhoHas {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The tasks whose outputs are meant.
         tasks: Vec<TaskId>,
     },
-    /// Cancels these tasks and every task that needs one of them. Clients that wait for one are told
+    /// Cancels these tasks and all their dependents. Clients that wait for one receive
     /// [`FailureCause::Cancelled`](crate::failure::FailureCause::Cancelled). Finished tasks keep their outputs.
     Cancel {
         /// The tasks.
@@ -116,11 +116,11 @@ pub enum FromClient {
         /// The job.
         job: JobId,
     },
-    /// Runs failed tasks again, together with the failed tasks that they need. Tasks that have not failed are passed
-    /// over. Answered by [`ToClient::Done`] with the number of tasks that run again. A failure that the client is told
-    /// before this answer belongs to an earlier run.
+    /// Reruns failed tasks and their failed dependencies. Tasks that have not failed are skipped. Answered by
+    /// [`ToClient::Done`] with the number of tasks that run again. A failure that the client receives before this
+    /// answer belongs to an earlier run.
     Retry {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The tasks, of the client's own jobs.
         tasks: Vec<TaskId>,
@@ -128,15 +128,15 @@ pub enum FromClient {
     /// Asks about the cluster's state. A client may ask about everything, not only its own jobs. Answered by
     /// [`ToClient::Report`].
     Query {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
-        /// The question.
+        /// The request.
         query: Query,
     },
     /// Asks why a task does not run, or where it is. A client may ask about any task. Answered by
     /// [`ToClient::Explained`].
     Explain {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The task.
         task: TaskId,
@@ -144,22 +144,22 @@ pub enum FromClient {
     /// Copies outputs to other workers. Answered by [`ToClient::Done`] once the copies exist or turned out to be
     /// impossible.
     Replicate {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
-        /// The tasks whose outputs are copied. Tasks of other clients and tasks without an output are passed over.
+        /// The tasks whose outputs are copied. Tasks of other clients and tasks without an output are skipped.
         tasks: Vec<TaskId>,
         /// The number of copies, the first included; one on every worker if there are fewer workers.
         copies: u32,
     },
     /// Moves outputs from full workers to empty ones. Answered by [`ToClient::Done`].
     Rebalance {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
     },
     /// Retires workers. Each leaves once its tasks are done and other workers hold what only this one held. Answered by
     /// [`ToClient::Done`].
     Retire {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The workers.
         workers: Vec<WorkerId>,
@@ -167,35 +167,35 @@ pub enum FromClient {
     /// Takes over a job that was open at an earlier scheduler or over an earlier connection. Its contents follow in
     /// [`FromClient::Restore`]. Answered by [`ToClient::JobOpened`].
     Resume {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The job.
         job: JobId,
-        /// The job's name for people.
+        /// The job's display name.
         name: String,
     },
-    /// One piece of a resumed job's contents. The pieces name every task that the client may still need, in the order
+    /// One chunk of a resumed job's contents. The chunks name every task that the client may still need, in the order
     /// of their indices; tasks that nobody needs are left out. Answered by [`ToClient::Accepted`] or
     /// [`ToClient::Rejected`].
     Restore {
         /// The tasks' job.
         job: JobId,
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
-        /// The tasks. An input that is neither among them nor in an earlier piece is no longer needed.
+        /// The tasks. An input that is neither among them nor in an earlier chunk is no longer needed.
         tasks: Vec<TaskSpec>,
         /// Scattered values: task index and size in bytes. The workers report which of them hold each value.
         values: Vec<(u32, u64)>,
-        /// The tasks and values whose failure the client has been told. They are not run again.
+        /// The tasks and values whose failure the client has received. They are not run again.
         failed: Vec<(u32, TaskFailure)>,
-        /// The index of the job's next task in the last piece, `None` in all others. After the last piece, the
-        /// scheduler releases everything of the job that no piece named.
+        /// The index of the job's next task in the last chunk, `None` in all others. After the last chunk, the
+        /// scheduler releases everything of the job that no chunk named.
         end: Option<u32>,
     },
     /// Keeps tasks and their outputs beyond this client and the scheduler, together with the tasks that are needed to
     /// compute them again. Answered by [`ToClient::Done`] once the ledger has recorded it.
     Keep {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The name that the outputs are kept under.
         name: KeptName,
@@ -206,19 +206,19 @@ pub enum FromClient {
     },
     /// Removes a name, so that its outputs are no longer kept. Answered by [`ToClient::Done`].
     Forget {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The name to remove.
         name: KeptName,
     },
     /// Asks for the list of jobs. Answered by [`ToClient::Jobs`].
     Jobs {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
     },
     /// Asks for the tasks that are kept under a name. Answered by [`ToClient::Kept`].
     Kept {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The name that the outputs are kept under.
         name: KeptName,
@@ -229,8 +229,7 @@ pub enum FromClient {
         tasks: Vec<TaskId>,
     },
     /// Reports that an output could not be fetched from these holders. If other workers hold it, the scheduler answers
-    /// with [`ToClient::Finished`]; otherwise it has the output computed again and answers with
-    /// [`ToClient::Recomputing`].
+    /// with [`ToClient::Finished`]; otherwise it recomputes the output and answers with [`ToClient::Recomputing`].
     Unreachable {
         /// The output that could not be fetched.
         task: TaskId,
@@ -240,19 +239,19 @@ pub enum FromClient {
     /// Asks for the recorded ends of tasks, from a number on. Answered by [`ToClient::TaskStream`]. The scheduler
     /// records them from the first such request until [`FromClient::EndTaskStream`] or until the client is gone.
     TaskStream {
-        /// A number that the client chose. The answer repeats it.
+        /// The request id, which the reply echoes.
         token: u64,
         /// The number of the first wanted record. A number that no record has yet asks for later records.
         since: u64,
     },
     /// Ends this client's task stream.
     EndTaskStream,
-    /// Says that tasks of this client's node have asked for everything that it will submit, and may wait for it. The
-    /// limit on known tasks then counts only this client's own tasks, so that others do not hold them back. Sent before
-    /// all other messages.
+    /// Declares that this client submits only on behalf of tasks on its node, which may wait for the results. The task
+    /// limit then counts only this client's own tasks, so that other clients cannot block them. Sent before all other
+    /// messages.
     ForTasks,
-    /// Introduces labels that later tasks of this client name in place of their function. The scheduler passes over
-    /// labels beyond the first [`LABELS_MAX`](crate::label::LABELS_MAX), and refuses tasks that name one of these.
+    /// Registers labels that this client's later tasks use in place of their function. The scheduler ignores labels
+    /// beyond the first [`LABELS_MAX`](crate::label::LABELS_MAX), and rejects tasks that use one of those.
     Labels {
         /// The labels.
         labels: Vec<Label>,
@@ -301,17 +300,17 @@ pub enum ToClient {
         task: TaskId,
         /// The output's size in bytes.
         nbytes: u64,
-        /// The place of the output, or the output itself.
+        /// The location of the output, or the output itself.
         result: ResultAt,
     },
-    /// A wanted task has failed, and is not tried again.
+    /// A wanted task has failed, and is not retried.
     Failed {
         /// The task.
         task: TaskId,
         /// The reason.
         failure: TaskFailure,
     },
-    /// A wanted output that the client was told of is lost, and is computed again. For a scattered value, this asks
+    /// A wanted output that was reported as finished is lost, and is being recomputed. For a scattered value, this asks
     /// the client to [send it again](FromClient::Scattered).
     Recomputing {
         /// The task.
@@ -335,7 +334,7 @@ pub enum ToClient {
     Report {
         /// The token of the request.
         token: u64,
-        /// The answer to the question.
+        /// The answer to the request.
         report: Report,
     },
     /// The answer to [`FromClient::Jobs`].
@@ -358,7 +357,7 @@ pub enum ToClient {
         token: u64,
         /// The number of outputs that were copied or moved, or of tasks that run again.
         moved: u64,
-        /// A description for people of what could not be done; empty if everything was done.
+        /// A human-readable description of what failed; empty on success.
         problem: String,
     },
     /// The answer to [`FromClient::TaskStream`].
@@ -397,7 +396,7 @@ pub struct KeptSet {
     pub partitions: u32,
 }
 
-/// A summary of a job for people.
+/// A summary of a job for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSummary {
     /// The job's id.
@@ -414,7 +413,7 @@ pub struct JobSummary {
     pub released: u64,
     /// The number of tasks that wait for inputs.
     pub waiting: u64,
-    /// The number of ready tasks that wait for room on a worker.
+    /// The number of ready tasks that wait for capacity on a worker.
     pub queued: u64,
     /// The number of ready tasks that no connected worker may run.
     pub no_worker: u64,
@@ -426,7 +425,7 @@ pub struct JobSummary {
     pub erred: u64,
 }
 
-/// The place of a finished output.
+/// The location of a finished output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ResultAt {
     /// The encoded output itself.
@@ -471,11 +470,11 @@ pub enum SubmitError {
     UnknownKinds(Vec<KindInfo>),
     /// The scheduler accepts no more tasks from this client for now.
     #[error(
-        "the scheduler knows {tasks_max} tasks and keeps no more of this client's: wait for some to end before submitting \
-         more"
+        "the scheduler's limit of {tasks_max} tasks is reached, and this client's backlog is full: wait for some \
+         tasks to finish before submitting more"
     )]
     TooManyTasks {
-        /// The largest number of tasks that the scheduler knows at a time.
+        /// The maximum number of tasks that the scheduler knows at a time.
         tasks_max: u64,
     },
     /// An option of a task is out of its bounds.
@@ -483,7 +482,7 @@ pub enum SubmitError {
     BadOptions {
         /// The task.
         task: TaskId,
-        /// A description of the violated bound, for people.
+        /// A description of the violated bound, for display.
         problem: String,
     },
 }
@@ -517,15 +516,15 @@ pub enum ToWorker {
         /// The task whose output it is.
         task: TaskId,
     },
-    /// Asks for a task back because another worker could run it. The worker gives it back if it has not begun. Answered
-    /// by [`FromWorker::StealAnswer`], unless the assignment has ended.
+    /// A steal request: the worker releases the task if it has not started. Answered by [`FromWorker::StealAnswer`],
+    /// unless the assignment has ended.
     Steal {
         /// The task.
         task: TaskId,
         /// The attempt of the assignment.
         attempt: Attempt,
     },
-    /// Has the worker fetch copies of these outputs. Each is answered by [`FromWorker::Replica`] or
+    /// Asks the worker to fetch replicas of these outputs. Each is answered by [`FromWorker::Replica`] or
     /// [`FromWorker::NotAcquired`].
     Acquire {
         /// The outputs to copy.
@@ -533,11 +532,11 @@ pub enum ToWorker {
     },
     /// Lets the worker leave. It has no tasks, and other workers hold all outputs that it held.
     Leave,
-    /// Has the worker list these outputs in the registry, so that other nodes find them when this scheduler or another
-    /// holder is gone. An output stays listed until it is dropped. A later message replaces all places of the outputs
-    /// that it names.
+    /// Asks the worker to list these outputs in the registry, so that other nodes find them when this scheduler or
+    /// another holder is gone. An output stays listed until it is dropped. A later message replaces the `places` of the
+    /// outputs that it names.
     List {
-        /// The sets that the outputs' places refer to.
+        /// The sets that [`ListedOutput::places`] refers to.
         sets: Vec<Arc<KeptSet>>,
         /// The outputs to list.
         outputs: Vec<ListedOutput>,
@@ -549,7 +548,7 @@ pub enum ToWorker {
 pub struct ListedOutput {
     /// The task whose output it is.
     pub task: TaskId,
-    /// The places of the output in kept sets: position in the message's `sets`, and number within that set.
+    /// The output's partitions in kept sets: index in the message's `sets`, and partition within that set.
     pub places: SmallVec<[(u32, u32); 1]>,
 }
 
@@ -595,7 +594,7 @@ pub struct InputAt {
     pub holders: SmallVec<[WorkerId; 2]>,
 }
 
-/// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by place in the
+/// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by position in the
 /// submission. Between jobs only the user priority counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Priority {
@@ -603,22 +602,22 @@ pub struct Priority {
     pub user: i32,
     /// The number of the submission, counted by the scheduler.
     pub submission: u32,
-    /// The task's place in the order of its submission.
+    /// The task's position in the order of its submission.
     pub order: u32,
 }
 
-/// One piece of the outputs and running tasks that a worker has from before it registered.
+/// One chunk of the outputs and running tasks that a worker has from before it registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The outputs in the worker's store: task, attempt and size in bytes.
     pub outputs: Vec<(TaskId, Attempt, u64)>,
     /// The tasks that run on the worker's threads.
     pub running: Vec<StillRunning>,
-    /// True in the last piece.
+    /// True in the last chunk.
     pub is_last: bool,
 }
 
-/// A task that a worker began for an earlier scheduler, or over an earlier connection, and still runs.
+/// A task that a worker started for an earlier scheduler, or over an earlier connection, and still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StillRunning {
     /// The task.
@@ -632,7 +631,7 @@ pub struct StillRunning {
 /// A message from a worker to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromWorker {
-    /// Reports the outputs and tasks that the worker already has, in pieces of at most [`INVENTORY_MAX`] entries. Sent
+    /// Reports the outputs and tasks that the worker already has, in chunks of at most [`INVENTORY_MAX`] entries. Sent
     /// first after registering. The scheduler frees outputs and cancels tasks that nobody turns out to need.
     Inventory(Inventory),
     /// A task has finished, and this worker's store holds its output.
@@ -682,7 +681,7 @@ pub enum FromWorker {
         task: TaskId,
         /// The attempt of the assignment.
         attempt: Attempt,
-        /// True if the worker has given the task back. Otherwise the task has begun, and goes on.
+        /// True if the worker has given the task back. Otherwise the task has started, and continues.
         given: bool,
     },
     /// A task waits for others that it has submitted. It does not count against this worker's threads until
@@ -705,19 +704,19 @@ pub enum FromWorker {
         /// The task whose output it is.
         task: TaskId,
     },
-    /// The worker's memory and threads. Sent now and then, and whenever `paused` changes.
+    /// The worker's memory and threads. Sent periodically, and whenever `paused` changes.
     Status(WorkerStatus),
     /// This worker wants to leave. Answered by [`ToWorker::Leave`] once nothing would be lost.
     Leaving,
     /// Cancelled tasks that have not ended occupy this many threads. Sent when the number changes; it is 0 at first,
-    /// and does not count tasks that end at once.
+    /// and does not count tasks that end immediately.
     Stopping {
         /// The number of occupied threads.
         slots: u32,
     },
 }
 
-/// The workers on which a [pinned](FromWorker::pin) output is of use.
+/// The workers on which a [pinned](FromWorker::pin) output can be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PinKind {
@@ -736,6 +735,6 @@ pub struct WorkerStatus {
     pub memory_bytes: u64,
     /// The size of the outputs on disk, in bytes.
     pub spilled_bytes: u64,
-    /// The number of threads that still run tasks which were given up because they ran out of time.
+    /// The number of threads that are still running abandoned tasks which timed out.
     pub threads_abandoned: u32,
 }

@@ -1,4 +1,4 @@
-//! The messages between a session and the coordinator, and the steps in the log.
+//! The wire types of coordination: requests ([`Ask`]), replies, and the operations in the replicated log ([`Step`]).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,10 +39,10 @@ pub struct LeaseName {
     pub name: String,
 }
 
-/// A place in the metadata: the keys from the outermost object on. Empty for the whole metadata.
+/// A path in the metadata: the keys from the root object on. Empty for the whole metadata.
 pub type Path = Vec<String>;
 
-/// A request that changes something. It goes into the log once it can be done.
+/// A mutating request. It is appended to the log once it can be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Takes a lease of a lock or semaphore. Waits for a free one. Answered by [`Outcome::Granted`].
@@ -101,7 +101,7 @@ pub enum Change {
     SetMetadata {
         /// The path.
         path: Path,
-        /// The leaves' paths, which begin with `path`, each with its JSON text.
+        /// The leaves' paths, which start with `path`, each with its JSON.
         leaves: Vec<(Path, String)>,
     },
     /// Deletes everything at a path. Answered by [`Outcome::Flag`]: true if there was something.
@@ -110,14 +110,14 @@ pub enum Change {
     Log {
         /// The topic's name.
         topic: String,
-        /// The time in milliseconds since 1970, which the coordinator fills in.
+        /// The time in milliseconds since the Unix epoch, which the coordinator fills in.
         at_unix_ms: u64,
-        /// The event's JSON text.
+        /// The event's JSON.
         value: String,
     },
 }
 
-/// A request that changes nothing.
+/// A read-only request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Read {
     /// The number of taken leases. Answered by [`Outcome::Count`].
@@ -164,15 +164,15 @@ pub enum Ask {
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The request was carried out.
+    /// The request was executed.
     Done,
-    /// The request could not be carried out in its time.
+    /// The request timed out.
     TimedOut,
     /// The request was cancelled in time.
     Cancelled,
     /// The fencing token of a lease. Later leases of the same name have greater tokens.
     Granted(u64),
-    /// A yes or no.
+    /// A boolean.
     Flag(bool),
     /// A number.
     Count(u64),
@@ -180,12 +180,12 @@ pub enum Outcome {
     Value(Bytes),
     /// All parties of a barrier have arrived.
     Passed {
-        /// The number of this meeting. Later meetings at the same barrier have greater numbers.
+        /// The barrier's generation, which increases each time that the barrier opens.
         generation: u64,
         /// The number of this party, counted from 0.
         index: u32,
     },
-    /// Metadata: the path of each leaf with its JSON text.
+    /// Metadata: the path of each leaf with its JSON.
     Leaves(Vec<(Path, String)>),
     /// Events, ordered by number.
     Events(Vec<Logged>),
@@ -198,10 +198,10 @@ pub enum Outcome {
 pub struct Logged {
     /// The event's number in its topic, counted from 1.
     pub number: u64,
-    /// The time when the event was logged, in milliseconds since 1970, by the clock of the node that held the
+    /// The time when the event was logged, in milliseconds since the Unix epoch, by the clock of the node that held the
     /// scheduler.
     pub at_unix_ms: u64,
-    /// The event's JSON text.
+    /// The event's JSON.
     pub value: String,
 }
 
@@ -224,7 +224,7 @@ pub enum Refused {
         /// The limit, in bytes.
         max: usize,
     },
-    /// The cluster has no room for more values.
+    /// The cluster's storage limit for values is reached.
     #[error(
         "queues, variables, metadata and events hold at most {VALUES_BYTES_MAX} bytes together, \
          {METADATA_BYTES_MAX} of them in metadata: get or delete some first"
@@ -334,14 +334,14 @@ pub enum ToSession {
     },
 }
 
-/// A step in the log.
+/// An operation in the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// Opens a session.
     Open(SessionId),
     /// Closes a session, ends its leases and forgets its results.
     Close(SessionId),
-    /// Carries out a change for a session.
+    /// Executes a change for a session.
     Do {
         /// The session's request.
         request: RequestId,
@@ -375,8 +375,8 @@ impl Ask {
             Ask::Change(change) => change.check(),
             Ask::Read(read) => read.check(),
             Ask::Arrive { barrier, parties } => {
-                name(barrier)?;
-                bounded("the number of parties", u64::from(*parties), 1, super::WAITERS_MAX as u64)
+                check_name(barrier)?;
+                check_range("the number of parties", u64::from(*parties), 1, super::WAITERS_MAX as u64)
             }
         }
     }
@@ -386,37 +386,37 @@ impl Change {
     fn check(&self) -> Result<(), Refused> {
         match self {
             Change::Acquire { of, limit, lease_ms } => {
-                name(&of.name)?;
-                bounded("the number of leases", u64::from(*limit), 1, u64::from(u32::MAX))?;
+                check_name(&of.name)?;
+                check_range("the number of leases", u64::from(*limit), 1, u64::from(u32::MAX))?;
                 let [least, most] = [LEASE_MS_MIN, LEASE_MS_MAX].map(u64::from);
-                bounded("a lease's milliseconds", u64::from(*lease_ms), least, most)
+                check_range("a lease's milliseconds", u64::from(*lease_ms), least, most)
             }
-            Change::Release { of, .. } => name(&of.name),
+            Change::Release { of, .. } => check_name(&of.name),
             Change::SetEvent(of) | Change::ClearEvent(of) | Change::ClearQueue(of) | Change::DeleteVariable(of) => {
-                name(of)
+                check_name(of)
             }
-            Change::Get { queue } => name(queue),
+            Change::Get { queue } => check_name(queue),
             Change::Put { queue: of, value, .. }
             | Change::PutBack { queue: of, value }
             | Change::SetVariable { name: of, value } => {
-                name(of)?;
-                size(value.len(), VALUE_BYTES_MAX)
+                check_name(of)?;
+                check_size(value.len(), VALUE_BYTES_MAX)
             }
             Change::SetMetadata { path: at, leaves } => {
-                path(at)?;
-                bounded("the number of values set at once", leaves.len() as u64, 1, LEAVES_MAX as u64)?;
+                check_path(at)?;
+                check_range("the number of values set at once", leaves.len() as u64, 1, LEAVES_MAX as u64)?;
                 leaves.iter().try_for_each(|(leaf, text)| {
-                    path(leaf)?;
-                    size(text.len(), TEXT_BYTES_MAX)
+                    check_path(leaf)?;
+                    check_size(text.len(), TEXT_BYTES_MAX)
                 })?;
                 // All leaves together have the same limit as one value.
-                size(self.nbytes(), VALUE_BYTES_MAX)?;
+                check_size(self.nbytes(), VALUE_BYTES_MAX)?;
                 metadata::check_leaves(at, leaves)
             }
-            Change::DeleteMetadata(at) => path(at),
+            Change::DeleteMetadata(at) => check_path(at),
             Change::Log { topic, value, .. } => {
-                name(topic)?;
-                size(value.len(), TEXT_BYTES_MAX)
+                check_name(topic)?;
+                check_size(value.len(), TEXT_BYTES_MAX)
             }
         }
     }
@@ -441,10 +441,12 @@ impl Change {
 impl Read {
     fn check(&self) -> Result<(), Refused> {
         match self {
-            Read::Leases(of) => name(&of.name),
-            Read::IsSet(of) | Read::WaitSet(of) | Read::Len(of) | Read::Variable(of) | Read::LastEvent(of) => name(of),
-            Read::Events { topic, .. } => name(topic),
-            Read::Metadata(at) => path(at),
+            Read::Leases(of) => check_name(&of.name),
+            Read::IsSet(of) | Read::WaitSet(of) | Read::Len(of) | Read::Variable(of) | Read::LastEvent(of) => {
+                check_name(of)
+            }
+            Read::Events { topic, .. } => check_name(topic),
+            Read::Metadata(at) => check_path(at),
             Read::Topics => Ok(()),
         }
     }
@@ -461,23 +463,23 @@ impl Step {
     }
 }
 
-fn name(name: &str) -> Result<(), Refused> {
+fn check_name(name: &str) -> Result<(), Refused> {
     match name.len() {
         1..=NAME_BYTES_MAX => Ok(()),
         nbytes => Err(Refused::BadName { nbytes }),
     }
 }
 
-fn path(path: &[String]) -> Result<(), Refused> {
-    bounded("the number of keys in a metadata path", path.len() as u64, 0, PATH_PARTS_MAX as u64)?;
-    path.iter().try_for_each(|part| name(part))
+fn check_path(path: &[String]) -> Result<(), Refused> {
+    check_range("the number of keys in a metadata path", path.len() as u64, 0, PATH_PARTS_MAX as u64)?;
+    path.iter().try_for_each(|part| check_name(part))
 }
 
-fn size(nbytes: usize, max: usize) -> Result<(), Refused> {
+fn check_size(nbytes: usize, max: usize) -> Result<(), Refused> {
     if nbytes <= max { Ok(()) } else { Err(Refused::TooLarge { nbytes, max }) }
 }
 
-fn bounded(what: &str, number: u64, least: u64, most: u64) -> Result<(), Refused> {
+fn check_range(what: &str, number: u64, least: u64, most: u64) -> Result<(), Refused> {
     if (least..=most).contains(&number) {
         Ok(())
     } else {

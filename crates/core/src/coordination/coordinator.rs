@@ -1,4 +1,4 @@
-//! [`Coordinator`]: the handling of requests on the node that holds the scheduler.
+//! [`Coordinator`]: serves coordination requests on the leader, and replies once their effects are committed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,11 +8,10 @@ use super::wait_lists::{Ticket, WaitListName, WaitLists, Waiter};
 use super::{BATCH_BYTES, GATHERED_BYTES_MAX, LEASE_MS_MIN, REQUESTS_MAX, SESSION_US, WAITERS_MAX};
 use crate::ids::{NodeId, Time};
 
-/// The largest number of results that are remembered for a session. An honest session never has as many that it has not
-/// seen.
-const UNSEEN_MAX: usize = 2 * REQUESTS_MAX;
-/// The size of remembered results, in bytes, from which a step is made only to forget them.
-const UNSEEN_BYTES: u64 = 4 * 1024;
+/// The maximum number of unacknowledged results per session. A correct session never reaches it.
+const UNACKNOWLEDGED_MAX: usize = 2 * REQUESTS_MAX;
+/// The size of cached results, in bytes, above which a step is logged only to discard them.
+const UNACKNOWLEDGED_BYTES: u64 = 4 * 1024;
 
 /// A link that a session has opened. No two links have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,26 +64,26 @@ pub struct Effects {
 /// The machine that handles requests on the node that holds the scheduler.
 #[derive(Debug)]
 pub struct Coordinator {
-    /// The state after all steps that were made, whether they are logged or not.
+    /// The state after all proposed steps, whether they are committed or not.
     state: Coordination,
     links: BTreeMap<LinkId, SessionId>,
     /// The last contact with each session in the state.
     contacts: BTreeMap<SessionId, SessionContact>,
     wait_lists: WaitLists,
-    /// Steps that are not being logged yet, and messages that must not be sent before them, in order.
-    gathered: VecDeque<Gathered>,
-    gathered_bytes: usize,
+    /// Steps that are not proposed yet, and the replies that must wait for them, in order.
+    buffer: VecDeque<BufferedItem>,
+    buffered_bytes: usize,
     /// The messages that are sent once the steps being logged are agreed on; `None` while none are being logged.
     in_flight: Option<Vec<(LinkId, ToSession)>>,
     now: Time,
-    /// The time of `now` = 0, in milliseconds since 1970.
+    /// The time of `now` = 0, in milliseconds since the Unix epoch.
     unix_ms_at_0: u64,
 }
 
 #[derive(Debug)]
-enum Gathered {
+enum BufferedItem {
     Step(Step),
-    Say(LinkId, ToSession),
+    Message(LinkId, ToSession),
 }
 
 /// The last contact with a session.
@@ -96,10 +95,11 @@ struct SessionContact {
     node: Option<NodeId>,
 }
 
-type AskResult = Result<(Option<u64>, Outcome), Refused>;
+type RequestResult = Result<(Option<u64>, Outcome), Refused>;
 
 impl Coordinator {
-    /// Creates a coordinator that continues from an agreed state. `unix_ms` is the time since 1970, in milliseconds.
+    /// Creates a coordinator that continues from an agreed state. `unix_ms` is the time since the Unix epoch, in
+    /// milliseconds.
     pub fn new(now: Time, unix_ms: u64, state: Coordination) -> Coordinator {
         let contacts =
             state.sessions().map(|session| (session, SessionContact { at: now, link: None, node: None })).collect();
@@ -108,8 +108,8 @@ impl Coordinator {
             links: BTreeMap::new(),
             contacts,
             wait_lists: WaitLists::default(),
-            gathered: VecDeque::new(),
-            gathered_bytes: 0,
+            buffer: VecDeque::new(),
+            buffered_bytes: 0,
             in_flight: None,
             now,
             unix_ms_at_0: unix_ms.saturating_sub(now.0 / 1_000),
@@ -122,7 +122,7 @@ impl Coordinator {
         match event {
             Event::Joined { link, node, session, is_new } => self.join(link, node, session, is_new, effects),
             Event::Said { link, message } => self.on_message(link, message, effects),
-            Event::LinkClosed(link) => self.lose_link(link),
+            Event::LinkClosed(link) => self.on_link_closed(link),
             Event::NodeLeft(node) => {
                 let of_node = self.contacts.iter().filter(|(_, contact)| contact.node == Some(node));
                 let gone: Vec<SessionId> = of_node.map(|(session, _)| *session).collect();
@@ -135,7 +135,7 @@ impl Coordinator {
     }
 
     fn join(&mut self, link: LinkId, node: NodeId, session: SessionId, is_new: bool, effects: &mut Effects) {
-        let known = match (self.state.knows(session), is_new) {
+        let known = match (self.state.has_session(session), is_new) {
             (true, _) => Ok(()),
             (false, true) => self.state.check_open().map(|()| self.log(Step::Open(session))).map(drop),
             (false, false) => Err(Refused::Expired),
@@ -147,11 +147,11 @@ impl Coordinator {
         }
         let contact = SessionContact { at: self.now, link: Some(link), node: Some(node) };
         if let Some(before) = self.contacts.insert(session, contact).and_then(|before| before.link) {
-            self.lose_link(before);
+            self.on_link_closed(before);
             effects.close.push(before);
         }
         self.links.insert(link, session);
-        self.say(link, ToSession::Opened);
+        self.send_after_commit(link, ToSession::Opened);
     }
 
     fn on_message(&mut self, link: LinkId, message: FromSession, effects: &mut Effects) {
@@ -168,11 +168,10 @@ impl Coordinator {
                 self.end_waits(waits, Outcome::Cancelled);
             }
             FromSession::Ping { number, seen } => {
-                if self.state.unseen(session).1 > UNSEEN_BYTES {
+                if self.state.unacknowledged(session).1 > UNACKNOWLEDGED_BYTES {
                     self.log(Step::Seen { session, seen });
                 }
-                // The answer does not wait for steps that are being logged, because it only says that the session was
-                // heard.
+                // The pong only acknowledges the heartbeat, so it does not wait for uncommitted steps.
                 effects.to_sessions.push((link, ToSession::Pong { number }));
             }
             FromSession::Leave => self.close(session, effects),
@@ -181,7 +180,7 @@ impl Coordinator {
 
     fn request(&mut self, link: LinkId, request: RequestId, seen: u64, wait_ms: Option<u64>, mut ask: Ask) {
         let number = request.number;
-        if let Some((seq, outcome)) = self.state.remembered(request) {
+        if let Some((seq, outcome)) = self.state.cached_result(request) {
             return self.answer(link, number, Ok((Some(seq), outcome)));
         }
         if self.wait_lists.ticket_of(request).is_some() {
@@ -193,9 +192,9 @@ impl Coordinator {
         match self.admit(request.session, &ask) {
             Err(refused) => return self.answer(link, number, Err(refused)),
             Ok(true) => {
-                if let Some(answer) = self.attempt(request, seen, &ask) {
+                if let Some(answer) = self.try_execute(request, seen, &ask) {
                     self.answer(link, number, answer);
-                    return self.serve(after(&ask));
+                    return self.wake_waiters(after(&ask));
                 }
             }
             Ok(false) => {}
@@ -212,16 +211,19 @@ impl Coordinator {
         let deadline = wait_ms.map(|wait_ms| Time(self.now.0.saturating_add(wait_ms.saturating_mul(1_000))));
         self.wait_lists.add(Waiter { request, link, seen, ask, list: list.clone(), deadline });
         if completes {
-            self.pass(&list);
+            self.open_barrier(&list);
         }
     }
 
-    /// Checks a request. Returns false if it has to wait behind others.
+    /// Validates a request. Returns false if it has to queue behind others.
     fn admit(&self, session: SessionId, ask: &Ask) -> Result<bool, Refused> {
         ask.check()?;
         if let Ask::Change(change) = ask {
             let frees = matches!(change, Change::Release { .. } | Change::PutBack { .. });
-            if !frees && (self.gathered_bytes > GATHERED_BYTES_MAX || self.state.unseen(session).0 >= UNSEEN_MAX) {
+            if !frees
+                && (self.buffered_bytes > GATHERED_BYTES_MAX
+                    || self.state.unacknowledged(session).0 >= UNACKNOWLEDGED_MAX)
+            {
                 return Err(Refused::TooManyWaiting);
             }
             self.state.check(change)?;
@@ -240,8 +242,8 @@ impl Coordinator {
         }
     }
 
-    /// Carries out a request if that is possible now.
-    fn attempt(&mut self, request: RequestId, seen: u64, ask: &Ask) -> Option<AskResult> {
+    /// Executes a request if that is possible now.
+    fn try_execute(&mut self, request: RequestId, seen: u64, ask: &Ask) -> Option<RequestResult> {
         match ask {
             Ask::Read(read) => self.state.read(read).map(|outcome| Ok((None, outcome))),
             Ask::Arrive { .. } => None,
@@ -256,14 +258,14 @@ impl Coordinator {
         }
     }
 
-    /// Carries out waiting requests after a change of what these lists wait for.
-    fn serve(&mut self, lists: impl IntoIterator<Item = WaitListName>) {
+    /// Executes waiting requests after a change of what these lists wait for.
+    fn wake_waiters(&mut self, lists: impl IntoIterator<Item = WaitListName>) {
         let mut lists: Vec<WaitListName> = lists.into_iter().collect();
         while let Some(list) = lists.pop() {
             let waiting: Vec<Ticket> = self.wait_lists.waiting(&list).map(|(ticket, _)| ticket).collect();
             for ticket in waiting {
                 let Some(waiter) = self.wait_lists.remove(ticket) else { continue };
-                match self.attempt(waiter.request, waiter.seen, &waiter.ask) {
+                match self.try_execute(waiter.request, waiter.seen, &waiter.ask) {
                     Some(answer) => {
                         self.answer(waiter.link, waiter.request.number, answer);
                         lists.extend(after(&waiter.ask));
@@ -282,12 +284,12 @@ impl Coordinator {
     }
 
     /// Lets the parties of a barrier pass, as all have arrived.
-    fn pass(&mut self, list: &WaitListName) {
+    fn open_barrier(&mut self, list: &WaitListName) {
         let tickets: Vec<Ticket> = self.wait_lists.waiting(list).map(|(ticket, _)| ticket).collect();
         let waiters: Vec<Waiter> = tickets.into_iter().filter_map(|ticket| self.wait_lists.remove(ticket)).collect();
         self.log(Step::Pass(waiters.iter().map(|waiter| waiter.request).collect()));
         for waiter in waiters {
-            if let Some((seq, outcome)) = self.state.remembered(waiter.request) {
+            if let Some((seq, outcome)) = self.state.cached_result(waiter.request) {
                 self.answer(waiter.link, waiter.request.number, Ok((Some(seq), outcome)));
             }
         }
@@ -299,10 +301,10 @@ impl Coordinator {
         for waiter in &ended {
             self.answer(waiter.link, waiter.request.number, Ok((None, outcome.clone())));
         }
-        self.serve(ended.into_iter().map(|waiter| waiter.list));
+        self.wake_waiters(ended.into_iter().map(|waiter| waiter.list));
     }
 
-    fn lose_link(&mut self, link: LinkId) {
+    fn on_link_closed(&mut self, link: LinkId) {
         let Some(session) = self.links.remove(&link) else { return };
         if let Some(contact) = self.contacts.get_mut(&session).filter(|contact| contact.link == Some(link)) {
             contact.link = None;
@@ -310,19 +312,19 @@ impl Coordinator {
         let gone = self.wait_lists.of_link(link);
         let lists: Vec<WaitListName> =
             gone.into_iter().filter_map(|ticket| self.wait_lists.remove(ticket)).map(|waiter| waiter.list).collect();
-        self.serve(lists);
+        self.wake_waiters(lists);
     }
 
     /// Closes a session.
     fn close(&mut self, session: SessionId, effects: &mut Effects) {
         if let Some(link) = self.contacts.remove(&session).and_then(|contact| contact.link) {
-            self.lose_link(link);
+            self.on_link_closed(link);
             effects.close.push(link);
         }
-        if self.state.knows(session) {
+        if self.state.has_session(session) {
             let of: Vec<LeaseName> = self.state.leases_of(session).map(|(of, ..)| of.clone()).collect();
             self.log(Step::Close(session));
-            self.serve(of.into_iter().map(WaitListName::Lease));
+            self.wake_waiters(of.into_iter().map(WaitListName::Lease));
         }
     }
 
@@ -332,70 +334,70 @@ impl Coordinator {
         let mut expired = Vec::new();
         let mut silent = Vec::new();
         for (session, contact) in &self.contacts {
-            let quiet_us = self.now.micros_since(contact.at);
-            if quiet_us > SESSION_US {
+            let silence_us = self.now.micros_since(contact.at);
+            if silence_us > SESSION_US {
                 silent.push(*session);
-            } else if quiet_us > u64::from(LEASE_MS_MIN) * 1_000 {
+            } else if silence_us > u64::from(LEASE_MS_MIN) * 1_000 {
                 let leases = self.state.leases_of(*session);
-                let over = leases.filter(|(_, _, lease_ms)| quiet_us > u64::from(*lease_ms) * 1_000);
+                let over = leases.filter(|(_, _, lease_ms)| silence_us > u64::from(*lease_ms) * 1_000);
                 expired.extend(over.map(|(of, token, _)| (contact.link, of.clone(), token)));
             }
         }
         for (link, of, token) in expired {
             self.log(Step::Expire { of: of.clone(), token });
             if let Some(link) = link {
-                self.say(link, ToSession::Lost { token });
+                self.send_after_commit(link, ToSession::Lost { token });
             }
-            self.serve([WaitListName::Lease(of)]);
+            self.wake_waiters([WaitListName::Lease(of)]);
         }
         silent.into_iter().for_each(|session| self.close(session, effects));
     }
 
-    /// Makes a step, which will be logged.
+    /// Applies a step locally, and buffers it for the log.
     fn log(&mut self, step: Step) -> Option<(u64, Outcome)> {
         let outcome = self.state.step(&step);
-        self.gathered_bytes += step.nbytes();
-        self.gathered.push_back(Gathered::Step(step));
+        self.buffered_bytes += step.nbytes();
+        self.buffer.push_back(BufferedItem::Step(step));
         outcome
     }
 
-    fn answer(&mut self, link: LinkId, number: u64, answer: AskResult) {
+    fn answer(&mut self, link: LinkId, number: u64, answer: RequestResult) {
         let (seq, outcome) = match answer {
             Ok((seq, outcome)) => (seq, Ok(outcome)),
             Err(refused) => (None, Err(refused)),
         };
-        self.say(link, ToSession::Answer { number, seq, outcome });
+        self.send_after_commit(link, ToSession::Answer { number, seq, outcome });
     }
 
     /// Sends a message once all steps before it are logged.
-    fn say(&mut self, link: LinkId, message: ToSession) {
-        self.gathered.push_back(Gathered::Say(link, message));
+    fn send_after_commit(&mut self, link: LinkId, message: ToSession) {
+        self.buffer.push_back(BufferedItem::Message(link, message));
     }
 
-    /// Sends the messages that wait for no step, and gives out the next steps if none are being logged.
+    /// Sends the messages that wait for no step, and proposes the next batch if none is in flight.
     fn flush(&mut self, effects: &mut Effects) {
         let mut steps = Vec::new();
         let mut nbytes = 0;
         loop {
-            match self.gathered.front() {
-                Some(Gathered::Step(_)) if steps.is_empty() && self.in_flight.is_some() => break,
-                Some(Gathered::Step(step)) if !steps.is_empty() && nbytes + step.nbytes() > BATCH_BYTES => break,
+            match self.buffer.front() {
+                Some(BufferedItem::Step(_)) if steps.is_empty() && self.in_flight.is_some() => break,
+                Some(BufferedItem::Step(step)) if !steps.is_empty() && nbytes + step.nbytes() > BATCH_BYTES => break,
                 _ => {}
             }
-            match self.gathered.pop_front() {
-                Some(Gathered::Step(step)) => {
+            match self.buffer.pop_front() {
+                Some(BufferedItem::Step(step)) => {
                     nbytes += step.nbytes();
                     steps.push(step);
                     self.in_flight.get_or_insert_default();
                 }
-                Some(Gathered::Say(link, message)) => match &mut self.in_flight {
+                Some(BufferedItem::Message(link, message)) => match &mut self.in_flight {
                     Some(later) => later.push((link, message)),
                     None => effects.to_sessions.push((link, message)),
                 },
                 None => break,
             }
         }
-        self.gathered_bytes -= nbytes;
+        self.buffered_bytes -= nbytes;
         if !steps.is_empty() {
             effects.to_log = Some(steps);
         }
@@ -410,7 +412,7 @@ impl Coordinator {
     pub(super) fn check_invariants(&self) {
         self.state.check_invariants();
         self.wait_lists.check_invariants();
-        assert!(self.state.sessions().eq(self.contacts.keys().copied()), "all sessions are heard");
+        assert!(self.state.sessions().eq(self.contacts.keys().copied()), "every session has a contact");
         for (link, session) in &self.links {
             assert_eq!(
                 self.contacts.get(session).and_then(|contact| contact.link),
@@ -418,20 +420,20 @@ impl Coordinator {
                 "a link without a session"
             );
         }
-        let steps = self.gathered.iter().filter_map(|gathered| match gathered {
-            Gathered::Step(step) => Some(step.nbytes()),
-            Gathered::Say(..) => None,
+        let steps = self.buffer.iter().filter_map(|buffer| match buffer {
+            BufferedItem::Step(step) => Some(step.nbytes()),
+            BufferedItem::Message(..) => None,
         });
-        assert_eq!(steps.sum::<usize>(), self.gathered_bytes, "gathered bytes are counted");
-        assert!(self.in_flight.is_some() || self.gathered.is_empty(), "something waits for nothing");
+        assert_eq!(steps.sum::<usize>(), self.buffered_bytes, "buffered bytes are counted");
+        assert!(self.in_flight.is_some() || self.buffer.is_empty(), "something waits for nothing");
         for list in self.wait_lists.names() {
             let Some((_, first)) = self.wait_lists.waiting(list).next() else { continue };
-            let could_go = match &first.ask {
+            let is_unblocked = match &first.ask {
                 Ask::Change(change) => self.state.check(change) != Ok(false),
                 Ask::Read(read) => self.state.read(read).is_some(),
                 Ask::Arrive { .. } => false,
             };
-            assert!(!could_go, "{:?} waits for nothing", first.request);
+            assert!(!is_unblocked, "{:?} waits for nothing", first.request);
         }
     }
 }

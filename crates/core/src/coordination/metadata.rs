@@ -12,7 +12,7 @@ use super::state::ENTRY_BYTES;
 /// The JSON of an object without keys, below which leaves may be added.
 const EMPTY_OBJECT: &str = "{}";
 
-/// The leaves by their paths. No path begins with another one.
+/// The leaves by their paths. No path starts with another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MetadataTree {
     leaves: BTreeMap<Path, String>,

@@ -1,24 +1,21 @@
-//! The machines behind locks, semaphores, events, queues, variables, barriers, metadata and topics.
+//! Distributed coordination: the state machines behind locks, semaphores, events, queues, variables, barriers, metadata
+//! and topics.
 //!
-//! There are two machines. [`Coordination`] survives a scheduler: it is part of the [`Ledger`](crate::ledger::Ledger),
-//! every voter applies the same [`Step`]s to it, and it has no clock. [`Coordinator`] runs on the node that holds the
-//! scheduler: it receives the sessions' requests, lets those wait that cannot be done yet, first come first served,
-//! watches the deadlines of leases, and makes steps. It sends no answer before a quorum has agreed on the steps that
-//! the answer follows from.
+//! [`Coordination`] is the replicated state. It is part of the [`Ledger`](crate::ledger::Ledger), so it survives a
+//! failover: every voter applies the same [`Step`]s to it, and it has no clock. [`Coordinator`] runs on the leader. It
+//! receives requests, queues those that must block (first in, first out), expires leases, and proposes steps. It sends
+//! no reply before the steps that the reply depends on are committed.
 //!
-//! A client is a *session*, which holds leases of locks and semaphores. Every message of a session renews its leases,
-//! and a lease ends when its session was silent for the length of the lease. A new coordinator counts from its own
-//! start. Waiting requests are not in the ledger: a session repeats its unanswered requests to the next coordinator.
-//! The result of a request is remembered until the session has seen the answer, so that a repeated request is done
-//! once.
+//! A client is a *session*, which holds leases on locks and semaphores. Every message renews the session's leases, and
+//! a lease expires when its session has been silent for the lease's duration. A new coordinator restarts these timers.
+//! Blocked requests are not in the ledger: a session resends its unanswered requests to the next coordinator. Results
+//! are cached until the session acknowledges them, so that a resent request is applied exactly once.
 //!
-//! **Tokens** of leases and generations of barriers come from one number that only grows. It begins with the term in
-//! which the cluster was founded, so that it also grows from one ledger to the next. Names that are no longer in use
-//! are forgotten.
+//! **Fencing tokens** and barrier generations come from one monotonic counter. It starts at the cluster's founding
+//! term, so it also increases from one ledger to the next. Unused names are forgotten.
 //!
-//! A jump of the clock never makes the coordinator grant a lease twice: a lease is granted again only after a step has
-//! ended it. The coordinator does not trust sessions: whatever exceeds a bound is refused, with an error for each
-//! bound.
+//! A clock jump never causes a double grant: a lease is granted again only after a logged step has ended it. Sessions
+//! are not trusted: a request that exceeds a limit is rejected, with a separate error for each limit.
 //!
 //! - `ask`: the messages; `state`, `session`, `metadata`, `topics`: [`Coordination`]; `coordinator`, `wait_lists`:
 //!   [`Coordinator`].
@@ -44,30 +41,30 @@ pub use state::Coordination;
 pub const NAME_BYTES_MAX: usize = 256;
 /// The largest value of a queue or a variable, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// The largest JSON text of an event or of one metadata leaf, in bytes.
+/// The largest JSON of an event or of one metadata leaf, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
-/// The largest size of all values, metadata and events together, in bytes. Each entry counts 64 bytes more than it has.
+/// The maximum size of all values, metadata and events together, in bytes. Each entry counts 64 bytes more than it has.
 pub const VALUES_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The largest size of everything, in bytes: values, metadata, events, sessions, leases and names. It exceeds
-/// [`VALUES_BYTES_MAX`], so that leases find room when values do not.
+/// The maximum total size of values, metadata, events, sessions, leases and names, in bytes. It exceeds
+/// [`VALUES_BYTES_MAX`], so that leases can still be granted when no more values fit.
 pub const BYTES_MAX: u64 = 80 * 1024 * 1024;
-/// The largest number of known sessions.
+/// The maximum number of known sessions.
 pub const SESSIONS_MAX: usize = 10_000;
-/// The largest number of unanswered requests of one session.
+/// The maximum number of unanswered requests of one session.
 pub const REQUESTS_MAX: usize = 2_048;
-/// The largest number of waiting requests, over all sessions.
+/// The maximum number of waiting requests, over all sessions.
 pub const WAITERS_MAX: usize = 65_536;
-/// The largest number of topics.
+/// The maximum number of topics.
 pub const TOPICS_MAX: usize = 256;
-/// The largest number of events that a topic keeps. The oldest are dropped first.
+/// The maximum number of events that a topic keeps. The oldest are dropped first.
 pub const TOPIC_EVENTS_MAX: usize = 1_000;
-/// The largest size of the events that a topic keeps, in bytes. The oldest are dropped first.
+/// The maximum size of the events that a topic keeps, in bytes. The oldest are dropped first.
 pub const TOPIC_BYTES_MAX: u64 = 1024 * 1024;
-/// The largest number of keys in a metadata path.
+/// The maximum number of keys in a metadata path.
 pub const PATH_PARTS_MAX: usize = 32;
-/// The largest size of all metadata, in bytes, so that all of it can be read at once.
+/// The maximum size of all metadata, in bytes, so that all of it can be read concurrently.
 pub const METADATA_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The largest number of leaves that one change of the metadata may set.
+/// The maximum number of leaves that one change of the metadata may set.
 pub const LEAVES_MAX: usize = 1_000;
 /// The shortest lease, in milliseconds.
 pub const LEASE_MS_MIN: u32 = 1_000;

@@ -1,4 +1,4 @@
-//! A session in the ledger: its leases, and the results that it may ask for again.
+//! The replicated state of one session: its leases, and the cached results that deduplicate resent requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,9 @@ use super::state::ENTRY_BYTES;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CoordinationSession {
-    /// The results whose answers the session may not have seen, by request number, each with its place in the sequence
-    /// of the session's changes.
+    /// The unacknowledged results by request number, each with its sequence number.
     answers: BTreeMap<u64, (u64, Outcome)>,
-    /// The last place in that sequence.
+    /// The last sequence number.
     last_seq: u64,
     /// All and only the session's leases.
     pub(super) leases: BTreeSet<(LeaseName, u64)>,
@@ -36,8 +35,8 @@ impl CoordinationSession {
         self.answers.len()
     }
 
-    /// Remembers the result of a request. Returns its place in the sequence, and its size in bytes.
-    pub(super) fn remember(&mut self, number: u64, outcome: Outcome) -> (u64, u64) {
+    /// Caches the result of a request. Returns its sequence number, and its size in bytes.
+    pub(super) fn cache_result(&mut self, number: u64, outcome: Outcome) -> (u64, u64) {
         self.last_seq += 1;
         let added = cost(&outcome);
         self.answers.insert(number, (self.last_seq, outcome));
@@ -51,8 +50,8 @@ impl CoordinationSession {
         }
     }
 
-    /// Forgets the results that the session has seen, and returns the number of freed bytes.
-    pub(super) fn has_seen(&mut self, seen: u64) -> u64 {
+    /// Discards the results that the session has acknowledged, and returns the number of freed bytes.
+    pub(super) fn acknowledge(&mut self, seen: u64) -> u64 {
         let mut freed = 0;
         self.answers.retain(|_, (seq, outcome)| {
             let is_kept = *seq > seen;

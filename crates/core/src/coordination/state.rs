@@ -1,4 +1,4 @@
-//! [`Coordination`]: the state that every voter has.
+//! [`Coordination`]: the replicated state machine of locks, queues and the other primitives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,7 +17,7 @@ pub(super) const ENTRY_BYTES: u64 = 64;
 /// The state of locks, queues and all other primitives that survives a scheduler.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coordination {
-    /// The last token or generation that was given out.
+    /// The last token or generation that was issued.
     last_number: u64,
     sessions: BTreeMap<SessionId, CoordinationSession>,
     /// The leases by name. Only names with leases are here.
@@ -81,14 +81,14 @@ impl Coordination {
         self.metadata.nbytes() > 0
     }
 
-    /// Returns true if a change can be carried out now, and false if it has to wait.
+    /// Returns true if a change can be executed now, and false if it has to wait.
     ///
     /// # Errors
     /// If the change is refused in the current state.
     pub(super) fn check(&self, change: &Change) -> Result<bool, Refused> {
         match change {
             Change::Acquire { of, limit, .. } => {
-                self.room(2 * cost(&of.name, 0), BYTES_MAX)?;
+                self.check_space(2 * cost(&of.name, 0), BYTES_MAX)?;
                 match self.leased.get(of) {
                     Some(leased) if leased.limit != *limit => Err(Refused::LimitDiffers { limit: leased.limit }),
                     Some(leased) => Ok((leased.leases.len() as u64) < u64::from(*limit)),
@@ -97,25 +97,25 @@ impl Coordination {
             }
             Change::Put { queue, maxsize, value } => {
                 let len = self.queues.get(queue).map_or(0, VecDeque::len) as u64;
-                self.room(cost(queue, 0) + cost("", value.len()), VALUES_BYTES_MAX)?;
+                self.check_space(cost(queue, 0) + cost("", value.len()), VALUES_BYTES_MAX)?;
                 Ok(*maxsize == 0 || len < *maxsize)
             }
             Change::Get { queue } => Ok(self.queues.contains_key(queue)),
-            Change::SetEvent(name) => self.room(cost(name, 0), BYTES_MAX),
-            Change::SetVariable { name, value } => self.room(cost(name, value.len()), VALUES_BYTES_MAX),
+            Change::SetEvent(name) => self.check_space(cost(name, 0), BYTES_MAX),
+            Change::SetVariable { name, value } => self.check_space(cost(name, value.len()), VALUES_BYTES_MAX),
             Change::SetMetadata { path, leaves } => {
                 self.metadata.check(path)?;
                 let added = leaves.iter().map(|(path, text)| metadata::cost(path, text)).sum();
                 if self.metadata.nbytes() + added > METADATA_BYTES_MAX {
                     return Err(Refused::OutOfRoom);
                 }
-                self.room(added, VALUES_BYTES_MAX)
+                self.check_space(added, VALUES_BYTES_MAX)
             }
             Change::Log { topic, value, .. } => {
-                if !self.topics.has_room_for(topic) {
+                if !self.topics.accepts_topic(topic) {
                     return Err(Refused::TooManyTopics);
                 }
-                self.room(self.topics.cost_of(topic, value), VALUES_BYTES_MAX)
+                self.check_space(self.topics.cost_of(topic, value), VALUES_BYTES_MAX)
             }
             Change::PutBack { .. }
             | Change::Release { .. }
@@ -126,7 +126,7 @@ impl Coordination {
         }
     }
 
-    fn room(&self, added: u64, max: u64) -> Result<bool, Refused> {
+    fn check_space(&self, added: u64, max: u64) -> Result<bool, Refused> {
         if self.nbytes + added <= max { Ok(true) } else { Err(Refused::OutOfRoom) }
     }
 
@@ -138,8 +138,7 @@ impl Coordination {
         Ok(())
     }
 
-    /// Applies a step. If it has carried out a request, this returns the result and its place in the session's
-    /// sequence.
+    /// Applies a step. If it executed a request, returns the result and its sequence number in the session.
     pub(super) fn step(&mut self, step: &Step) -> Option<(u64, Outcome)> {
         match step {
             Step::Open(session) => {
@@ -158,14 +157,14 @@ impl Coordination {
             }
             Step::Do { request, seen, change } => {
                 let outcome = self.change(request.session, change);
-                self.has_seen(request.session, *seen);
-                return self.remember(*request, outcome);
+                self.acknowledge(request.session, *seen);
+                return self.cache_result(*request, outcome);
             }
             Step::Pass(waiting) => {
                 self.last_number += 1;
                 let generation = self.last_number;
                 for (index, request) in (0..).zip(waiting) {
-                    self.remember(*request, Outcome::Passed { generation, index });
+                    self.cache_result(*request, Outcome::Passed { generation, index });
                 }
             }
             Step::Expire { of, token } => {
@@ -175,7 +174,7 @@ impl Coordination {
                     session.forget_grant(*token);
                 }
             }
-            Step::Seen { session, seen } => self.has_seen(*session, *seen),
+            Step::Seen { session, seen } => self.acknowledge(*session, *seen),
         }
         None
     }
@@ -187,20 +186,20 @@ impl Coordination {
         }
     }
 
-    fn has_seen(&mut self, session: SessionId, seen: u64) {
+    fn acknowledge(&mut self, session: SessionId, seen: u64) {
         if let Some(session) = self.sessions.get_mut(&session) {
-            self.nbytes -= session.has_seen(seen);
+            self.nbytes -= session.acknowledge(seen);
         }
     }
 
-    fn remember(&mut self, request: RequestId, outcome: Outcome) -> Option<(u64, Outcome)> {
+    fn cache_result(&mut self, request: RequestId, outcome: Outcome) -> Option<(u64, Outcome)> {
         let session = self.sessions.get_mut(&request.session)?;
-        let (seq, added) = session.remember(request.number, outcome.clone());
+        let (seq, added) = session.cache_result(request.number, outcome.clone());
         self.nbytes += added;
         Some((seq, outcome))
     }
 
-    /// Carries out a checked change. A change that turns out to be impossible changes nothing.
+    /// Executes a checked change. A change that turns out to be impossible changes nothing.
     fn change(&mut self, session: SessionId, change: &Change) -> Outcome {
         match change {
             Change::Acquire { of, limit, lease_ms } => self.grant(session, of, *limit, *lease_ms),
@@ -353,17 +352,17 @@ impl Coordination {
         self.sessions.keys().copied()
     }
 
-    pub(super) fn knows(&self, session: SessionId) -> bool {
+    pub(super) fn has_session(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }
 
-    /// The remembered result of a request, with its place in the session's sequence.
-    pub(super) fn remembered(&self, request: RequestId) -> Option<(u64, Outcome)> {
+    /// The cached result of a request, with its sequence number.
+    pub(super) fn cached_result(&self, request: RequestId) -> Option<(u64, Outcome)> {
         self.sessions.get(&request.session)?.answer(request.number)
     }
 
     /// The number of results that are remembered for a session, and their size in bytes.
-    pub(super) fn unseen(&self, session: SessionId) -> (usize, u64) {
+    pub(super) fn unacknowledged(&self, session: SessionId) -> (usize, u64) {
         self.sessions.get(&session).map_or((0, 0), |session| (session.answers_len(), session.nbytes()))
     }
 
@@ -381,7 +380,7 @@ impl Coordination {
             assert!(!leased.leases.is_empty() && leased.leases.len() <= leased.limit as usize, "{of:?}: {leased:?}");
             nbytes += cost(&of.name, 0) * (1 + leased.leases.len() as u64);
             for (token, lease) in &leased.leases {
-                assert!(*token <= self.last_number, "a token of the future");
+                assert!(*token <= self.last_number, "a token was never issued");
                 leases.insert((lease.session, of.clone(), *token));
             }
         }

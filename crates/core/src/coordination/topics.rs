@@ -1,4 +1,4 @@
-//! Topics with their last events.
+//! Event topics: a bounded log of recent events per topic, as for Dask's `log_event`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,10 +8,10 @@ use super::ask::Logged;
 use super::state::ENTRY_BYTES;
 use super::{TOPIC_BYTES_MAX, TOPIC_EVENTS_MAX, TOPICS_MAX};
 
-/// The largest number of events in one answer.
-const GIVEN_EVENTS_MAX: usize = 256;
+/// The maximum number of events in one answer.
+const REPLY_EVENTS_MAX: usize = 256;
 /// The approximate size of the events in one answer, in bytes.
-const GIVEN_BYTES_MAX: usize = 256 * 1024;
+const REPLY_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Topics {
@@ -38,7 +38,7 @@ impl Topics {
     }
 
     /// True if this topic exists or may be created.
-    pub(super) fn has_room_for(&self, name: &str) -> bool {
+    pub(super) fn accepts_topic(&self, name: &str) -> bool {
         self.topics.len() < TOPICS_MAX || self.topics.contains_key(name)
     }
 
@@ -76,8 +76,8 @@ impl Topics {
         let Some(topic) = self.topics.get(name) else { return Vec::new() };
         let first = topic.events.partition_point(|event| event.number <= after);
         let mut nbytes = 0;
-        let events = topic.events.range(first..).take(GIVEN_EVENTS_MAX).take_while(|event| {
-            let has_room = nbytes < GIVEN_BYTES_MAX;
+        let events = topic.events.range(first..).take(REPLY_EVENTS_MAX).take_while(|event| {
+            let has_room = nbytes < REPLY_BYTES_MAX;
             nbytes += event.value.len();
             has_room
         });

@@ -1,4 +1,4 @@
-//! Lists of waiting requests, first come first served.
+//! FIFO queues of blocked requests, one for each condition that requests can wait for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,13 @@ use super::ask::{Ask, Change, LeaseName, Read, RequestId};
 use super::coordinator::LinkId;
 use crate::ids::Time;
 
-/// The thing that requests in one list wait for.
+/// The condition that the requests in one list wait for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WaitListName {
     /// A free lease.
     Lease(LeaseName),
-    /// Room in a queue.
-    Room(String),
+    /// Free space in a queue.
+    Space(String),
     /// A value in a queue.
     Value(String),
     /// An event that is set.
@@ -30,7 +30,7 @@ impl WaitListName {
     pub(super) fn of(ask: &Ask) -> Option<WaitListName> {
         match ask {
             Ask::Change(Change::Acquire { of, .. }) => Some(WaitListName::Lease(of.clone())),
-            Ask::Change(Change::Put { queue, .. }) => Some(WaitListName::Room(queue.clone())),
+            Ask::Change(Change::Put { queue, .. }) => Some(WaitListName::Space(queue.clone())),
             Ask::Change(Change::Get { queue }) => Some(WaitListName::Value(queue.clone())),
             Ask::Read(Read::WaitSet(name)) => Some(WaitListName::Set(name.clone())),
             Ask::Read(Read::Variable(name)) => Some(WaitListName::Variable(name.clone())),
@@ -45,7 +45,7 @@ impl WaitListName {
         match change {
             Change::Release { of, .. } => Some(WaitListName::Lease(of.clone())),
             Change::Put { queue, .. } | Change::PutBack { queue, .. } => Some(WaitListName::Value(queue.clone())),
-            Change::Get { queue } | Change::ClearQueue(queue) => Some(WaitListName::Room(queue.clone())),
+            Change::Get { queue } | Change::ClearQueue(queue) => Some(WaitListName::Space(queue.clone())),
             Change::SetEvent(name) => Some(WaitListName::Set(name.clone())),
             Change::SetVariable { name, .. } => Some(WaitListName::Variable(name.clone())),
             Change::Log { topic, .. } => Some(WaitListName::Topic(topic.clone())),
@@ -70,7 +70,7 @@ pub(super) struct Waiter {
     pub(super) deadline: Option<Time>,
 }
 
-/// The place of a request among all waiting ones. Later requests have greater numbers.
+/// A blocked request's arrival number.
 pub(super) type Ticket = u64;
 
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ impl WaitLists {
         self.put_back(self.last_ticket, waiter);
     }
 
-    /// Returns a removed request to its place.
+    /// Reinserts a removed request at its original position.
     pub(super) fn put_back(&mut self, ticket: Ticket, waiter: Waiter) {
         self.lists.entry(waiter.list.clone()).or_default().insert(ticket);
         self.by_request.insert(waiter.request, ticket);

@@ -1,7 +1,7 @@
-//! The machine that maps names to actors in a term, and that has spawned actors made and made anew.
+//! The actor directory: a state machine that resolves actor names, and supervises spawned actors during one term.
 //!
-//! A new directory begins with the spawned actors in the ledger, and hears from the nodes which actors they have. It
-//! decides nothing else until all expected nodes have reported, or until [`RECOVERY_US`] microseconds are over.
+//! A new directory starts with the spawned actors in the ledger, and waits for the nodes to report their actors. It
+//! decides nothing else until all expected nodes have reported, or [`RECOVERY_US`] microseconds have passed.
 //!
 //! ```text
 //! spawn: Logging -> Starting -> Running -> Waiting -> Starting ...      ended, or its node is lost; as its policy says
@@ -36,20 +36,20 @@ pub type Place = Placement;
 pub const RECOVERY_US: u64 = 2_000_000;
 /// The time that a node keeps its names after its link was lost, in microseconds.
 pub const GRACE_US: u64 = 5_000_000;
-/// The largest number of names.
+/// The maximum number of names.
 pub const NAMES_MAX: usize = 100_000;
-/// The largest number of spawned actors.
+/// The maximum number of spawned actors.
 pub const SPAWNED_MAX: usize = 10_000;
-/// The largest number of spawned actors on one node.
+/// The maximum number of spawned actors on one node.
 pub const SPAWNED_ON_NODE_MAX: usize = 1_024;
-/// The largest size of the arguments of all spawned actors, in bytes. They are in the ledger.
+/// The maximum size of the arguments of all spawned actors, in bytes. They are in the ledger.
 pub const SPAWNED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The largest number of questions that wait for the end of the recovery.
+/// The maximum number of requests that wait for the end of the recovery.
 const PENDING_MAX: usize = 65_536;
-/// The largest number of actor types of one program.
+/// The maximum number of actor types of one program.
 const TYPES_MAX: usize = 4_096;
-/// The number of given up actors of which the directory remembers the reason.
-const GIVEN_UP_MAX: usize = 1_024;
+/// The number of permanently failed actors whose reason is remembered.
+const FAILED_MAX: usize = 1_024;
 /// The number of free names of which the directory remembers the last registration.
 const FREED_MAX: usize = 10_000;
 
@@ -92,7 +92,7 @@ pub enum Event {
     NotLogged {
         /// The entry.
         entry: Entry,
-        /// The reason, for people.
+        /// The reason, for display.
         problem: String,
     },
     /// Time has passed.
@@ -110,10 +110,10 @@ pub struct Effects {
     pub to_close: Vec<LinkId>,
 }
 
-/// The link that a question came over, and the question's number.
-type Asker = (LinkId, u64);
+/// The link and request number to reply to.
+type ReplyTo = (LinkId, u64);
 
-/// The directory machine, described in the module's text.
+/// The directory state machine. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Directory {
     term: Term,
@@ -132,9 +132,9 @@ pub struct Directory {
     spawned_bytes: usize,
     /// The number of the last incarnation in this term.
     last_incarnation: u64,
-    given_up: VecDeque<(String, String)>,
-    /// The questions that wait for the end of the recovery.
-    pending: Vec<(Asker, Ask)>,
+    failed: VecDeque<(String, String)>,
+    /// The requests that wait for the end of the recovery.
+    pending: Vec<(ReplyTo, Ask)>,
 }
 
 /// The last actor that has registered a name.
@@ -154,7 +154,7 @@ struct KnownNode {
     info: NodeInfo,
     /// All and only the names of registered actors on this node.
     registered: BTreeSet<String>,
-    /// All and only the names of spawned actors that this node runs or makes.
+    /// All and only the names of spawned actors that this node runs or is starting.
     spawned: BTreeSet<String>,
     /// The names of both kinds that the node has not reported since its link was opened; `None` once its report is
     /// complete.
@@ -162,12 +162,12 @@ struct KnownNode {
 }
 
 impl Effects {
-    fn tell(&mut self, link: LinkId, message: ToNode) {
+    fn send(&mut self, link: LinkId, message: ToNode) {
         self.to_nodes.push((link, message));
     }
 
-    fn answer(&mut self, (link, ask): Asker, answer: Answer) {
-        self.tell(link, ToNode::Answer { ask, answer });
+    fn answer(&mut self, (link, ask): ReplyTo, answer: Answer) {
+        self.send(link, ToNode::Answer { ask, answer });
     }
 }
 
@@ -184,7 +184,7 @@ impl Directory {
             spawned: BTreeMap::new(),
             spawned_bytes: 0,
             last_incarnation: 0,
-            given_up: VecDeque::new(),
+            failed: VecDeque::new(),
             pending: Vec::new(),
         }
     }
@@ -235,7 +235,7 @@ impl Directory {
         }
         gone.registered.iter().for_each(|name| drop(self.registered.remove(name)));
         for name in gone.spawned {
-            self.ended(now, &name, &EndCause::NodeLost(gone.info.name.clone()), effects);
+            self.on_actor_ended(now, &name, &EndCause::NodeLost(gone.info.name.clone()), effects);
         }
     }
 
@@ -252,13 +252,13 @@ impl Directory {
             FromNode::Names { names, is_last } => {
                 names.into_iter().for_each(|held| self.on_held(link, node, held, effects));
                 if is_last {
-                    self.on_all_said(now, link, node, effects);
+                    self.on_report_complete(now, link, node, effects);
                 }
             }
-            FromNode::Ask { ask, question } => self.on_ask((link, ask), node, question, effects),
+            FromNode::Ask { ask, question } => self.on_request((link, ask), node, question, effects),
             FromNode::Released { name, actor } => {
-                let is_its = |holder: &Holder| holder.node == node && holder.actor == actor;
-                if self.registered.get(&name).is_some_and(is_its) {
+                let is_holder = |holder: &Holder| holder.node == node && holder.actor == actor;
+                if self.registered.get(&name).is_some_and(is_holder) {
                     self.release(&name);
                 }
             }
@@ -268,7 +268,7 @@ impl Directory {
             FromNode::Ended { name, incarnation, end } => {
                 if self.runs(node, &name, incarnation) {
                     let cause = if end == End::Stopped { EndCause::Stopped } else { EndCause::Panicked };
-                    self.ended(now, &name, &cause, effects);
+                    self.on_actor_ended(now, &name, &cause, effects);
                 }
             }
         }
@@ -279,17 +279,17 @@ impl Directory {
         if let Some(unreported) = self.nodes.get_mut(&node).and_then(|node| node.unreported.as_mut()) {
             unreported.remove(&held.name);
         }
-        let is_its = match held.spawned {
+        let is_holder = match held.spawned {
             Some((id, incarnation)) => self.adopt(node, &held, id, incarnation, effects),
             None => self.register(node, &held.name, held.actor, &held.type_name).is_ok(),
         };
-        if !is_its {
-            effects.tell(link, ToNode::Stop { name: held.name, actor: held.actor, is_over: false });
+        if !is_holder {
+            effects.send(link, ToNode::Stop { name: held.name, actor: held.actor, is_over: false });
         }
     }
 
     /// Ends a node's report. Actors that it has not named have ended while the node had no link.
-    fn on_all_said(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
+    fn on_report_complete(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
         let unreported = self.nodes.get_mut(&node).and_then(|node| node.unreported.take()).unwrap_or_default();
         for name in unreported {
             if self.registered.contains_key(&name) {
@@ -298,12 +298,12 @@ impl Directory {
                 self.spawned.get(&name)
             {
                 // The node may not have received the order to start this actor.
-                effects.tell(link, ToNode::Start { spec: spec.clone(), incarnation: *incarnation });
+                effects.send(link, ToNode::Start { spec: spec.clone(), incarnation: *incarnation });
             } else {
-                self.ended(now, &name, &EndCause::Unseen, effects);
+                self.on_actor_ended(now, &name, &EndCause::EndedUnlinked, effects);
             }
         }
-        effects.tell(link, ToNode::Confirmed);
+        effects.send(link, ToNode::Confirmed);
         if let Some((expected, _)) = &mut self.recovery {
             expected.remove(&node);
         }
@@ -313,7 +313,7 @@ impl Directory {
     fn register(&mut self, node: NodeId, name: &str, actor: u64, type_name: &str) -> Result<(), Answer> {
         if let Some(spawned) = self.spawned.get(name) {
             let holder = spawned.node().map(Answer::Taken);
-            let problem = format!("an actor with the name {name} is spawned, but runs nowhere at the moment");
+            let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
             return Err(holder.unwrap_or(Answer::Problem(problem)));
         }
         // If the same node held the name, its earlier actor has ended, as the node knows best.
@@ -327,7 +327,7 @@ impl Directory {
         let Some(at) = self.nodes.get_mut(&node) else { return Err(Answer::Problem("its link is closed".to_owned())) };
         at.registered.insert(name.to_owned());
         self.registered.insert(name.to_owned(), Holder { node, actor, type_name: type_name.to_owned() });
-        self.given_up.retain(|(given_up, _)| given_up != name);
+        self.failed.retain(|(failed, _)| failed != name);
         self.count_registration(name, (node, actor));
         Ok(())
     }
@@ -350,28 +350,28 @@ impl Directory {
         }
     }
 
-    fn on_ask(&mut self, asker: Asker, node: NodeId, question: Ask, effects: &mut Effects) {
+    fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, question: Ask, effects: &mut Effects) {
         let is_known = matches!(&question, Ask::Find(name) if self.holder(name).is_some());
         if self.recovery.is_some() && !is_known {
             if self.pending.len() < PENDING_MAX {
-                return self.pending.push((asker, question));
+                return self.pending.push((reply_to, question));
             }
             let problem = "too many requests wait for the nodes to report their actors: try again later";
-            return effects.answer(asker, Answer::Problem(problem.to_owned()));
+            return effects.answer(reply_to, Answer::Problem(problem.to_owned()));
         }
         match question {
             Ask::Find(name) => {
-                if !self.spawned.get_mut(&name).is_some_and(|spawned| spawned.defer_lookup(asker)) {
-                    effects.answer(asker, self.find(&name));
+                if !self.spawned.get_mut(&name).is_some_and(|spawned| spawned.defer_lookup(reply_to)) {
+                    effects.answer(reply_to, self.find(&name));
                 }
             }
             Ask::Claim { name, actor, type_name } => {
                 let claimed = self.register(node, &name, actor, &type_name);
-                effects.answer(asker, claimed.err().unwrap_or(Answer::Done));
+                effects.answer(reply_to, claimed.err().unwrap_or(Answer::Done));
             }
-            Ask::Spawn(spec) => self.on_spawn(asker, spec, effects),
-            Ask::Stop(name) => self.on_stop(asker, &name, effects),
-            Ask::List => effects.answer(asker, Answer::Listed(self.list())),
+            Ask::Spawn(spec) => self.on_spawn(reply_to, spec, effects),
+            Ask::Stop(name) => self.on_stop(reply_to, &name, effects),
+            Ask::List => effects.answer(reply_to, Answer::Listed(self.list())),
         }
     }
 
@@ -380,9 +380,9 @@ impl Directory {
     }
 
     fn find(&self, name: &str) -> Answer {
-        let given_up = || self.given_up.iter().find(|(given_up, _)| given_up == name);
+        let failed = || self.failed.iter().find(|(failed, _)| failed == name);
         match self.holder(name) {
-            None if let Some((_, reason)) = given_up() => Answer::GivenUp(reason.clone()),
+            None if let Some((_, reason)) = failed() => Answer::GivenUp(reason.clone()),
             holder => Answer::Held(holder.cloned()),
         }
     }
@@ -417,7 +417,7 @@ impl Directory {
         let is_over = |node: &KnownNode| node.lost_at.is_some_and(|at| now.micros_since(at) >= GRACE_US);
         let gone: Vec<NodeId> = self.nodes.iter().filter(|(_, node)| is_over(node)).map(|(node, _)| *node).collect();
         gone.into_iter().for_each(|node| self.on_node_gone(now, node, effects));
-        self.place_all(now, effects);
+        self.start_due_actors(now, effects);
     }
 
     /// Ends the recovery once all expected nodes have reported, or once their time is over.
@@ -437,10 +437,10 @@ impl Directory {
         }
         for ((link, ask), question) in std::mem::take(&mut self.pending) {
             if let Some(&node) = self.links.get(&link) {
-                self.on_ask((link, ask), node, question, effects);
+                self.on_request((link, ask), node, question, effects);
             }
         }
-        self.place_all(now, effects);
+        self.start_due_actors(now, effects);
     }
 
     /// Panics if the machine's records contradict each other. Meant for tests and simulations.
@@ -452,7 +452,7 @@ impl Directory {
         for (name, spawned) in &self.spawned {
             let on: Vec<&NodeId> =
                 self.nodes.iter().filter(|(_, node)| node.spawned.contains(name)).map(|(node, _)| node).collect();
-            assert_eq!(spawned.on().iter().collect::<Vec<_>>(), on, "{name} is where it is not");
+            assert_eq!(spawned.current_node().iter().collect::<Vec<_>>(), on, "{name} is listed on the wrong node");
         }
         let held = |node: &KnownNode| node.registered.len();
         assert_eq!(self.nodes.values().map(held).sum::<usize>(), self.registered.len());

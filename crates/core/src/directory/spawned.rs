@@ -1,12 +1,11 @@
-//! Actors that the cluster makes: the choice of their nodes, and their restarts.
+//! Supervision of spawned actors: placement, restart policies and backoff.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{
-    ARGS_BYTES_MAX, ActorSpec, ActorState, Answer, Asker, Directory, Effects, GIVEN_UP_MAX, HeldName, Holder,
-    Incarnation, KnownNode, Placement, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, ToNode,
-    check_name,
+    ARGS_BYTES_MAX, ActorSpec, ActorState, Answer, Directory, Effects, FAILED_MAX, HeldName, Holder, Incarnation,
+    KnownNode, Placement, ReplyTo, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, ToNode, check_name,
 };
 use crate::ids::{NodeId, Time};
 use crate::ledger::Entry;
@@ -15,17 +14,16 @@ use crate::ledger::Entry;
 const BACKOFF_US: u64 = 100_000;
 /// The longest wait after a failure, in microseconds.
 const BACKOFF_US_MAX: u64 = 12_800_000;
-/// The time that a failure counts if the restart policy does not say so, in microseconds.
+/// The window in which failures are counted if the restart policy has none, in microseconds.
 const FAILURES_US: u64 = 60_000_000;
-/// The largest number of failures that are remembered for each actor.
+/// The maximum number of failures that are remembered for each actor.
 const FAILURES_MAX: usize = 1_024;
-/// The time until a node is looked for again, or the ledger is asked again, in microseconds.
+/// The delay before placement or a ledger write is retried, in microseconds.
 const RETRY_US: u64 = 500_000;
-/// The smallest number of digits that can name a node by its id. A shorter text may be the name of a node that is not
-/// there.
+/// The minimum length of a node id prefix. A shorter string may be the name of an absent node.
 const ID_PREFIX_MIN: usize = 8;
-/// The largest number of requests that may wait for one actor.
-const ASKERS_MAX: usize = 1_024;
+/// The maximum number of requests that may wait for one actor.
+const WAITERS_MAX: usize = 1_024;
 
 /// A spawned actor.
 #[derive(Debug)]
@@ -33,10 +31,10 @@ pub(super) struct SpawnedActor {
     pub(super) spec: Arc<ActorSpec>,
     pub(super) phase: SpawnPhase,
     /// The requests that are answered once the actor runs.
-    askers: Vec<Asker>,
-    /// The lookups that wait for an actor from the ledger. `None` once this directory has found it, has started it, or
-    /// has failed to.
-    lookups: Option<Vec<Asker>>,
+    waiters: Vec<ReplyTo>,
+    /// The lookups that wait for an actor restored from the ledger. `None` once this directory has found it, started
+    /// it, or failed to start it.
+    lookups: Option<Vec<ReplyTo>>,
     /// The times of the failures that count.
     failures: VecDeque<Time>,
     /// The node that ran the actor last.
@@ -49,15 +47,15 @@ pub(super) struct SpawnedActor {
 pub(super) enum SpawnPhase {
     /// The actor is being recorded in the ledger.
     Logging,
-    /// The actor waits to be made on some node, not before this time.
+    /// The actor waits for placement, not before this time.
     Waiting { from: Time },
-    /// A node was told to make the actor.
+    /// A node was told to start the actor.
     Starting { node: NodeId, incarnation: Incarnation },
     /// The actor runs.
     Running { holder: Holder, incarnation: Incarnation },
     /// The actor is being removed from the ledger, and its holder stops afterwards. If the ledger could not do it, it
     /// is asked again at the time `retry_at`.
-    Forgetting { holder: Option<(Holder, Incarnation)>, askers: Vec<Asker>, retry_at: Option<Time> },
+    Forgetting { holder: Option<(Holder, Incarnation)>, waiters: Vec<ReplyTo>, retry_at: Option<Time> },
 }
 
 /// The way in which an actor has ended.
@@ -65,10 +63,10 @@ pub(super) enum SpawnPhase {
 pub(super) enum EndCause {
     Stopped,
     Panicked,
-    /// The actor could not be made.
-    NotMade(String),
+    /// The actor failed to start.
+    StartFailed(String),
     /// The actor ended on a node without a link.
-    Unseen,
+    EndedUnlinked,
     /// The node of this name was lost with the actor.
     NodeLost(String),
 }
@@ -78,8 +76,8 @@ impl EndCause {
         match self {
             EndCause::Stopped => "it ended by itself".to_owned(),
             EndCause::Panicked => "it panicked".to_owned(),
-            EndCause::NotMade(problem) => format!("it could not be created: {problem}"),
-            EndCause::Unseen => "it ended while its node had no link to the scheduler".to_owned(),
+            EndCause::StartFailed(problem) => format!("it could not be created: {problem}"),
+            EndCause::EndedUnlinked => "it ended while its node had no link to the scheduler".to_owned(),
             EndCause::NodeLost(name) => format!("its node {name} was lost"),
         }
     }
@@ -87,8 +85,8 @@ impl EndCause {
 
 impl SpawnedActor {
     fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
-        let (askers, failures) = Default::default();
-        SpawnedActor { spec, phase, askers, lookups: None, failures, last: None, restarts: 0, problem: None }
+        let (waiters, failures) = Default::default();
+        SpawnedActor { spec, phase, waiters, lookups: None, failures, last: None, restarts: 0, problem: None }
     }
 
     /// An actor from the ledger, which may still run somewhere.
@@ -97,15 +95,15 @@ impl SpawnedActor {
     }
 
     /// Lets a lookup wait for a restored actor. Returns false if it has to be answered now.
-    pub(super) fn defer_lookup(&mut self, asker: Asker) -> bool {
-        let Some(lookups) = self.lookups.as_mut().filter(|lookups| lookups.len() < ASKERS_MAX) else { return false };
-        lookups.push(asker);
+    pub(super) fn defer_lookup(&mut self, reply_to: ReplyTo) -> bool {
+        let Some(lookups) = self.lookups.as_mut().filter(|lookups| lookups.len() < WAITERS_MAX) else { return false };
+        lookups.push(reply_to);
         true
     }
 
     fn answer_lookups(&mut self, effects: &mut Effects) {
-        for asker in self.lookups.take().unwrap_or_default() {
-            effects.answer(asker, Answer::Held(self.holder().cloned()));
+        for reply_to in self.lookups.take().unwrap_or_default() {
+            effects.answer(reply_to, Answer::Held(self.holder().cloned()));
         }
     }
 
@@ -113,8 +111,8 @@ impl SpawnedActor {
         if let SpawnPhase::Running { holder, .. } = &self.phase { Some(holder) } else { None }
     }
 
-    /// The node that runs or makes the actor.
-    pub(super) fn on(&self) -> Option<NodeId> {
+    /// The node that runs or is starting the actor.
+    pub(super) fn current_node(&self) -> Option<NodeId> {
         match &self.phase {
             SpawnPhase::Starting { node, .. } => Some(*node),
             SpawnPhase::Running { holder, .. } | SpawnPhase::Forgetting { holder: Some((holder, _)), .. } => {
@@ -124,9 +122,9 @@ impl SpawnedActor {
         }
     }
 
-    /// The node that runs or makes the actor, or the last one that did.
+    /// The actor's current node, or else its last one.
     pub(super) fn node(&self) -> Option<NodeId> {
-        self.on().or(self.last)
+        self.current_node().or(self.last)
     }
 
     pub(super) fn state(&self) -> ActorState {
@@ -147,7 +145,7 @@ impl Directory {
         }
     }
 
-    /// Removes an actor. A node that runs it has to be told apart from this.
+    /// Removes an actor. The caller must notify the node that runs it.
     fn remove(&mut self, name: &str) {
         self.leave_node(name);
         if let Some(spawned) = self.spawned.remove(name) {
@@ -157,33 +155,32 @@ impl Directory {
 
     /// Removes an actor from its node.
     fn leave_node(&mut self, name: &str) {
-        if let Some(on) = self.spawned.get(name).and_then(SpawnedActor::on)
+        if let Some(on) = self.spawned.get(name).and_then(SpawnedActor::current_node)
             && let Some(node) = self.nodes.get_mut(&on)
         {
             node.spawned.remove(name);
         }
     }
 
-    pub(super) fn on_spawn(&mut self, asker: Asker, spec: Arc<ActorSpec>, effects: &mut Effects) {
+    pub(super) fn on_spawn(&mut self, reply_to: ReplyTo, spec: Arc<ActorSpec>, effects: &mut Effects) {
         let name = &spec.name;
         if let Some(spawned) = self.spawned.get_mut(name).filter(|spawned| spawned.spec.id == spec.id) {
             // The request was repeated over a new link.
             match &spawned.phase {
-                SpawnPhase::Running { holder, .. } => effects.answer(asker, Answer::Held(Some(holder.clone()))),
-                _ if spawned.askers.len() < ASKERS_MAX => spawned.askers.push(asker),
-                _ => {
-                    effects.answer(asker, Answer::Problem("too many requests wait for this actor to start".to_owned()))
-                }
+                SpawnPhase::Running { holder, .. } => effects.answer(reply_to, Answer::Held(Some(holder.clone()))),
+                _ if spawned.waiters.len() < WAITERS_MAX => spawned.waiters.push(reply_to),
+                _ => effects
+                    .answer(reply_to, Answer::Problem("too many requests wait for this actor to start".to_owned())),
             }
             return;
         }
         match self.check_spec(&spec) {
             Ok(()) => {}
-            Err(answer) => return effects.answer(asker, answer),
+            Err(answer) => return effects.answer(reply_to, answer),
         }
-        self.given_up.retain(|(given_up, _)| given_up != name);
+        self.failed.retain(|(failed, _)| failed != name);
         effects.to_log.push(Entry::Actor(spec.clone()));
-        self.insert(SpawnedActor { askers: vec![asker], ..SpawnedActor::new(spec, SpawnPhase::Logging) });
+        self.insert(SpawnedActor { waiters: vec![reply_to], ..SpawnedActor::new(spec, SpawnPhase::Logging) });
     }
 
     fn check_spec(&self, spec: &ActorSpec) -> Result<(), Answer> {
@@ -193,7 +190,7 @@ impl Directory {
             return Err(Answer::Taken(holder.node));
         }
         if let Some(spawned) = self.spawned.get(name) {
-            let problem = format!("an actor with the name {name} is spawned, but runs nowhere at the moment");
+            let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
             return Err(spawned.node().map_or(Answer::Problem(problem), Answer::Taken));
         }
         let problem = |text: String| Err(Answer::Problem(text));
@@ -209,45 +206,45 @@ impl Directory {
         if self.spawned_bytes + spec.args.len() > SPAWNED_BYTES_MAX {
             return problem(format!("the arguments of all spawned actors are limited to {SPAWNED_BYTES_MAX} bytes"));
         }
-        self.choose(spec, None).map(drop).map_err(Answer::Problem)
+        self.choose_node(spec, None).map(drop).map_err(Answer::Problem)
     }
 
-    pub(super) fn on_stop(&mut self, asker: Asker, name: &str, effects: &mut Effects) {
+    pub(super) fn on_stop(&mut self, reply_to: ReplyTo, name: &str, effects: &mut Effects) {
         if !self.spawned.contains_key(name) {
             let problem = match self.registered.get(name) {
                 Some(_) => format!("{name} was registered by its node, not spawned: only that node can release it"),
                 None => format!("no actor of the name {name} is spawned"),
             };
-            return effects.answer(asker, Answer::Problem(problem));
+            return effects.answer(reply_to, Answer::Problem(problem));
         }
         self.forget(name, "it was stopped", effects);
-        if let Some(SpawnedActor { phase: SpawnPhase::Forgetting { askers, .. }, .. }) = self.spawned.get_mut(name) {
-            if askers.len() < ASKERS_MAX {
-                askers.push(asker);
+        if let Some(SpawnedActor { phase: SpawnPhase::Forgetting { waiters, .. }, .. }) = self.spawned.get_mut(name) {
+            if waiters.len() < WAITERS_MAX {
+                waiters.push(reply_to);
             } else {
-                effects.answer(asker, Answer::Problem("too many requests wait for this actor to stop".to_owned()));
+                effects.answer(reply_to, Answer::Problem("too many requests wait for this actor to stop".to_owned()));
             }
         }
     }
 
-    /// Has the ledger forget an actor, unless that is under way.
+    /// Removes an actor from the ledger, unless that is already in progress.
     fn forget(&mut self, name: &str, reason: &str, effects: &mut Effects) {
         let Some(spawned) = self.spawned.get_mut(name) else { return };
-        for asker in spawned.askers.drain(..) {
-            effects.answer(asker, Answer::Problem(reason.to_owned()));
+        for reply_to in spawned.waiters.drain(..) {
+            effects.answer(reply_to, Answer::Problem(reason.to_owned()));
         }
         spawned.answer_lookups(effects);
         let holder = match &spawned.phase {
             SpawnPhase::Forgetting { .. } => return,
             SpawnPhase::Running { holder, incarnation } => Some((holder.clone(), *incarnation)),
-            // If a node is making the actor, that actor will not be the directory's, and is told to stop once it runs.
+            // An actor that is still starting will be unknown to the directory, and is stopped once it runs.
             SpawnPhase::Starting { .. } | SpawnPhase::Logging | SpawnPhase::Waiting { .. } => None,
         };
         if holder.is_none() {
             self.leave_node(name);
         }
         if let Some(spawned) = self.spawned.get_mut(name) {
-            spawned.phase = SpawnPhase::Forgetting { holder, askers: Vec::new(), retry_at: None };
+            spawned.phase = SpawnPhase::Forgetting { holder, waiters: Vec::new(), retry_at: None };
             effects.to_log.push(Entry::ForgetActor(name.to_owned()));
         }
     }
@@ -255,28 +252,28 @@ impl Directory {
     pub(super) fn on_logged(&mut self, now: Time, entry: &Entry, effects: &mut Effects) {
         match entry {
             Entry::Actor(spec) => {
-                let of_it = self.spawned.get_mut(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
-                if let Some(spawned) = of_it
+                let same_actor = self.spawned.get_mut(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
+                if let Some(spawned) = same_actor
                     && matches!(spawned.phase, SpawnPhase::Logging)
                 {
                     spawned.phase = SpawnPhase::Waiting { from: now };
-                    self.place(now, &spec.name, effects);
+                    self.start_actor(now, &spec.name, effects);
                 }
             }
             Entry::ForgetActor(name) => {
-                let Some(SpawnedActor { phase: SpawnPhase::Forgetting { holder, askers, .. }, .. }) =
+                let Some(SpawnedActor { phase: SpawnPhase::Forgetting { holder, waiters, .. }, .. }) =
                     self.spawned.get_mut(name)
                 else {
                     return;
                 };
-                let (holder, askers) = (holder.clone(), std::mem::take(askers));
+                let (holder, waiters) = (holder.clone(), std::mem::take(waiters));
                 if let Some((holder, _)) = holder
                     && let Some(link) = self.nodes.get(&holder.node).and_then(|node| node.link)
                 {
-                    effects.tell(link, ToNode::Stop { name: name.clone(), actor: holder.actor, is_over: true });
+                    effects.send(link, ToNode::Stop { name: name.clone(), actor: holder.actor, is_over: true });
                 }
                 self.remove(name);
-                askers.into_iter().for_each(|asker| effects.answer(asker, Answer::Done));
+                waiters.into_iter().for_each(|reply_to| effects.answer(reply_to, Answer::Done));
             }
             _ => {}
         }
@@ -285,8 +282,8 @@ impl Directory {
     pub(super) fn on_not_logged(&mut self, now: Time, entry: &Entry, problem: &str, effects: &mut Effects) {
         match entry {
             Entry::Actor(spec) => {
-                let of_it = self.spawned.get(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
-                if of_it.is_some_and(|spawned| matches!(spawned.phase, SpawnPhase::Logging)) {
+                let same_actor = self.spawned.get(&spec.name).filter(|spawned| spawned.spec.id == spec.id);
+                if same_actor.is_some_and(|spawned| matches!(spawned.phase, SpawnPhase::Logging)) {
                     // The ledger may have recorded it nevertheless.
                     self.forget(&spec.name, &format!("the ledger could not record it: {problem}"), effects);
                 }
@@ -316,13 +313,13 @@ impl Directory {
         });
         let link = self.nodes.get(&node).and_then(|node| node.link);
         match outcome {
-            Ok(actor) if is_awaited => self.run(name, node, actor, incarnation, effects),
+            Ok(actor) if is_awaited => self.set_running(name, node, actor, incarnation, effects),
             Ok(_) if self.runs(node, name, incarnation) => {}
-            // The actor was stopped meanwhile, or made elsewhere.
+            // The actor was stopped in the meantime, or started elsewhere.
             Ok(actor) => effects
                 .to_nodes
                 .extend(link.map(|link| (link, ToNode::Stop { name: name.to_owned(), actor, is_over: false }))),
-            Err(problem) if is_awaited => self.ended(now, name, &EndCause::NotMade(problem), effects),
+            Err(problem) if is_awaited => self.on_actor_ended(now, name, &EndCause::StartFailed(problem), effects),
             Err(_) => {}
         }
     }
@@ -338,13 +335,13 @@ impl Directory {
         }
     }
 
-    fn run(&mut self, name: &str, node: NodeId, actor: u64, incarnation: Incarnation, effects: &mut Effects) {
+    fn set_running(&mut self, name: &str, node: NodeId, actor: u64, incarnation: Incarnation, effects: &mut Effects) {
         self.leave_node(name);
         let Some((spawned, at)) = self.spawned.get_mut(name).zip(self.nodes.get_mut(&node)) else { return };
         at.spawned.insert(name.to_owned());
         let holder = Holder { node, actor, type_name: spawned.spec.type_name.clone() };
-        for asker in spawned.askers.drain(..) {
-            effects.answer(asker, Answer::Held(Some(holder.clone())));
+        for reply_to in spawned.waiters.drain(..) {
+            effects.answer(reply_to, Answer::Held(Some(holder.clone())));
         }
         spawned.last = Some(node);
         spawned.phase = SpawnPhase::Running { holder, incarnation };
@@ -376,34 +373,34 @@ impl Directory {
             SpawnPhase::Running { holder, .. } => {
                 // The other actor was believed to be lost, or is lost. The later incarnation counts.
                 if let Some(link) = self.nodes.get(&holder.node).and_then(|node| node.link) {
-                    effects.tell(link, ToNode::Stop { name: held.name.clone(), actor: holder.actor, is_over: false });
+                    effects.send(link, ToNode::Stop { name: held.name.clone(), actor: holder.actor, is_over: false });
                 }
             }
         }
-        self.run(&held.name, node, held.actor, incarnation, effects);
+        self.set_running(&held.name, node, held.actor, incarnation, effects);
         true
     }
 
     /// Handles the end of an actor, as its restart policy demands.
-    pub(super) fn ended(&mut self, now: Time, name: &str, cause: &EndCause, effects: &mut Effects) {
+    pub(super) fn on_actor_ended(&mut self, now: Time, name: &str, cause: &EndCause, effects: &mut Effects) {
         self.leave_node(name);
         let Some(spawned) = self.spawned.get_mut(name) else { return };
         if let SpawnPhase::Forgetting { holder, .. } = &mut spawned.phase {
             *holder = None;
             return;
         }
-        spawned.last = spawned.on().or(spawned.last);
+        spawned.last = spawned.current_node().or(spawned.last);
         spawned.phase = SpawnPhase::Waiting { from: now };
         spawned.problem = Some(cause.describe());
         spawned.answer_lookups(effects);
         // Requests wait for the actor's first start, so the problem is reported to them.
-        if let (EndCause::NotMade(problem), false) = (cause, spawned.askers.is_empty()) {
+        if let (EndCause::StartFailed(problem), false) = (cause, spawned.waiters.is_empty()) {
             let problem = problem.clone();
             return self.forget(name, &problem, effects);
         }
         let is_failure = !matches!(cause, EndCause::Stopped);
         match spawned.spec.restart {
-            Restart::Never if is_failure => return self.give_up(name, &cause.describe(), effects),
+            Restart::Never if is_failure => return self.fail_permanently(name, &cause.describe(), effects),
             Restart::Never => return self.forget(name, "it ended", effects),
             Restart::OnFailure { .. } if !is_failure => return self.forget(name, "it ended", effects),
             Restart::OnFailure { .. } | Restart::Always => {}
@@ -428,23 +425,23 @@ impl Directory {
                 within / 1_000_000,
                 cause.describe()
             );
-            return self.give_up(name, &reason, effects);
+            return self.fail_permanently(name, &reason, effects);
         }
         let backoff = BACKOFF_US.saturating_mul(1 << (failures - 1).min(7)).min(BACKOFF_US_MAX);
         spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + backoff) };
     }
 
-    /// Gives an actor up. Questions for it are answered with the reason.
-    fn give_up(&mut self, name: &str, reason: &str, effects: &mut Effects) {
+    /// Marks an actor as permanently failed. Lookups are answered with the reason.
+    fn fail_permanently(&mut self, name: &str, reason: &str, effects: &mut Effects) {
         self.forget(name, reason, effects);
-        if self.given_up.len() >= GIVEN_UP_MAX {
-            self.given_up.pop_front();
+        if self.failed.len() >= FAILED_MAX {
+            self.failed.pop_front();
         }
-        self.given_up.push_back((name.to_owned(), reason.to_owned()));
+        self.failed.push_back((name.to_owned(), reason.to_owned()));
     }
 
-    /// Makes all actors whose wait is over.
-    pub(super) fn place_all(&mut self, now: Time, effects: &mut Effects) {
+    /// Starts all actors whose backoff has expired.
+    pub(super) fn start_due_actors(&mut self, now: Time, effects: &mut Effects) {
         if self.recovery.is_some() {
             return;
         }
@@ -459,13 +456,13 @@ impl Directory {
                 _ => {}
             }
         }
-        due.into_iter().for_each(|name| self.place(now, &name, effects));
+        due.into_iter().for_each(|name| self.start_actor(now, &name, effects));
     }
 
-    /// Has a node make an actor, or waits until one can.
-    fn place(&mut self, now: Time, name: &str, effects: &mut Effects) {
+    /// Starts an actor on a node, or schedules a retry if no node can host it.
+    fn start_actor(&mut self, now: Time, name: &str, effects: &mut Effects) {
         let Some(spawned) = self.spawned.get(name) else { return };
-        let (spec, chosen) = (spawned.spec.clone(), self.choose(&spawned.spec, spawned.last));
+        let (spec, chosen) = (spawned.spec.clone(), self.choose_node(&spawned.spec, spawned.last));
         let Some(spawned) = self.spawned.get_mut(name) else { return };
         match chosen {
             Ok(node) => {
@@ -484,20 +481,20 @@ impl Directory {
         }
     }
 
-    /// Chooses the node that makes an actor: the one that ran it last, if possible. The error says why there is none.
-    fn choose(&self, spec: &ActorSpec, last: Option<NodeId>) -> Result<NodeId, String> {
+    /// Chooses an actor's node, preferring the one that ran it last. The error explains why there is none.
+    fn choose_node(&self, spec: &ActorSpec, last: Option<NodeId>) -> Result<NodeId, String> {
         let mut lacking = Vec::new();
         let mut full = Vec::new();
         let mut best: Option<(usize, NodeId)> = None;
         let mut fitting = 0;
         for (&id, node) in self.nodes.iter().filter(|(_, node)| node.link.is_some() && node.info.can_host) {
-            let is_meant = match &spec.placement {
+            let is_selected = match &spec.placement {
                 Placement::Node(name) => {
                     node.info.name == *name || (name.len() >= ID_PREFIX_MIN && id.hex().starts_with(name.as_str()))
                 }
                 Placement::Any | Placement::Near(_) => true,
             };
-            if !is_meant {
+            if !is_selected {
                 continue;
             }
             fitting += 1;

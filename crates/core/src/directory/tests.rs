@@ -1,4 +1,4 @@
-//! Tests of the directory's answers and orders, with nodes that do as they are told.
+//! Tests of the actor directory, with simulated nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ struct Env {
     now: Time,
     effects: Effects,
     links: u64,
-    nodes: BTreeMap<u8, Model>,
+    nodes: BTreeMap<u8, NodeModel>,
     /// The actors in the ledger.
     ledger: BTreeMap<String, Arc<ActorSpec>>,
     /// True if the ledger can be written.
@@ -27,12 +27,12 @@ struct Env {
     asks: u64,
 }
 
-/// A node that does as it is told.
+/// A simulated node that follows the protocol.
 #[derive(Default)]
-struct Model {
+struct NodeModel {
     link: Option<LinkId>,
     held: BTreeMap<String, HeldName>,
-    /// The actors that the node was told to make. It makes them when the test says so.
+    /// The actors that the node was told to start. They start when the test calls `start_actors`.
     starting: Vec<(Arc<ActorSpec>, Incarnation)>,
     actors: u64,
 }
@@ -44,7 +44,7 @@ impl Env {
             now: Time(0),
             effects: Effects::default(),
             links: 0,
-            nodes: (0..nodes).map(|number| (number, Model::default())).collect(),
+            nodes: (0..nodes).map(|number| (number, NodeModel::default())).collect(),
             ledger: BTreeMap::new(),
             has_quorum: true,
             answers: BTreeMap::new(),
@@ -61,7 +61,7 @@ impl Env {
         self.settle();
     }
 
-    /// Carries out all effects of the directory.
+    /// Executes all effects of the directory.
     fn settle(&mut self) {
         loop {
             let effects = std::mem::take(&mut self.effects);
@@ -102,7 +102,7 @@ impl Env {
         }
     }
 
-    fn pass(&mut self, us: u64) {
+    fn advance_time(&mut self, us: u64) {
         self.now.0 += us;
         self.event(Event::Tick);
     }
@@ -128,7 +128,7 @@ impl Env {
     }
 
     fn down(&mut self, number: u8) {
-        self.nodes.insert(number, Model::default());
+        self.nodes.insert(number, NodeModel::default());
         self.event(Event::NodeDown { node: node(number) });
     }
 
@@ -162,8 +162,8 @@ impl Env {
         self.ask(number, Ask::Spawn(Arc::new(spec)))
     }
 
-    /// Lets a node make the actors that it was told to make.
-    fn make(&mut self, number: u8) {
+    /// Starts a node's pending actors.
+    fn start_actors(&mut self, number: u8) {
         let model = self.nodes.get_mut(&number).unwrap();
         let mut made = Vec::new();
         for (spec, incarnation) in std::mem::take(&mut model.starting) {
@@ -182,9 +182,9 @@ impl Env {
         }
     }
 
-    fn make_all(&mut self) {
+    fn start_all_actors(&mut self) {
         let numbers: Vec<u8> = self.nodes.keys().copied().collect();
-        numbers.into_iter().for_each(|number| self.make(number));
+        numbers.into_iter().for_each(|number| self.start_actors(number));
     }
 
     fn end(&mut self, number: u8, name: &str, end: End) {
@@ -223,7 +223,7 @@ fn spec(name: &str, restart: Restart) -> ActorSpec {
 const TWICE: Restart = Restart::OnFailure { max: 2, within: Duration::from_secs(60) };
 
 #[test]
-fn the_first_who_claims_a_name_has_it_until_it_is_released() {
+fn first_claim_holds_a_name_until_it_is_released() {
     let mut env = Env::new(2);
     assert_eq!(env.claim(0, "a"), Some(Answer::Done));
     assert_eq!(env.claim(1, "a"), Some(Answer::Taken(node(0))));
@@ -239,27 +239,27 @@ fn the_first_who_claims_a_name_has_it_until_it_is_released() {
 }
 
 #[test]
-fn a_node_keeps_its_names_for_a_grace_and_whoever_comes_back_later_is_told_to_stop() {
+fn node_keeps_its_names_only_for_the_grace_period() {
     let mut env = Env::new(2);
     env.claim(0, "a");
     env.unlink(0);
-    env.pass(GRACE_US - 1);
+    env.advance_time(GRACE_US - 1);
     assert_eq!(env.claim(1, "a"), Some(Answer::Taken(node(0))));
     env.link(0);
-    env.pass(GRACE_US * 2);
+    env.advance_time(GRACE_US * 2);
     assert_eq!(env.holders("a"), [0]);
     env.unlink(0);
-    env.pass(GRACE_US);
+    env.advance_time(GRACE_US);
     assert_eq!(env.claim(1, "a"), Some(Answer::Done));
     env.link(0);
     assert_eq!(env.holders("a"), [1]);
-    // A node that is down loses its names at once.
+    // A node that is down loses its names immediately.
     env.down(1);
     assert_eq!(env.claim(0, "a"), Some(Answer::Done));
 }
 
 #[test]
-fn a_new_directory_hears_who_holds_what_before_it_decides() {
+fn new_directory_waits_for_node_reports() {
     let mut env = Env::new(2);
     env.claim(0, "a");
     env.directory = Directory::new(Term(2), env.now, [node(0), node(1)]);
@@ -267,11 +267,11 @@ fn a_new_directory_hears_who_holds_what_before_it_decides() {
     assert_eq!(env.claim(1, "a"), None, "it waits");
     env.link(0);
     assert_eq!(env.answers.values().last(), Some(&Answer::Taken(node(0))));
-    // The directory does not wait for ever for a node that never comes.
+    // The directory does not wait forever for a node that never comes.
     env.directory = Directory::new(Term(3), env.now, [node(0), node(1)]);
     env.link(1);
     assert_eq!(env.claim(1, "a"), None);
-    env.pass(RECOVERY_US);
+    env.advance_time(RECOVERY_US);
     assert_eq!(env.answers.values().last(), Some(&Answer::Done));
     env.nodes.get_mut(&1).unwrap().held.insert(
         "a".to_owned(),
@@ -289,24 +289,24 @@ fn a_lookup_waits_until_an_actor_from_the_ledger_runs_or_cannot_be_started() {
         env.event(Event::Restored(Arc::new(ActorSpec { type_name: type_name.to_owned(), ..spec("a", TWICE) })));
         env.link(0);
         env.ask(0, Ask::Find("a".to_owned()));
-        env.pass(RECOVERY_US);
+        env.advance_time(RECOVERY_US);
         env.ask(0, Ask::Find("a".to_owned()));
         assert!(env.answers.is_empty());
 
-        env.pass(GRACE_US - RECOVERY_US);
-        env.make_all();
+        env.advance_time(GRACE_US - RECOVERY_US);
+        env.start_all_actors();
         let found: Vec<_> = env.answers.values().map(|answer| matches!(answer, Answer::Held(Some(_)))).collect();
         assert_eq!(found, [is_found; 2]);
     }
 }
 
 #[test]
-fn an_actor_is_spawned_once_the_ledger_has_it_on_the_emptiest_node_that_can() {
+fn actor_starts_on_the_least_loaded_eligible_node_after_the_commit() {
     let mut env = Env::new(3);
     for name in ["a", "b", "c"] {
         assert_eq!(env.spawn(0, spec(name, TWICE)), None);
         assert!(env.ledger.contains_key(name));
-        env.make_all();
+        env.start_all_actors();
         assert!(matches!(env.answers.values().last(), Some(Answer::Held(Some(_)))));
     }
     let on: BTreeSet<u8> = ["a", "b", "c"].into_iter().flat_map(|name| env.holders(name)).collect();
@@ -318,11 +318,11 @@ fn an_actor_is_spawned_once_the_ledger_has_it_on_the_emptiest_node_that_can() {
     // The placement decides the node.
     let placed = |place| ActorSpec { placement: place, ..spec("d", TWICE) };
     env.spawn(0, placed(Placement::Node("n2".to_owned())));
-    env.make_all();
+    env.start_all_actors();
     assert_eq!(env.holders("d"), [2]);
     let near = ActorSpec { name: "e".to_owned(), ..placed(Placement::Near(node(2))) };
     env.spawn(0, near);
-    env.make_all();
+    env.start_all_actors();
     assert_eq!(env.holders("e"), [2]);
     for (spec, problem) in [
         (
@@ -342,24 +342,24 @@ fn an_actor_is_spawned_once_the_ledger_has_it_on_the_emptiest_node_that_can() {
 }
 
 #[test]
-fn an_actor_that_panics_is_made_anew_on_its_node_until_that_is_too_often() {
+fn panicking_actor_restarts_on_its_node_up_to_the_limit() {
     let mut env = Env::new(3);
     env.spawn(0, spec("a", TWICE));
-    env.make_all();
+    env.start_all_actors();
     let on = env.holders("a")[0];
     for restarts in 1..=2 {
         env.end(on, "a", End::Panicked);
         assert_eq!(env.ask(0, Ask::Find("a".to_owned())), Some(Answer::Held(None)));
-        env.pass(1_000_000);
-        env.make_all();
+        env.advance_time(1_000_000);
+        env.start_all_actors();
         assert_eq!(env.holders("a"), [on]);
         let status = env.status("a");
         assert_eq!((status.state, status.restarts), (ActorState::Running, restarts));
         assert_eq!(status.problem.as_deref(), Some("it panicked"));
     }
     env.end(on, "a", End::Panicked);
-    env.pass(60_000_000);
-    env.make_all();
+    env.advance_time(60_000_000);
+    env.start_all_actors();
     assert!(env.holders("a").is_empty() && env.ledger.is_empty());
     let answer = env.ask(0, Ask::Find("a".to_owned()));
     assert!(matches!(&answer, Some(Answer::GivenUp(why)) if why.contains("failed 3 times within 60 s")), "{answer:?}");
@@ -367,33 +367,33 @@ fn an_actor_that_panics_is_made_anew_on_its_node_until_that_is_too_often() {
 }
 
 #[test]
-fn what_follows_an_end_is_what_the_policy_says() {
+fn restart_policy_decides_what_follows_an_exit() {
     for (restart, after_stop, after_panic) in
         [(Restart::Never, false, false), (TWICE, false, true), (Restart::Always, true, true)]
     {
-        for (end, is_anew) in [(End::Stopped, after_stop), (End::Panicked, after_panic)] {
+        for (end, is_restarted) in [(End::Stopped, after_stop), (End::Panicked, after_panic)] {
             let mut env = Env::new(2);
             env.spawn(0, spec("a", restart));
-            env.make_all();
+            env.start_all_actors();
             let on = env.holders("a")[0];
             env.end(on, "a", end.clone());
-            env.pass(1_000_000);
-            env.make_all();
-            assert_eq!(env.holders("a") == [on], is_anew, "{restart:?} {end:?}");
-            assert_eq!(env.ledger.contains_key("a"), is_anew);
+            env.advance_time(1_000_000);
+            env.start_all_actors();
+            assert_eq!(env.holders("a") == [on], is_restarted, "{restart:?} {end:?}");
+            assert_eq!(env.ledger.contains_key("a"), is_restarted);
         }
     }
 }
 
 #[test]
-fn an_actor_whose_node_is_lost_is_made_on_another_also_by_the_next_directory() {
+fn actor_of_a_lost_node_restarts_elsewhere_even_after_a_failover() {
     let mut env = Env::new(3);
     env.spawn(0, spec("a", TWICE));
-    env.make_all();
+    env.start_all_actors();
     let first = env.holders("a")[0];
     env.down(first);
-    env.pass(1);
-    env.make_all();
+    env.advance_time(1);
+    env.start_all_actors();
     let second = env.holders("a")[0];
     assert_ne!(first, second);
     // The scheduler's node is lost together with the holder.
@@ -404,8 +404,8 @@ fn an_actor_whose_node_is_lost_is_made_on_another_also_by_the_next_directory() {
     env.down(second);
     let third = 3 - first - second;
     env.link(third);
-    env.pass(1);
-    env.make_all();
+    env.advance_time(1);
+    env.start_all_actors();
     assert_eq!(env.holders("a"), [third]);
     // A holder that was cut off and comes back is told to stop, and the later one stays.
     let old = env.nodes[&third].held["a"].clone();
@@ -419,22 +419,22 @@ fn an_actor_whose_node_is_lost_is_made_on_another_also_by_the_next_directory() {
 fn an_actor_that_must_be_on_a_node_waits_for_it() {
     let mut env = Env::new(2);
     env.spawn(0, ActorSpec { placement: Placement::Node("n1".to_owned()), ..spec("a", TWICE) });
-    env.make_all();
+    env.start_all_actors();
     env.down(1);
-    env.pass(1_000_000);
+    env.advance_time(1_000_000);
     let status = env.status("a");
     assert_eq!(
         (status.state, status.problem.as_deref()),
         (ActorState::Waiting, Some("no node that hosts actors is called n1"))
     );
     env.link(1);
-    env.pass(1_000_000);
-    env.make_all();
+    env.advance_time(1_000_000);
+    env.start_all_actors();
     assert_eq!(env.holders("a"), [1]);
 }
 
 #[test]
-fn an_actor_that_cannot_be_made_fails_who_spawns_it_and_later_counts_as_a_failure() {
+fn failed_start_fails_the_spawn_and_later_counts_as_a_failure() {
     let mut env = Env::new(1);
     env.spawn(0, spec("a", TWICE));
     let fail = |env: &mut Env| {
@@ -445,10 +445,10 @@ fn an_actor_that_cannot_be_made_fails_who_spawns_it_and_later_counts_as_a_failur
     assert_eq!(env.answers.values().last(), Some(&Answer::Problem("no disk".to_owned())));
     assert!(env.ledger.is_empty());
     env.spawn(0, spec("a", TWICE));
-    env.make_all();
+    env.start_all_actors();
     env.end(0, "a", End::Panicked);
     for _ in 0..2 {
-        env.pass(1_000_000);
+        env.advance_time(1_000_000);
         fail(&mut env);
     }
     let answer = env.ask(0, Ask::Find("a".to_owned()));
@@ -456,14 +456,14 @@ fn an_actor_that_cannot_be_made_fails_who_spawns_it_and_later_counts_as_a_failur
 }
 
 #[test]
-fn a_spawned_actor_is_stopped_by_name_and_one_that_cannot_be_forgotten_yet_is_later() {
+fn stop_by_name_retries_until_the_ledger_commits() {
     let mut env = Env::new(2);
     env.spawn(0, spec("a", Restart::Always));
-    env.make_all();
+    env.start_all_actors();
     env.has_quorum = false;
     assert_eq!(env.ask(1, Ask::Stop("a".to_owned())), None);
     env.has_quorum = true;
-    env.pass(1_000_000);
+    env.advance_time(1_000_000);
     assert_eq!(env.answers.values().last(), Some(&Answer::Done));
     assert!(env.holders("a").is_empty() && env.ledger.is_empty());
     for (name, problem) in [("a", "no actor of the name a is spawned"), ("b", "registered by its node")] {
@@ -471,15 +471,15 @@ fn a_spawned_actor_is_stopped_by_name_and_one_that_cannot_be_forgotten_yet_is_la
         let answer = env.ask(0, Ask::Stop(name.to_owned()));
         assert!(matches!(&answer, Some(Answer::Problem(text)) if text.contains(problem)), "{answer:?}");
     }
-    // An actor that is being made is stopped once it runs.
+    // An actor that is still starting is stopped once it runs.
     env.spawn(0, spec("c", Restart::Always));
     assert_eq!(env.ask(1, Ask::Stop("c".to_owned())), Some(Answer::Done));
-    env.make_all();
+    env.start_all_actors();
     assert!(env.holders("c").is_empty());
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum FuzzStep {
     Claim(u8, u8),
     Spawn(u8, u8, u8),
     Stop(u8, u8),
@@ -493,51 +493,51 @@ enum Step {
     NewLeader(u8),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = FuzzStep> {
     let node = || 0..4_u8;
     let name = || 0..3_u8;
     prop_oneof![
-        3 => (node(), name()).prop_map(|(node, name)| Step::Claim(node, name)),
-        3 => (node(), name(), 0..3_u8).prop_map(|(node, name, restart)| Step::Spawn(node, name, restart)),
-        1 => (node(), name()).prop_map(|(node, name)| Step::Stop(node, name)),
-        3 => (node(), name(), any::<bool>()).prop_map(|(node, name, panics)| Step::End(node, name, panics)),
-        4 => node().prop_map(Step::Make),
-        2 => node().prop_map(Step::Unlink),
-        4 => node().prop_map(Step::Link),
-        1 => node().prop_map(Step::Down),
-        4 => (0..6_000_000_u64).prop_map(Step::Pass),
-        1 => any::<bool>().prop_map(Step::Quorum),
-        1 => node().prop_map(Step::NewLeader),
+        3 => (node(), name()).prop_map(|(node, name)| FuzzStep::Claim(node, name)),
+        3 => (node(), name(), 0..3_u8).prop_map(|(node, name, restart)| FuzzStep::Spawn(node, name, restart)),
+        1 => (node(), name()).prop_map(|(node, name)| FuzzStep::Stop(node, name)),
+        3 => (node(), name(), any::<bool>()).prop_map(|(node, name, panics)| FuzzStep::End(node, name, panics)),
+        4 => node().prop_map(FuzzStep::Make),
+        2 => node().prop_map(FuzzStep::Unlink),
+        4 => node().prop_map(FuzzStep::Link),
+        1 => node().prop_map(FuzzStep::Down),
+        4 => (0..6_000_000_u64).prop_map(FuzzStep::Pass),
+        1 => any::<bool>().prop_map(FuzzStep::Quorum),
+        1 => node().prop_map(FuzzStep::NewLeader),
     ]
 }
 
 proptest! {
     #[test]
-    fn a_name_has_one_holder_among_the_nodes_that_the_directory_reaches(steps in prop::collection::vec(step(), 1..80)) {
+    fn name_has_one_holder_among_reachable_nodes(steps in prop::collection::vec(step(), 1..80)) {
         let mut env = Env::new(4);
         let name = |number: u8| format!("name-{number}");
         for step in steps {
             match step {
-                Step::Claim(node, number) if !env.nodes[&node].held.contains_key(&name(number)) => {
+                FuzzStep::Claim(node, number) if !env.nodes[&node].held.contains_key(&name(number)) => {
                     env.claim(node, &name(number));
                 }
-                Step::Claim(..) => {}
-                Step::Spawn(node, number, restart) => {
+                FuzzStep::Claim(..) => {}
+                FuzzStep::Spawn(node, number, restart) => {
                     let restart = [Restart::Never, TWICE, Restart::Always][usize::from(restart)];
                     let id = env.now.0;
                     env.spawn(node, ActorSpec { id, ..spec(&name(number), restart) });
                 }
-                Step::Stop(node, number) => drop(env.ask(node, Ask::Stop(name(number)))),
-                Step::End(node, number, panics) => {
+                FuzzStep::Stop(node, number) => drop(env.ask(node, Ask::Stop(name(number)))),
+                FuzzStep::End(node, number, panics) => {
                     env.end(node, &name(number), if panics { End::Panicked } else { End::Stopped });
                 }
-                Step::Make(node) => env.make(node),
-                Step::Unlink(node) => env.unlink(node),
-                Step::Link(node) => env.link(node),
-                Step::Down(node) => env.down(node),
-                Step::Pass(us) => env.pass(us),
-                Step::Quorum(has_quorum) => env.has_quorum = has_quorum,
-                Step::NewLeader(term) => {
+                FuzzStep::Make(node) => env.start_actors(node),
+                FuzzStep::Unlink(node) => env.unlink(node),
+                FuzzStep::Link(node) => env.link(node),
+                FuzzStep::Down(node) => env.down(node),
+                FuzzStep::Pass(us) => env.advance_time(us),
+                FuzzStep::Quorum(has_quorum) => env.has_quorum = has_quorum,
+                FuzzStep::NewLeader(term) => {
                     let numbers: Vec<u8> = env.nodes.keys().copied().collect();
                     env.directory = Directory::new(Term(u64::from(term) + env.now.0), env.now, numbers.iter().copied().map(node));
                     for spec in env.ledger.values().cloned().collect::<Vec<_>>() {
@@ -555,8 +555,8 @@ proptest! {
         env.has_quorum = true;
         (0..4).for_each(|number| env.link(number));
         for _ in 0..8 {
-            env.pass(13_000_000);
-            env.make_all();
+            env.advance_time(13_000_000);
+            env.start_all_actors();
         }
         for number in 0..3 {
             let name = name(number);
@@ -567,7 +567,7 @@ proptest! {
 }
 
 #[test]
-fn a_new_holder_of_a_registered_name_is_a_restart_and_a_new_link_is_none() {
+fn new_holder_counts_as_a_restart_but_a_new_link_does_not() {
     let mut env = Env::new(2);
     env.claim(1, "a");
     env.link(1);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, Term};
 
-/// The largest size of a spawned actor's arguments, in bytes.
+/// The maximum size of a spawned actor's arguments, in bytes.
 pub const ARGS_BYTES_MAX: usize = 1024 * 1024;
 /// The longest name of an actor, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
@@ -22,7 +22,7 @@ pub struct ActorSpec {
     pub id: u64,
     /// The path of the actor's type.
     pub type_name: String,
-    /// The encoded arguments that the actor is made from.
+    /// The encoded constructor arguments.
     pub args: Bytes,
     /// The nodes that may run the actor.
     pub placement: Placement,
@@ -36,26 +36,26 @@ pub enum Placement {
     /// The node with the fewest spawned actors.
     #[default]
     Any,
-    /// The node with this name, or whose id begins with this text of at least 8 digits.
+    /// The node with this name, or whose id starts with this text of at least 8 digits.
     Node(String),
     /// This node if it is there and has the actor's type, otherwise any.
     Near(NodeId),
 }
 
-/// The conditions under which a spawned actor is made anew.
+/// The conditions under which a spawned actor is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restart {
-    /// The actor is never made anew. Its name is free when the actor ends or its node is lost.
+    /// The actor is never restarted. Its name is free when the actor ends or its node is lost.
     Never,
-    /// The actor is made anew after it has panicked or could not be made, and when its node is lost. It is given up
-    /// after more than `max` failures in the time `within`; lost nodes do not count.
+    /// The actor is restarted after a panic or a failed start, and when its node is lost. It fails permanently after
+    /// more than `max` failures within `within`; lost nodes do not count.
     OnFailure {
         /// The number of failures that are allowed.
         max: u32,
         /// The time in which failures are counted.
         within: Duration,
     },
-    /// The actor is made anew whenever it ends, even by itself, until it is stopped by name.
+    /// The actor is restarted whenever it ends, even by itself, until it is stopped by name.
     Always,
 }
 
@@ -82,7 +82,7 @@ pub struct NodeInfo {
     pub name: String,
     /// True if actors may be spawned on this node.
     pub can_host: bool,
-    /// The paths of the actor types that the node's program can make.
+    /// The paths of the actor types that the node's program can create.
     pub types: Vec<String>,
 }
 
@@ -131,11 +131,11 @@ pub enum FromNode {
         /// True in the last message of the report.
         is_last: bool,
     },
-    /// Asks a question, which is answered once.
+    /// Sends a request, which is answered once.
     Ask {
-        /// The question's number, which the answer repeats.
+        /// The request's number, which the answer repeats.
         ask: u64,
-        /// The question.
+        /// The request.
         question: Ask,
     },
     /// Reports that a registered actor no longer holds its name.
@@ -151,7 +151,7 @@ pub enum FromNode {
         name: String,
         /// The number of the start.
         incarnation: Incarnation,
-        /// The number under which the node hosts the actor, or the reason why it could not be made.
+        /// The number under which the node hosts the actor, or the reason why it failed to start.
         outcome: Result<u64, String>,
     },
     /// Reports that a spawned actor has ended.
@@ -165,7 +165,7 @@ pub enum FromNode {
     },
 }
 
-/// A question to the directory. Repeating it does no harm.
+/// A request to the directory. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// Asks for the holder of a name.
@@ -181,7 +181,7 @@ pub enum Ask {
     },
     /// Spawns an actor.
     Spawn(Arc<ActorSpec>),
-    /// Stops the spawned actor of this name for good.
+    /// Stops the spawned actor of this name permanently.
     Stop(String),
     /// Asks for all actors with a name.
     List,
@@ -196,15 +196,15 @@ pub enum Answer {
     Done,
     /// An actor on this node holds the name.
     Taken(NodeId),
-    /// The spawned actor of this name was given up, for this reason.
+    /// The spawned actor of this name failed permanently, for this reason.
     GivenUp(String),
-    /// The request cannot be carried out, for this reason.
+    /// The request cannot be executed, for this reason.
     Problem(String),
     /// The actors with a name, ordered by name, at most [`LISTED_MAX`].
     Listed(Vec<ActorStatus>),
 }
 
-/// The largest number of actors in one answer.
+/// The maximum number of actors in one answer.
 pub const LISTED_MAX: usize = 10_000;
 
 /// The status of an actor that holds a name.
@@ -220,10 +220,10 @@ pub struct ActorStatus {
     pub node_name: Option<String>,
     /// The actor's state.
     pub state: ActorState,
-    /// The number of times that the actor was made anew, as far as this term's directory knows. For a registered
-    /// actor, the number of those that had its name before.
+    /// The number of times that the actor was restarted, as far as this term's directory knows. For a registered actor,
+    /// the number of those that had its name before.
     pub restarts: u32,
-    /// The reason why the actor was last made anew, or why it is not running.
+    /// The reason why the actor was last restarted, or why it is not running.
     pub problem: Option<String>,
 }
 
@@ -232,29 +232,29 @@ pub struct ActorStatus {
 pub enum ActorState {
     /// The actor was registered by its node.
     Registered,
-    /// The actor was spawned, and a node is making it.
+    /// The actor was spawned, and a node is starting it.
     Starting,
     /// The actor was spawned and runs.
     Running,
-    /// The actor was spawned, and waits for a node or for its next try.
+    /// The actor was spawned, and waits for a node or for its next attempt.
     Waiting,
-    /// The actor was stopped or given up, and is about to be forgotten.
+    /// The actor was stopped or has failed permanently, and is about to be forgotten.
     Stopping,
 }
 
 /// A message to a node or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToNode {
-    /// The answer to a question.
+    /// The answer to a request.
     Answer {
-        /// The question's number.
+        /// The request's number.
         ask: u64,
         /// The answer.
         answer: Answer,
     },
     /// Confirms a node's report: the node's actors hold all reported names, except for those that it was told to stop.
     Confirmed,
-    /// Orders the node to make an actor. If it has done so already, it reports that again.
+    /// Orders the node to start an actor. If it has already done so, it reports that again.
     Start {
         /// The actor.
         spec: Arc<ActorSpec>,
@@ -267,7 +267,7 @@ pub enum ToNode {
         name: String,
         /// The number under which the actor's node hosts it.
         actor: u64,
-        /// True if the actor is not made anew on another node either.
+        /// True if the actor is not restarted on another node either.
         is_over: bool,
     },
 }

@@ -1,30 +1,28 @@
-//! The depth-first order, which is the best one if no output has several users.
+//! Depth-first ordering, which is the best order if no output has several dependents.
 //!
-//! A branch that is begun is finished before another one begins. Of a task's inputs the one with the most work below it
-//! comes first, because then fewer outputs wait beside it (Sethi and Ullman's rule for registers). Independent tasks
-//! keep the order in which they were submitted.
+//! Each branch is finished before the next one starts. The input with the largest subtree comes first, so that fewer
+//! outputs are held in the meantime (Sethi-Ullman register allocation). Independent tasks keep their submission order.
 
 use smallvec::SmallVec;
 
-/// Returns the place of each task in the order, counted from 0. Returns `None` if no task is an input of another,
-/// because then the order of submission is as good as any.
+/// Returns each task's position in the order, counted from 0. Returns `None` if no task depends on another, because
+/// then the submission order is as good as any.
 ///
 /// Task number `at` has the index `first + at`, and `inputs(at)` are the indices of its inputs. Inputs below `first`
-/// count as done. The cost is one pass over tasks and edges. Every input gets a lower place than its users.
+/// count as done. The cost is one pass over tasks and edges. Every input precedes its dependents.
 pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u32]) -> Option<Vec<u32>> {
     let inside =
         |at: usize| inputs(at).iter().filter_map(move |input| input.checked_sub(first).map(|input| input as usize));
     if (0..len).all(|at| inside(at).next().is_none()) {
         return None;
     }
-    // The amount of work below each task, itself included. Work that two tasks share is counted twice.
+    // The size of each task's subtree. Shared ancestors are counted twice.
     let mut weights = vec![1_u32; len];
-    // The first task below each task.
+    // The lowest task number in each subtree.
     let mut firsts: Vec<usize> = (0..len).collect();
     let mut is_input = vec![false; len];
     for at in 0..len {
-        // An input stands before its users, so its weight is known. Any other input breaks the graph's rules and is
-        // ignored.
+        // An input precedes its dependents, so its weight is known. Any other input is invalid and is ignored.
         for input in inside(at).filter(|input| *input < at) {
             weights[at] = weights[at].saturating_add(weights[input]);
             firsts[at] = firsts[at].min(firsts[input]);
@@ -33,17 +31,17 @@ pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u3
     }
     let mut sinks: Vec<usize> = (0..len).filter(|at| !is_input[*at]).collect();
     sinks.sort_by_key(|sink| firsts[*sink]);
-    let mut places = vec![UNSEEN; len];
+    let mut positions = vec![UNSEEN; len];
     let mut next = 0;
     let mut stack: Vec<usize> = Vec::new();
     for sink in sinks {
         stack.push(sink);
         while let Some(&at) = stack.last() {
-            match places[at] {
+            match positions[at] {
                 UNSEEN => {
-                    places[at] = OPEN;
+                    positions[at] = OPEN;
                     let mut open: SmallVec<[usize; 8]> =
-                        inside(at).filter(|input| *input < at && places[*input] == UNSEEN).collect();
+                        inside(at).filter(|input| *input < at && positions[*input] == UNSEEN).collect();
                     // The task that is pushed last is placed first: the heaviest one, or of equals the one submitted
                     // first.
                     open.sort_unstable_by_key(|input| (weights[*input], std::cmp::Reverse(*input)));
@@ -51,7 +49,7 @@ pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u3
                 }
                 OPEN => {
                     stack.pop();
-                    places[at] = next;
+                    positions[at] = next;
                     next += 1;
                 }
                 _ => {
@@ -60,10 +58,10 @@ pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u3
             }
         }
     }
-    Some(places)
+    Some(positions)
 }
 
-/// Marks a task that was not reached yet. No place is this high, since a job has no task with the highest index.
+/// Marks an unvisited task. No position is this high, since no task has the highest index.
 const UNSEEN: u32 = u32::MAX;
 /// Marks a task whose inputs are being placed.
 const OPEN: u32 = u32::MAX - 1;
@@ -92,9 +90,9 @@ mod tests {
         let mut graph: Vec<Vec<u32>> = vec![vec![]; 8];
         graph.extend((0..4).map(|pair| vec![2 * pair, 2 * pair + 1]));
         graph.extend([vec![8, 9], vec![10, 11], vec![12, 13]]);
-        let places = order(0, &graph).unwrap();
-        assert_eq!(places, [0, 1, 3, 4, 7, 8, 10, 11, 2, 5, 9, 12, 6, 13, 14]);
-        assert_eq!(alive_max(&graph, &places), 4 + 1);
+        let positions = order(0, &graph).unwrap();
+        assert_eq!(positions, [0, 1, 3, 4, 7, 8, 10, 11, 2, 5, 9, 12, 6, 13, 14]);
+        assert_eq!(alive_max(&graph, &positions), 4 + 1);
         let by_index: Vec<u32> = (0..15).collect();
         assert_eq!(alive_max(&graph, &by_index), 9);
     }
@@ -102,19 +100,19 @@ mod tests {
     #[test]
     fn the_heavier_input_comes_first() {
         // Task 4 takes task 0 and the chain of 1, 2 and 3.
-        let places = order(0, &[vec![], vec![], vec![1], vec![2], vec![0, 3]]).unwrap();
-        assert_eq!(places, [3, 0, 1, 2, 4]);
+        let positions = order(0, &[vec![], vec![], vec![1], vec![2], vec![0, 3]]).unwrap();
+        assert_eq!(positions, [3, 0, 1, 2, 4]);
     }
 
     #[test]
-    fn a_chain_of_a_million_costs_no_stack() {
+    fn long_chain_does_not_overflow_the_stack() {
         let graph: Vec<Vec<u32>> = (0..1_000_000_u32).map(|at| at.checked_sub(1).into_iter().collect()).collect();
         assert_eq!(order(0, &graph).unwrap(), (0..1_000_000).collect::<Vec<u32>>());
     }
 
     proptest! {
         #[test]
-        fn every_task_has_a_place_of_its_own_after_its_inputs(
+        fn order_is_a_topological_permutation(
             seeds in proptest::collection::vec(proptest::collection::vec(any::<u32>(), 0..4), 1..60),
             first in 0..5_u32,
         ) {
@@ -123,13 +121,13 @@ mod tests {
                 .zip(first..)
                 .map(|(inputs, index)| inputs.iter().filter(|_| index > 0).map(|seed| seed % index).collect())
                 .collect();
-            if let Some(places) = order(first, &graph) {
-                let mut sorted = places.clone();
+            if let Some(positions) = order(first, &graph) {
+                let mut sorted = positions.clone();
                 sorted.sort_unstable();
                 prop_assert_eq!(sorted, (0..graph.len() as u32).collect::<Vec<_>>());
                 for (at, inputs) in graph.iter().enumerate() {
                     for input in inputs.iter().filter_map(|input| input.checked_sub(first)) {
-                        prop_assert!(places[input as usize] < places[at]);
+                        prop_assert!(positions[input as usize] < positions[at]);
                     }
                 }
             } else {

@@ -1,23 +1,22 @@
-//! Graphs of the shapes that arrays and frames have, and the number of outputs that their order keeps.
+//! Tests of the peak number of live outputs, on typical array and dataframe graphs.
 
 use proptest::prelude::*;
 
 use super::low_memory;
 
-/// The largest number of outputs that exist at a time if the tasks run in this order and each output is dropped after
-/// its last user.
-pub(super) fn alive_max(graph: &[Vec<u32>], places: &[u32]) -> usize {
+/// The peak number of live outputs if the tasks run in this order and each output is freed after its last dependent.
+pub(super) fn alive_max(graph: &[Vec<u32>], positions: &[u32]) -> usize {
     let mut by_place: Vec<usize> = (0..graph.len()).collect();
-    by_place.sort_by_key(|at| places[*at]);
-    let mut users = vec![0; graph.len()];
-    graph.iter().flatten().for_each(|input| users[*input as usize] += 1);
+    by_place.sort_by_key(|at| positions[*at]);
+    let mut dependents = vec![0; graph.len()];
+    graph.iter().flatten().for_each(|input| dependents[*input as usize] += 1);
     let (mut alive, mut most) = (0, 0);
     for at in by_place {
         alive += 1;
         most = most.max(alive);
         for input in &graph[at] {
-            users[*input as usize] -= 1;
-            alive -= usize::from(users[*input as usize] == 0);
+            dependents[*input as usize] -= 1;
+            alive -= usize::from(dependents[*input as usize] == 0);
         }
     }
     most
@@ -44,22 +43,25 @@ impl Levels {
         level[0]
     }
 
-    fn places(&self) -> Vec<u32> {
+    fn positions(&self) -> Vec<u32> {
         let graph = &self.0;
         low_memory(0, graph.len(), |at| &graph[at]).unwrap_or_else(|| (0..graph.len() as u32).collect())
     }
 
-    /// The largest number of these outputs that exist at a time.
+    /// The maximum number of these outputs that exist at a time.
     fn alive_max_of(&self, outputs: &[u32]) -> usize {
-        let places = self.places();
-        let mut ends = places.clone();
-        for (inputs, place) in self.0.iter().zip(&places) {
-            inputs.iter().for_each(|input| ends[*input as usize] = ends[*input as usize].max(*place));
+        let positions = self.positions();
+        let mut ends = positions.clone();
+        for (inputs, position) in self.0.iter().zip(&positions) {
+            inputs.iter().for_each(|input| ends[*input as usize] = ends[*input as usize].max(*position));
         }
         let alive_at = |now: u32| {
-            outputs.iter().filter(|output| (places[**output as usize]..=ends[**output as usize]).contains(&now)).count()
+            outputs
+                .iter()
+                .filter(|output| (positions[**output as usize]..=ends[**output as usize]).contains(&now))
+                .count()
         };
-        outputs.iter().map(|output| alive_at(places[*output as usize])).max().unwrap()
+        outputs.iter().map(|output| alive_at(positions[*output as usize])).max().unwrap()
     }
 }
 
@@ -75,7 +77,7 @@ fn reductions_over_shared_blocks_advance_together() {
 }
 
 #[test]
-fn sums_that_take_all_their_terms_at_once_advance_together() {
+fn flat_sums_advance_together() {
     let mut graph = Levels::default();
     let [u, v] = [(); 2].map(|()| graph.level(60, |_| vec![]));
     for (left, right) in [(&u, &u), (&v, &v), (&u, &v)] {
@@ -106,7 +108,7 @@ fn a_matrix_product_finishes_each_sum_before_the_next() {
 }
 
 #[test]
-fn blocks_that_share_a_setting_are_not_all_loaded_at_once() {
+fn blocks_with_a_shared_constant_are_not_all_loaded_together() {
     for count in [16, 1_000] {
         let mut graph = Levels::default();
         let file = graph.add(&[]);
@@ -117,36 +119,36 @@ fn blocks_that_share_a_setting_are_not_all_loaded_at_once() {
 }
 
 #[test]
-fn an_order_that_is_good_stays() {
+fn good_order_is_kept() {
     let graph: [&[u32]; 5] = [&[], &[0], &[0], &[], &[3]];
     assert_eq!(low_memory(0, graph.len(), |at| graph[at]), None);
 }
 
 #[test]
-fn a_ladder_of_a_hundred_thousand_rungs_costs_no_stack() {
+fn long_ladder_does_not_overflow_the_stack() {
     let mut graph = Levels::default();
     let mut rung = graph.level(2, |_| vec![]);
     for _ in 0..100_000 {
         rung = graph.level(2, |_| rung.clone());
     }
-    assert_eq!(alive_max(&graph.0, &graph.places()), 4);
+    assert_eq!(alive_max(&graph.0, &graph.positions()), 4);
 }
 
 proptest! {
     #[test]
-    fn every_task_has_a_place_of_its_own_after_its_inputs(
+    fn order_is_a_topological_permutation(
         seeds in proptest::collection::vec(proptest::collection::vec(any::<u32>(), 0..5), 1..120),
         first in 0..5_u32,
     ) {
         let inputs_of = |(seeds, index): (&Vec<u32>, u32)| seeds.iter().filter_map(|seed| seed.checked_rem(index)).collect();
         let graph: Vec<Vec<u32>> = seeds.iter().zip(first..).map(inputs_of).collect();
-        if let Some(places) = low_memory(first, graph.len(), |at| &graph[at]) {
-            let mut sorted = places.clone();
+        if let Some(positions) = low_memory(first, graph.len(), |at| &graph[at]) {
+            let mut sorted = positions.clone();
             sorted.sort_unstable();
             prop_assert_eq!(sorted, (0..graph.len() as u32).collect::<Vec<_>>());
             for (at, inputs) in graph.iter().enumerate() {
                 for input in inputs.iter().filter_map(|input| input.checked_sub(first)) {
-                    prop_assert!(places[input as usize] < places[at]);
+                    prop_assert!(positions[input as usize] < positions[at]);
                 }
             }
         }

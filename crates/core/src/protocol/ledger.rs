@@ -1,7 +1,7 @@
 //! The entries and the snapshot that voters store and send to each other.
 //!
 //! A voter's log has no protocol of its own, and one log has entries of several. So both types are encoded as
-//! extensions of the released ones: [`LedgerEntry`] begins with the variants of `Entry`, and [`LedgerState`] with the
+//! extensions of the released ones: [`LedgerEntry`] starts with the variants of `Entry`, and [`LedgerState`] with the
 //! fields of `Ledger`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -50,7 +50,7 @@ pub enum Input {
         labels: Arc<KeptLabels>,
         weight: Option<Weight>,
     },
-    /// The ledger has these fire-and-forget tasks. A new scheduler hears of them before [`Input::Recovered`].
+    /// The ledger has these fire-and-forget tasks. A new scheduler receives this before [`Input::Recovered`].
     RestoredFired(Arc<KeptEntry>),
     Recovered,
     Logged(LedgerEntry),
@@ -92,7 +92,7 @@ pub enum WorkerEvent {
     Released(worker::Event),
     /// The scheduler has sent a message.
     FromScheduler(WorkerOrder),
-    /// An output begins or ceases to stand for state on this worker.
+    /// An output was pinned to this worker, or unpinned.
     Pin(PinChange),
 }
 
@@ -101,7 +101,7 @@ pub enum WorkerEvent {
 pub enum WorkerEffect {
     /// An effect that protocol 10 has too.
     Released(worker::Effect),
-    /// Sends a message to the scheduler at once.
+    /// Sends a message to the scheduler immediately.
     ToScheduler(WorkerMessage),
 }
 

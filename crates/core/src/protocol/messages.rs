@@ -1,4 +1,4 @@
-//! The messages on the scheduler's links.
+//! The envelopes of the messages between the scheduler and its clients and workers.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +15,8 @@ use super::TaskExplanation;
 pub enum ClientMessage {
     /// A message that protocol 10 has too.
     Released(FromClient),
-    /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no worker
-    /// has a task or an output. Otherwise a request for all workers is ignored.
+    /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no
+    /// worker has a task or an output. Otherwise a request for all workers is ignored.
     Shrink { nodes: Vec<NodeId> },
     /// Sets the weight of one of the client's jobs, without an answer. Sent again after [`FromClient::Resume`].
     SetWeight { job: JobId, weight: Weight },
@@ -27,12 +27,12 @@ pub enum ClientMessage {
     Shares { token: u64 },
     /// Asks how many workers would finish the known tasks in this time. Answered by [`ClientReply::Demand`].
     Demand { token: u64, target_us: u64 },
-    /// Says that this client may be able to send its scattered values again. The scheduler then asks for a needed value
-    /// that no worker has by [`ToClient::Recomputing`], and tasks wait for it. The answer is [`FromClient::Scattered`]
-    /// with the value's index, and without holders if the client does not have the value either.
+    /// Announces that this client may be able to resend its scattered values. The scheduler then requests a lost value
+    /// with [`ToClient::Recomputing`], and its dependents wait. The reply is [`FromClient::Scattered`] with the value's
+    /// index, and without holders if the client no longer has the value.
     OfferResend { job: JobId },
-    /// Has these tasks of the client's jobs run to their end, even if they are released or the client leaves. It has no
-    /// answer, and is sent again after [`FromClient::Resume`]. Protocol 10 lacks it.
+    /// Runs these tasks to completion, even if they are released or the client disconnects. It has no reply, and is
+    /// sent again after [`FromClient::Resume`]. Not in protocol 10.
     FireAndForget { tasks: Vec<TaskId> },
 }
 
@@ -58,11 +58,11 @@ pub enum ClientReply {
 pub enum WorkerMessage {
     /// A message that protocol 10 has too.
     Released(FromWorker),
-    /// An output stands for state on this worker. Sent before the task's end, and again before each inventory. With
-    /// `None` the state is gone, and the worker drops the output.
+    /// An output is pinned to state on this worker. Sent before the task's completion, and again before each inventory.
+    /// With `None` the state is lost, and the worker drops the output.
     Pin { task: TaskId, kind: Option<PinKind> },
-    /// The process that ran a task of the function `name` has ended, while the worker on `node` goes on. The scheduler
-    /// counts it like a lost worker, and runs the task again.
+    /// The process that ran a task of the function `name` has ended, while the worker on `node` continues. The
+    /// scheduler counts it like a lost worker, and runs the task again.
     ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
 }
 

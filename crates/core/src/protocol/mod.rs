@@ -1,4 +1,4 @@
-//! What nodes send and store in the current protocol, and what the scheduler and the worker take and give.
+//! The current protocol: envelopes for the messages, ledger entries, and state machine inputs and outputs.
 //!
 //! Programs may match the enums of [`wire`](crate::wire), [`ledger`](crate::ledger) and the machines exhaustively, so
 //! these cannot grow. The types here wrap them, and `starling` does not export this module: a new message is a new
@@ -13,11 +13,12 @@
 //! | the scheduler and its actor | [`Input`], [`Outputs`] | `scheduler::Event`, `scheduler::Effects` |
 //! | the worker and its actor | [`WorkerEvent`], [`WorkerEffect`] | `worker::Event`, `worker::Effect` |
 //!
-//! The released forms are those of protocol 10. The private module `v10` converts them, by [`Envelope`], where a link or
-//! a file is read or written and in the machines' `handle` methods. Nothing else knows how protocol 10 encodes a message.
+//! The released forms are those of protocol 10. The private module `v10` converts them, by [`Envelope`], where a link
+//! or a file is read or written and in the machines' `handle` methods. Nothing else knows how protocol 10 encodes a
+//! message.
 //!
-//! One such encoding is also in the current protocol: [`FailureCause::process_ended`](crate::failure::FailureCause). The
-//! released `TaskFailure` is the error of tasks, futures, explanations and task streams, so it has no envelope.
+//! One such encoding is also in the current protocol: [`FailureCause::process_ended`](crate::failure::FailureCause).
+//! The released `TaskFailure` is the error of tasks, futures, explanations and task streams, so it has no envelope.
 
 mod explanation;
 mod ledger;

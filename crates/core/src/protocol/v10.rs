@@ -163,8 +163,8 @@ impl From<ObstacleReason> for ObstacleKind {
 }
 
 impl FailureCause {
-    /// The failure of a task whose process has ended under it, while the worker goes on. The scheduler counts it like a
-    /// lost worker, and runs the task again.
+    /// The failure of a task whose process died while the worker kept running. The scheduler counts it like a lost
+    /// worker, and runs the task again.
     pub fn process_ended(message: String) -> FailureCause {
         FailureCause::Raised { message, data: Bytes::from_static(PROCESS_ENDED) }
     }
@@ -199,8 +199,8 @@ impl Envelope for WorkerMessage {
 }
 
 impl WorkerMessage {
-    /// The message for a failure. Tasks report theirs by the released [`FailureCause`], which has no variant for the end
-    /// of a process.
+    /// The message for a failure. Tasks report theirs by the released [`FailureCause`], which has no variant for the
+    /// end of a process.
     pub(crate) fn failed(task: TaskId, attempt: Attempt, failure: TaskFailure) -> WorkerMessage {
         let has_ended = failure.cause.is_process_ended();
         match failure {
@@ -346,8 +346,8 @@ impl FromWorker {
     /// puts it before [`Event::WorkerLost`].
     pub const LOST_WITHOUT_BLAME: FromWorker = FromWorker::NotAcquired { task: RESERVED_TASK };
 
-    /// An output stands for state on this worker. Sent before the task's end, and again before each inventory.
-    /// With `None` the state is gone, and the worker drops the output.
+    /// An output is pinned to state on this worker. Sent before the task's completion, and again before each inventory.
+    /// With `None` the state is lost, and the worker drops the output.
     pub fn pin(task: TaskId, kind: Option<PinKind>) -> FromWorker {
         let code = match kind {
             None => 0,
@@ -407,7 +407,7 @@ impl FromClient {
     }
 }
 
-/// Labels with a last one that stands for the weight of their job.
+/// Appends a sentinel label that encodes the job's weight.
 fn with_weight(mut labels: Arc<KeptLabels>, weight: Weight) -> Arc<KeptLabels> {
     Arc::make_mut(&mut labels).labels.push(Label { function: RESERVED_KIND, text: pack(&weight) });
     labels
@@ -432,8 +432,8 @@ impl Query {
     /// Asks for the weight and usage of every job. Answered by [`Report::shares`].
     pub const SHARES: Query = Query::HasWhat { worker: WorkerId(0), job: None, after: Some(RESERVED_TASK) };
 
-    /// Asks how many workers would finish the known tasks in this time, which is rounded up to milliseconds. Answered by
-    /// [`Report::demand`].
+    /// Asks how many workers would finish the known tasks in this time, which is rounded up to milliseconds. Answered
+    /// by [`Report::demand`].
     pub fn demand(target_us: u64) -> Query {
         let target_ms = u32::try_from(target_us.div_ceil(1000)).unwrap_or(u32::MAX);
         Query::Processing { worker: WorkerId(target_ms), job: None, after: Some(RESERVED_TASK) }
@@ -472,7 +472,7 @@ impl Report {
     }
 }
 
-/// A value's postcard, with a character for each byte.
+/// Encodes a value with postcard, as a string with one character per byte.
 fn pack(value: &impl Serialize) -> String {
     // These values have nothing that postcard refuses.
     postcard::to_stdvec(value).unwrap_or_default().into_iter().map(char::from).collect()

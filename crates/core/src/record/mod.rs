@@ -1,4 +1,4 @@
-//! The record of a scheduler: its events with their times, so that the same machine can run through them again.
+//! The scheduler's event log, or *record*: timestamped events that can be replayed through the same state machine.
 //!
 //! The machine is deterministic, so its effects and states follow from its events ([`replay`]). Encoded arguments and
 //! inline results are left out, because decisions depend only on their presence. A record thus contains no user data
@@ -50,28 +50,28 @@ const RELEASED_PROTOCOLS: [u32; 3] = [6, 7, 10];
 /// block.
 const BLOCK_BYTES: usize = 64 * 1024;
 
-/// The largest size of a block, in bytes. A block has at least one record, and one event is at most one frame of the
+/// The maximum size of a block, in bytes. A block has at least one record, and one event is at most one frame of the
 /// mesh.
 const BLOCK_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The size of a block's length and checksum, in bytes.
 const BLOCK_HEAD_BYTES: usize = 8;
 
-/// The number of bytes that stay free below the limit for the entry which says that the limit was reached.
+/// The number of bytes below the limit that are reserved for the final entry.
 const ENDING_BYTES_MAX: u64 = 64;
 
-/// The scheduler's initial state, which the record begins with.
+/// The scheduler's initial state, which the record starts with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The scheduler's configuration.
     pub config: Config,
-    /// The scheduler's term of office.
+    /// The scheduler's election term.
     pub term: Term,
     /// The id of the scheduler's first job.
     pub first_job: JobId,
-    /// True if the scheduler has a ledger, and so begins with a recovery.
+    /// True if the scheduler has a ledger, and so starts with a recovery.
     pub has_ledger: bool,
-    /// The time when the scheduler started, in milliseconds since 1970, for people; 0 if it is not known.
+    /// The time when the scheduler started, in milliseconds since the Unix epoch, for display; 0 if it is not known.
     pub started_unix_ms: u64,
 }
 
@@ -152,7 +152,7 @@ pub enum ReadError {
     /// A block does not contain what was written.
     #[error("the record is damaged in the block at byte {at}: {what}")]
     Damaged {
-        /// The position at which the damaged block begins, in bytes.
+        /// The position at which the damaged block starts, in bytes.
         at: u64,
         /// A description of the damage.
         what: &'static str,
@@ -162,13 +162,13 @@ pub enum ReadError {
 /// Encodes events as the bytes of a record.
 #[derive(Debug)]
 pub struct Encoder {
-    /// The closed blocks, then the open one, which begins with room for its head.
+    /// The closed blocks, then the open one, which starts with space for its header.
     bytes: Vec<u8>,
-    /// The position in `bytes` at which the open block begins.
+    /// The position in `bytes` at which the open block starts.
     open_at: usize,
     /// The number of bytes that the caller has taken.
     taken: u64,
-    /// The largest number of bytes in all.
+    /// The maximum number of bytes in all.
     limit: u64,
     has_ended: bool,
     previous: Time,
@@ -178,17 +178,17 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Creates an encoder that begins with the header and gives at most `limit` further bytes.
+    /// Creates an encoder that starts with the header and gives at most `limit` further bytes.
     pub fn new(header: &Header, limit: u64) -> Encoder {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes.extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
         let open_at = bytes.len();
         bytes.extend_from_slice(&[0; BLOCK_HEAD_BYTES]);
-        let places = (0..).zip(&header.config.kinds);
+        let positions = (0..).zip(&header.config.kinds);
         let mut kinds = FixedMap::default();
-        for (place, info) in places {
-            kinds.entry(info.kind).or_insert(place);
+        for (position, info) in positions {
+            kinds.entry(info.kind).or_insert(position);
         }
         let mut encoder = Encoder {
             bytes,
@@ -354,7 +354,7 @@ impl Encoder {
         RecordedTask {
             id: ids.encode(spec.task),
             kind: match self.kinds.get(&spec.kind) {
-                Some(place) => RecordedKind::Listed(*place),
+                Some(position) => RecordedKind::Listed(*position),
                 None => RecordedKind::Unlisted(spec.kind),
             },
             inputs: spec.inputs.iter().map(|input| spec.task.index.wrapping_sub(*input)).collect(),
@@ -494,12 +494,12 @@ impl TaskIdCoder {
 pub struct Reader<R> {
     bytes: R,
     header: Header,
-    /// The block that is being read, the read position in it, and the position at which it begins in the record.
+    /// The block that is being read, the read position in it, and the position at which it starts in the record.
     block: Vec<u8>,
     at: usize,
-    block_begins: u64,
-    /// The position at which the next block begins.
-    next_begins: u64,
+    block_offset: u64,
+    /// The position at which the next block starts.
+    next_offset: u64,
     previous: Time,
     /// The version of an earlier protocol, until it is given as the first event.
     earlier_protocol: Option<u32>,
@@ -530,21 +530,21 @@ impl<R: Read> Reader<R> {
         if format != FORMAT_VERSION || !(protocol == PROTOCOL_VERSION || RELEASED_PROTOCOLS.contains(&protocol)) {
             return Err(ReadError::Version { format, protocol });
         }
-        let begins = start.len() as u64;
+        let offset = start.len() as u64;
         let mut block = Vec::new();
-        let Some(next_begins) = read_block(&mut bytes, &mut block, begins)? else {
-            return Err(ReadError::Cut { at: begins });
+        let Some(next_offset) = read_block(&mut bytes, &mut block, offset)? else {
+            return Err(ReadError::Cut { at: offset });
         };
         let header = postcard::from_bytes(&block)
-            .map_err(|_| ReadError::Damaged { at: begins, what: "it does not hold a header" })?;
+            .map_err(|_| ReadError::Damaged { at: offset, what: "it does not hold a header" })?;
         block.clear();
         Ok(Reader {
             bytes,
             header,
             block,
             at: 0,
-            block_begins: next_begins,
-            next_begins,
+            block_offset: next_offset,
+            next_offset,
             previous: Time(0),
             earlier_protocol: (protocol < PROTOCOL_VERSION).then_some(protocol),
             is_over: false,
@@ -580,17 +580,17 @@ impl<R: Read> Reader<R> {
             return Ok(Some(WrittenItem::Released(Item::Event(Time(0), Event::OfProtocol(version)))));
         }
         if self.at == self.block.len() {
-            match read_block(&mut self.bytes, &mut self.block, self.next_begins)? {
+            match read_block(&mut self.bytes, &mut self.block, self.next_offset)? {
                 None => return Ok(None),
-                Some(next_begins) => {
-                    (self.block_begins, self.next_begins) = (self.next_begins, next_begins);
+                Some(next_offset) => {
+                    (self.block_offset, self.next_offset) = (self.next_offset, next_offset);
                     self.at = 0;
                 }
             }
         }
         let left = &self.block[self.at..];
         let ((passed, entry), rest) = postcard::take_from_bytes::<(u64, RecordEntry<'_>)>(left)
-            .map_err(|_| self.damaged("an entry cannot be decoded"))?;
+            .map_err(|_| self.corruption_error("an entry cannot be decoded"))?;
         self.at = self.block.len() - rest.len();
         let now = Time(self.previous.0.wrapping_add(passed));
         self.previous = now;
@@ -630,9 +630,9 @@ impl<R: Read> Reader<R> {
         let task = ids.decode(&spec.id);
         let kind = match spec.kind {
             RecordedKind::Unlisted(kind) => kind,
-            RecordedKind::Listed(place) => match self.header.config.kinds.get(place as usize) {
+            RecordedKind::Listed(position) => match self.header.config.kinds.get(position as usize) {
                 Some(info) => info.kind,
-                None => return Err(self.damaged("it names a function that is not in the header")),
+                None => return Err(self.corruption_error("it names a function that is not in the header")),
             },
         };
         Ok(TaskSpec {
@@ -644,8 +644,8 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    fn damaged(&self, what: &'static str) -> ReadError {
-        ReadError::Damaged { at: self.block_begins, what }
+    fn corruption_error(&self, what: &'static str) -> ReadError {
+        ReadError::Damaged { at: self.block_offset, what }
     }
 }
 
@@ -667,28 +667,28 @@ impl<R: Read> Iterator for Reader<R> {
     }
 }
 
-/// Reads the block that begins at `begins` and returns the position of the next one; `None` if there is no block. The
+/// Reads the block that starts at `offset` and returns the position of the next one; `None` if there is no block. The
 /// buffer grows with the bytes that are really there, not with the length that the block claims.
-fn read_block(bytes: &mut impl Read, block: &mut Vec<u8>, begins: u64) -> Result<Option<u64>, ReadError> {
+fn read_block(bytes: &mut impl Read, block: &mut Vec<u8>, offset: u64) -> Result<Option<u64>, ReadError> {
     block.clear();
     bytes.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(block)?;
     if block.is_empty() {
         return Ok(None);
     }
     let Ok([l0, l1, l2, l3, c0, c1, c2, c3]) = <[u8; BLOCK_HEAD_BYTES]>::try_from(block.as_slice()) else {
-        return Err(ReadError::Cut { at: begins });
+        return Err(ReadError::Cut { at: offset });
     };
     let (length, checksum) = (u32::from_le_bytes([l0, l1, l2, l3]), u32::from_le_bytes([c0, c1, c2, c3]));
     if length == 0 || length as usize > BLOCK_BYTES_MAX {
-        return Err(ReadError::Damaged { at: begins, what: "its length is impossible" });
+        return Err(ReadError::Damaged { at: offset, what: "its length is impossible" });
     }
     block.clear();
     bytes.by_ref().take(u64::from(length)).read_to_end(block)?;
     if block.len() < length as usize {
-        return Err(ReadError::Cut { at: begins });
+        return Err(ReadError::Cut { at: offset });
     }
     if crc32fast::hash(block) != checksum {
-        return Err(ReadError::Damaged { at: begins, what: "its checksum is wrong" });
+        return Err(ReadError::Damaged { at: offset, what: "its checksum is wrong" });
     }
-    Ok(Some(begins + (BLOCK_HEAD_BYTES as u64) + u64::from(length)))
+    Ok(Some(offset + (BLOCK_HEAD_BYTES as u64) + u64::from(length)))
 }

@@ -1,4 +1,4 @@
-//! The replay of a record: runs its events through a scheduler, and sums them up or follows one task.
+//! Deterministic replay: runs recorded events through a scheduler, to summarize them or to trace the story of one task.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::wire::{FromClient, FromWorker, Inventory, ToClient, ToWorker};
 
 use super::Header;
 
-/// The largest number of failed tasks that a summary describes. It counts the others.
+/// The maximum number of failed tasks that a summary describes. It counts the others.
 const FAILURES_MAX: usize = 1000;
 
 /// A scheduler that receives the events of a record.
@@ -26,7 +26,7 @@ pub struct Replay {
     watched: Option<WatchedTask>,
 }
 
-/// The sum of the events that a replay has run so far.
+/// Aggregate statistics of the events replayed so far.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     /// The number of events, ticks included.
@@ -44,11 +44,11 @@ pub struct Summary {
     /// The number of attempts that workers were given, that ended with a result, and that failed. The others were taken
     /// back or lost with their worker, or have not ended.
     pub attempts: (u64, u64, u64),
-    /// The tasks that have failed for good, each with the number of wanted results that failed because of it.
+    /// The tasks that have failed permanently, each with the number of wanted results that failed because of it.
     pub failures: BTreeMap<TaskId, (TaskFailure, u64)>,
     /// The number of failed tasks that are not among `failures`.
     pub failures_more: u64,
-    /// The number of results that were lost while a client held them, and computed again.
+    /// The number of results that were lost while a client held them, and recomputed.
     pub results_lost: u64,
 }
 
@@ -59,7 +59,7 @@ pub struct WorkerSummary {
     pub name: String,
     /// The worker's node.
     pub node: NodeId,
-    /// The number of tasks that the worker runs at once.
+    /// The number of tasks that the worker runs concurrently.
     pub nthreads: u32,
     /// The time when the worker joined.
     pub joined: Time,
@@ -107,7 +107,7 @@ struct WatchedTask {
 }
 
 /// A task's state, with its worker and attempt if it is assigned.
-type Position = (TaskState, Option<(WorkerId, Attempt)>);
+type TaskPosition = (TaskState, Option<(WorkerId, Attempt)>);
 
 impl Replay {
     /// Creates the scheduler as it was before the first event.
@@ -136,7 +136,7 @@ impl Replay {
         &self.effects
     }
 
-    /// The sum of the events so far.
+    /// The statistics of the events so far.
     pub fn summary(&mut self) -> &Summary {
         self.count_submitted();
         &self.summary
@@ -165,7 +165,7 @@ impl Replay {
         let cause = self.watched.as_ref().map(|watched| (event.names(watched.task), self.describe(&event)));
         self.note_event(now, &event);
         self.note_spec(&event);
-        let opened = opened(&event);
+        let opened = opened_job(&event);
         if matches!(event, Input::ClientLost { .. }) {
             // The client's jobs are closed with it.
             self.count_submitted();
@@ -179,10 +179,10 @@ impl Replay {
         self.moment(now, before, is_named, cause)
     }
 
-    fn moment(&self, at: Time, before: Position, is_named: bool, cause: String) -> Option<Moment> {
+    fn moment(&self, at: Time, before: TaskPosition, is_named: bool, cause: String) -> Option<Moment> {
         let task = self.watched.as_ref()?.task;
         let after = self.position(task);
-        let said = self.said(task);
+        let said = self.describe_effects(task);
         let is_change = before != after;
         if !is_change && !is_named && said.is_empty() {
             return None;
@@ -191,7 +191,7 @@ impl Replay {
         Some(Moment { at, cause, state: after.0, is_change, place, said })
     }
 
-    fn position(&self, task: TaskId) -> Position {
+    fn position(&self, task: TaskId) -> TaskPosition {
         (self.scheduler.state(task), self.scheduler.processing_on(task))
     }
 
@@ -302,7 +302,7 @@ impl Replay {
     }
 
     /// The messages about a task among the last effects, in words.
-    fn said(&self, task: TaskId) -> Vec<String> {
+    fn describe_effects(&self, task: TaskId) -> Vec<String> {
         let to_workers = self.effects.to_workers.iter().filter_map(|(worker, message)| {
             let name = || self.worker_name(*worker);
             Some(match message {
@@ -310,14 +310,14 @@ impl Replay {
                     format!("{} is given attempt {}", name(), assignment.attempt.number())
                 }
                 ToWorker::Cancel { task: named, attempt } if *named == task => {
-                    format!("{} is to drop attempt {}", name(), attempt.number())
+                    format!("{} is told to cancel attempt {}", name(), attempt.number())
                 }
                 ToWorker::Steal { task: named, attempt } if *named == task => {
                     format!("{} is asked to give attempt {} back", name(), attempt.number())
                 }
-                ToWorker::Free { task: named } if *named == task => format!("{} is to drop its output", name()),
+                ToWorker::Free { task: named } if *named == task => format!("{} is told to free its output", name()),
                 ToWorker::Acquire { inputs } if inputs.iter().any(|input| input.task == task) => {
-                    format!("{} is to fetch a copy", name())
+                    format!("{} is told to fetch a replica", name())
                 }
                 _ => return None,
             })
@@ -449,7 +449,7 @@ fn find_spec(tasks: &[TaskSpec], task: TaskId) -> Option<&TaskSpec> {
     tasks.iter().find(|spec| spec.task == task)
 }
 
-fn opened(event: &Input) -> Option<(ClientId, String)> {
+fn opened_job(event: &Input) -> Option<(ClientId, String)> {
     match event {
         Input::FromClient {
             client,
@@ -483,7 +483,7 @@ fn describe_released_report(message: &FromWorker) -> String {
             format!("{task} cannot run, attempt {}, without its inputs {}", attempt.number(), inputs.join(", "))
         }
         FromWorker::Inventory(Inventory { outputs, running, .. }) => {
-            format!("it has {} and runs {}", counted(outputs.len(), "output"), counted(running.len(), "task"))
+            format!("it has {} and runs {}", pluralize(outputs.len(), "output"), pluralize(running.len(), "task"))
         }
         FromWorker::Replica { task, .. } => format!("it holds a copy of {task}"),
         FromWorker::StealAnswer { task, attempt, given: true } => {
@@ -501,7 +501,7 @@ fn describe_released_report(message: &FromWorker) -> String {
         FromWorker::Status(_) => "its memory and threads".to_owned(),
         FromWorker::Leaving => "it wants to leave".to_owned(),
         FromWorker::Stopping { slots } => {
-            format!("cancelled tasks have not released {}", counted(*slots as usize, "thread"))
+            format!("cancelled tasks have not released {}", pluralize(*slots as usize, "thread"))
         }
     }
 }
@@ -509,52 +509,54 @@ fn describe_released_report(message: &FromWorker) -> String {
 fn describe_from_client(message: &ClientMessage) -> String {
     match message {
         ClientMessage::Released(message) => describe_released_message(message),
-        ClientMessage::Shrink { nodes } => format!("scales down by {}", counted(nodes.len(), "worker")),
+        ClientMessage::Shrink { nodes } => format!("scales down by {}", pluralize(nodes.len(), "worker")),
         ClientMessage::SetWeight { job, weight } => format!("gave job {} the weight {}", job.0, weight.get()),
         ClientMessage::CancelAnyJob { job, .. } => format!("cancelled job {}", job.0),
         ClientMessage::Shares { .. } => "asked for the shares of jobs".to_owned(),
         ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
-        ClientMessage::FireAndForget { tasks } => format!("fired and forgot {}", counted(tasks.len(), "task")),
+        ClientMessage::FireAndForget { tasks } => format!("fired and forgot {}", pluralize(tasks.len(), "task")),
     }
 }
 
 fn describe_released_message(message: &FromClient) -> String {
     match message {
         FromClient::OpenJob { name, .. } => format!("opened a job, {name}"),
-        FromClient::Submit { job, tasks, .. } => format!("submitted {} of job {}", counted(tasks.len(), "task"), job.0),
+        FromClient::Submit { job, tasks, .. } => {
+            format!("submitted {} of job {}", pluralize(tasks.len(), "task"), job.0)
+        }
         FromClient::Resume { job, name, .. } => format!("resumed job {}, {name}", job.0),
         FromClient::Restore { job, tasks, values, .. } => {
-            let (tasks, values) = (counted(tasks.len(), "task"), counted(values.len(), "value"));
+            let (tasks, values) = (pluralize(tasks.len(), "task"), pluralize(values.len(), "value"));
             format!("restored {tasks} and {values} of job {}", job.0)
         }
         FromClient::Keep { name, .. } => format!("wants {name} to be kept"),
         FromClient::Forget { name, .. } => format!("wants {name} to be forgotten"),
         FromClient::Jobs { .. } => "asked for the jobs".to_owned(),
         FromClient::Kept { name, .. } => format!("asked for {name}"),
-        FromClient::Watch { tasks } => format!("watches {}", counted(tasks.len(), "task")),
-        FromClient::Scattered { job, values } => format!("put {} into job {}", counted(values.len(), "value"), job.0),
-        FromClient::Release { tasks } => format!("released {}", counted(tasks.len(), "result")),
+        FromClient::Watch { tasks } => format!("watches {}", pluralize(tasks.len(), "task")),
+        FromClient::Scattered { job, values } => format!("put {} into job {}", pluralize(values.len(), "value"), job.0),
+        FromClient::Release { tasks } => format!("released {}", pluralize(tasks.len(), "result")),
         FromClient::WhoHas { .. } => "asked who has some outputs".to_owned(),
-        FromClient::Cancel { tasks } => format!("cancelled {}", counted(tasks.len(), "task")),
-        FromClient::Retry { tasks, .. } => format!("wants {} to run again", counted(tasks.len(), "task")),
+        FromClient::Cancel { tasks } => format!("cancelled {}", pluralize(tasks.len(), "task")),
+        FromClient::Retry { tasks, .. } => format!("wants {} to run again", pluralize(tasks.len(), "task")),
         FromClient::Query { query, .. } => format!("asked: {query:?}"),
         FromClient::CancelJob { job } => format!("cancelled job {}", job.0),
         FromClient::Explain { task, .. } => format!("asked about {task}"),
         FromClient::Replicate { tasks, copies, .. } => {
-            format!("wants {} to be on {}", counted(tasks.len(), "output"), counted(*copies as usize, "worker"))
+            format!("wants {} to be on {}", pluralize(tasks.len(), "output"), pluralize(*copies as usize, "worker"))
         }
         FromClient::Rebalance { .. } => "wants outputs moved from full workers to empty ones".to_owned(),
-        FromClient::Retire { workers, .. } => format!("wants {} to leave", counted(workers.len(), "worker")),
+        FromClient::Retire { workers, .. } => format!("wants {} to leave", pluralize(workers.len(), "worker")),
         FromClient::TaskStream { .. } => "asked for its task stream".to_owned(),
         FromClient::EndTaskStream => "ended its task stream".to_owned(),
         FromClient::ForTasks => "submits on behalf of tasks".to_owned(),
-        FromClient::Labels { labels } => format!("introduced {}", counted(labels.len(), "label")),
+        FromClient::Labels { labels } => format!("introduced {}", pluralize(labels.len(), "label")),
         FromClient::Unreachable { task, .. } => format!("could not fetch {task}"),
     }
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 

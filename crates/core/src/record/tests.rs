@@ -1,3 +1,5 @@
+//! Tests of encoding, reading and replaying scheduler records.
+
 use std::num::NonZeroU32;
 
 use proptest::collection::vec;
@@ -41,11 +43,11 @@ struct History {
 }
 
 impl History {
-    fn begin() -> History {
-        History::begin_with(header().config)
+    fn start() -> History {
+        History::start_with(header().config)
     }
 
-    fn begin_with(config: Config) -> History {
+    fn start_with(config: Config) -> History {
         let mut history = History {
             scheduler: Header { config, ..header() }.scheduler(),
             now: Time(10),
@@ -136,8 +138,8 @@ impl History {
             7 => self.client(FromClient::Release { tasks: vec![some, task(some.index + 1), task(1)] }),
             8 => self.event(Event::WorkerLost { worker: WorkerId(u32::from(choice % 3)) }),
             9 => self.join(u32::from(choice % 3)),
-            10 => self.worker_says(some, choice),
-            11 => self.client_asks(some, choice),
+            10 => self.send_worker_message(some, choice),
+            11 => self.send_client_message(some, choice),
             _ if choice % 3 == 0 => self.event(Event::ClientLost { client }),
             _ => self.event(Event::Tick),
         }
@@ -146,7 +148,7 @@ impl History {
 
 impl History {
     /// Sends one of the rarer messages of a worker, mostly about one of its assignments.
-    fn worker_says(&mut self, task: TaskId, choice: u8) {
+    fn send_worker_message(&mut self, task: TaskId, choice: u8) {
         let (worker, attempt) =
             self.scheduler.processing_on(task).unwrap_or((WorkerId(u32::from(choice % 2)), Attempt(1)));
         let message = match choice % 10 {
@@ -164,7 +166,7 @@ impl History {
         self.event(Event::FromWorker { worker, message });
     }
 
-    fn client_asks(&mut self, task: TaskId, choice: u8) {
+    fn send_client_message(&mut self, task: TaskId, choice: u8) {
         let (token, tasks) = (u64::from(choice), vec![task]);
         self.client(match choice % 8 {
             0 => FromClient::Cancel { tasks },
@@ -186,17 +188,17 @@ fn task(index: u32) -> TaskId {
 
 fn history() -> impl Strategy<Value = History> {
     vec(any::<(u8, u8)>(), 0..80).prop_map(|choices| {
-        let mut history = History::begin();
+        let mut history = History::start();
         choices.into_iter().for_each(|choice| history.choose(choice));
         history
     })
 }
 
-/// Encodes the events, with a block for every `events_a_block` of them.
-fn recorded(events: &[(Time, Event)], events_a_block: usize) -> Vec<u8> {
+/// Encodes the events, with a block for every `events_per_block` of them.
+fn encode_events(events: &[(Time, Event)], events_per_block: usize) -> Vec<u8> {
     let mut encoder = Encoder::new(&header(), u64::MAX);
     let (mut recording, mut block) = (Vec::new(), Vec::new());
-    for events in events.chunks(events_a_block) {
+    for events in events.chunks(events_per_block) {
         for (now, event) in events {
             assert_eq!(encoder.record(*now, event), None);
         }
@@ -226,7 +228,7 @@ fn read(recording: &[u8]) -> (Vec<Item>, Option<ReadError>) {
 }
 
 /// The event without the bytes that a record leaves out.
-fn stripped(event: &Event) -> Event {
+fn strip_payloads(event: &Event) -> Event {
     let mut event = event.clone();
     match &mut event {
         Event::FromClient { message: FromClient::Submit { tasks, .. }, .. } => {
@@ -255,7 +257,7 @@ fn without_data(mut effects: Effects) -> Effects {
     effects
 }
 
-fn holds(recording: &[u8], bytes: &[u8]) -> bool {
+fn contains_bytes(recording: &[u8], bytes: &[u8]) -> bool {
     recording.windows(bytes.len()).any(|window| window == bytes)
 }
 
@@ -263,12 +265,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_recorded_is_read_without_anybodys_data_and_has_the_same_effects(
+    fn replay_has_the_same_effects_without_user_data(
         history in history(),
-        events_a_block in 1..20_usize,
+        events_per_block in 1..20_usize,
     ) {
-        let recording = recorded(&history.events, events_a_block);
-        prop_assert!(!holds(&recording, DATA));
+        let recording = encode_events(&history.events, events_per_block);
+        prop_assert!(!contains_bytes(&recording, DATA));
         let (mut items, error) = read(&recording);
         prop_assert!(error.is_none(), "{error:?}");
         prop_assert_eq!(items.pop(), Some(Item::Ended(Time(u64::MAX), Ending::Stopped)));
@@ -276,7 +278,7 @@ proptest! {
 
         let mut replay = Replay::new(Reader::open(recording.as_slice()).unwrap().header());
         for ((item, (now, event)), effects) in items.into_iter().zip(history.events).zip(history.effects) {
-            prop_assert_eq!(&item, &Item::Event(now, stripped(&event)));
+            prop_assert_eq!(&item, &Item::Event(now, strip_payloads(&event)));
             let Item::Event(now, event) = item else { unreachable!() };
             replay.step(now, event);
             prop_assert_eq!(without_data(replay.effects().clone()), without_data(effects));
@@ -287,12 +289,12 @@ proptest! {
     }
 
     #[test]
-    fn of_a_recording_that_is_cut_anywhere_the_beginning_is_read(
+    fn truncated_recording_yields_its_prefix(
         history in history(),
-        events_a_block in 1..5_usize,
+        events_per_block in 1..5_usize,
         cut in any::<prop::sample::Index>(),
     ) {
-        let recording = recorded(&history.events, events_a_block);
+        let recording = encode_events(&history.events, events_per_block);
         let (whole, _) = read(&recording);
         let cut = cut.index(recording.len());
         let (items, error) = read(&recording[..cut]);
@@ -303,17 +305,17 @@ proptest! {
             Some(ReadError::Cut { at }) => prop_assert!(at <= cut as u64, "cut at {cut}, said {at}"),
             Some(error) => prop_assert!(false, "{error:?}"),
             // The cut lies between two blocks.
-            None => prop_assert!(items.len().is_multiple_of(events_a_block) || items.len() + 1 == whole.len()),
+            None => prop_assert!(items.len().is_multiple_of(events_per_block) || items.len() + 1 == whole.len()),
         }
     }
 
     #[test]
-    fn a_recording_with_a_wrong_byte_is_read_up_to_that_block(
+    fn corrupt_recording_is_read_up_to_the_bad_block(
         history in history(),
         at in any::<prop::sample::Index>(),
         flip in 1..=u8::MAX,
     ) {
-        let recording = recorded(&history.events, 3);
+        let recording = encode_events(&history.events, 3);
         let (whole, _) = read(&recording);
         let mut damaged = recording.clone();
         let at = at.index(recording.len());
@@ -321,19 +323,19 @@ proptest! {
         let (items, error) = read(&damaged);
         prop_assert!(error.is_some(), "byte {at} was not missed");
         prop_assert!(whole.starts_with(&items));
-        let start = recorded(&[], 1);
+        let start = encode_events(&[], 1);
         if at >= start.len() {
             prop_assert!(read(&recording[..at]).0.len() == items.len());
         }
     }
 
     #[test]
-    fn any_bytes_at_all_are_read_or_refused(bytes in vec(any::<u8>(), 0..300), is_headed in any::<bool>()) {
+    fn arbitrary_bytes_are_read_or_rejected(bytes in vec(any::<u8>(), 0..300), is_headed in any::<bool>()) {
         let (items, error) = read(&bytes);
         prop_assert!(items.is_empty() && error.is_some());
 
         // The header and the checksum are valid, so that the entries themselves are decoded.
-        let mut recording = recorded(&[], 1);
+        let mut recording = encode_events(&[], 1);
         if !is_headed {
             recording.truncate(16);
         }
@@ -364,8 +366,8 @@ fn ending_block() -> Vec<u8> {
 }
 
 #[test]
-fn a_length_that_nothing_follows_is_a_cut_and_one_too_long_is_damage() {
-    let mut recording = recorded(&[], 1);
+fn missing_block_is_truncation_and_oversized_block_is_corruption() {
+    let mut recording = encode_events(&[], 1);
     let begins = recording.len() - ending_block().len();
     recording.truncate(begins);
     for (length, is_cut) in [(BLOCK_BYTES_MAX as u32, true), (BLOCK_BYTES_MAX as u32 + 1, false), (0, false)] {
@@ -381,8 +383,8 @@ fn a_length_that_nothing_follows_is_a_cut_and_one_too_long_is_damage() {
 }
 
 #[test]
-fn a_recording_of_another_version_says_which() {
-    let mut recording = recorded(&[], 1);
+fn version_mismatch_names_the_version() {
+    let mut recording = encode_events(&[], 1);
     recording[8] += 1;
     let (_, Some(error)) = read(&recording) else { panic!("no error") };
     let text = error.to_string();
@@ -390,10 +392,10 @@ fn a_recording_of_another_version_says_which() {
 }
 
 #[test]
-fn recordings_of_earlier_protocols_are_read_and_those_of_later_ones_say_which() {
+fn earlier_protocols_are_read_and_later_ones_rejected() {
     for protocol in 5..=PROTOCOL_VERSION + 1 {
         let is_read = matches!(protocol, 6 | 7 | 10..=PROTOCOL_VERSION);
-        let mut recording = recorded(&[], 1);
+        let mut recording = encode_events(&[], 1);
         recording[12..16].copy_from_slice(&protocol.to_le_bytes());
         match read(&recording).1 {
             None => assert!(is_read, "protocol {protocol} is read"),
@@ -403,21 +405,21 @@ fn recordings_of_earlier_protocols_are_read_and_those_of_later_ones_say_which() 
 }
 
 #[test]
-fn a_recording_of_an_earlier_protocol_begins_by_naming_it() {
-    let mut recording = recorded(&[], 1);
+fn earlier_protocol_is_the_first_event() {
+    let mut recording = encode_events(&[], 1);
     recording[12..16].copy_from_slice(&6_u32.to_le_bytes());
     assert_eq!(read(&recording).0.first(), Some(&Item::Event(Time(0), Event::OfProtocol(6))));
 }
 
 #[test]
-fn at_the_limit_a_recording_ends_and_says_so() {
-    let mut history = History::begin();
+fn size_limit_ends_the_recording_with_its_reason() {
+    let mut history = History::start();
     history.submit(50, 6);
     while !history.under_way.is_empty() {
         history.finish(4);
     }
-    let unlimited = recorded(&history.events, usize::MAX).len() as u64;
-    let start = recorded(&[], 1).len() as u64;
+    let unlimited = encode_events(&history.events, usize::MAX).len() as u64;
+    let start = encode_events(&[], 1).len() as u64;
     for limit in [ENDING_BYTES_MAX, 200, 500, unlimited - start] {
         let mut encoder = Encoder::new(&header(), limit);
         let endings: Vec<Ending> =
@@ -434,7 +436,7 @@ fn at_the_limit_a_recording_ends_and_says_so() {
             panic!("{items:?}")
         };
         assert!(events.len() < history.events.len());
-        assert!(read(&recorded(&history.events, 1)).0.starts_with(events));
+        assert!(read(&encode_events(&history.events, 1)).0.starts_with(events));
         // Taken bytes count towards the limit, and nothing is appended after the end.
         encoder.take(&mut recording);
         assert!(recording.is_empty());
@@ -459,7 +461,7 @@ fn an_event_that_is_too_large_ends_the_recording() {
 #[test]
 fn a_task_takes_few_bytes() {
     const TASKS: u32 = 2000;
-    let mut history = History::begin_with(Config { tasks_max: 0, ..header().config });
+    let mut history = History::start_with(Config { tasks_max: 0, ..header().config });
     // Each task has the one before it as its input.
     history.submit(TASKS, 1);
     while !history.under_way.is_empty() {
@@ -469,13 +471,13 @@ fn a_task_takes_few_bytes() {
         history.client(FromClient::Release { tasks: vec![task(done / 2)] });
     }
     assert!(history.events.len() as u32 > 2 * TASKS);
-    let bytes = recorded(&history.events, usize::MAX).len();
+    let bytes = encode_events(&history.events, usize::MAX).len();
     assert!(bytes < 40 * TASKS as usize, "{} bytes a task", bytes / TASKS as usize);
 }
 
 #[test]
-fn a_story_tells_of_every_change_with_its_worker_and_attempt() {
-    let mut history = History::begin();
+fn story_lists_every_transition_with_worker_and_attempt() {
+    let mut history = History::start();
     let at = |history: &mut History, now| history.now = Time(now);
     at(&mut history, 1_000_000);
     history.submit(1, 1);
@@ -495,7 +497,7 @@ fn a_story_tells_of_every_change_with_its_worker_and_attempt() {
     at(&mut history, 3_000_000);
     history.client(FromClient::Release { tasks: vec![task(0)] });
 
-    let recording = recorded(&history.events, 4);
+    let recording = encode_events(&history.events, 4);
     let reader = Reader::open(recording.as_slice()).unwrap();
     let mut replay = Replay::new(reader.header()).watching(task(0));
     let mut story = Vec::new();
@@ -536,8 +538,8 @@ fn a_story_tells_of_every_change_with_its_worker_and_attempt() {
 }
 
 #[test]
-fn what_names_the_task_and_changes_nothing_is_told_too() {
-    let mut history = History::begin();
+fn story_includes_events_that_change_nothing() {
+    let mut history = History::start();
     history.submit(1, 1);
     let stale = FromWorker::Finished { task: task(0), attempt: Attempt(9), nbytes: 1, run_us: 1, inline: None };
     history.event(Event::FromWorker { worker: WorkerId(0), message: stale });
@@ -553,13 +555,13 @@ fn what_names_the_task_and_changes_nothing_is_told_too() {
 #[test]
 fn a_replay_names_the_label_of_its_task() {
     let label = Label { function: kinds()[0].kind, text: "load".into() };
-    let mut history = History::begin();
+    let mut history = History::start();
     history.client(FromClient::Labels { labels: vec![label.clone()] });
     let (payload, inputs, options) = (Bytes::new(), SmallVec::new(), TaskOptions::default());
     let tasks = vec![TaskSpec { task: task(0), kind: label.kind(), payload, inputs, options }];
     history.client(FromClient::Submit { job: JobId(u32::MAX), token: 7, kinds: vec![], tasks });
     let mut replay = Replay::new(&header()).watching(task(0));
-    for item in read(&recorded(&history.events, 3)).0 {
+    for item in read(&encode_events(&history.events, 3)).0 {
         if let Item::Event(now, event) = item {
             replay.step(now, event);
         }

@@ -1,18 +1,17 @@
-//! The shared registry of output locations: the outputs that each node holds, as far as this node has heard.
+//! The registry: a gossiped, eventually consistent map of which nodes hold which outputs (a delta-state CRDT).
 //!
-//! Each node writes only its own entries and numbers its changes, and every node passes on all entries that it knows.
-//! Two registries that send each other what the other's [`Digest`] lacks end up equal, in whatever order and however
-//! often messages arrive: merging is commutative, associative and idempotent. An entry is a hint, not a promise, as its
-//! node may have dropped the output or died a moment ago. It names the attempt that computed the output, so that a
-//! reader can tell an outdated output.
+//! Each node writes only its own entries and numbers its changes, and every node forwards all entries that it knows.
+//! Two registries that send each other what the other's [`Digest`] lacks converge, however messages are reordered or
+//! duplicated: merging is commutative, associative and idempotent. An entry is only a hint, as its node may just have
+//! dropped the output or died. It carries the attempt that computed the output, so that readers can detect stale data.
 //!
 //! **Bounds.** A node lists at most [`TOLD_MAX`] outputs, and fewer the more nodes there are, so that a registry has
 //! about [`ENTRIES_MAX`] entries. Outputs of data sets and detached jobs come first, then the largest. A node also
-//! publishes how many outputs it left out, and lists them once there is room. A registry accepts at most twice
+//! publishes how many outputs it left out, and lists them once there is capacity. A registry accepts at most twice
 //! [`TOLD_MAX`] entries from one node.
 //!
-//! A registry remembers the last [`WITHDRAWN_MAX`] withdrawn entries of each node. A peer that lacks older ones gets
-//! all entries of that node instead of the changes.
+//! A registry keeps the last [`WITHDRAWN_MAX`] tombstones (withdrawn entries) of each node. A peer that lacks older
+//! ones gets a full snapshot of that node's entries instead of a delta.
 
 mod own;
 mod view;
@@ -32,17 +31,17 @@ pub use self::view::{DataName, DataPartition, DataSet};
 /// The number of withdrawn entries that a registry remembers of each node.
 pub const WITHDRAWN_MAX: usize = 4096;
 
-/// The largest number of outputs that one node lists.
+/// The maximum number of outputs that one node lists.
 pub const TOLD_MAX: usize = 10_000;
 
 /// The approximate number of outputs that all nodes together list.
 pub const ENTRIES_MAX: usize = 100_000;
 
-/// The largest number of outputs that a registry accepts from one node. It is more than a node lists, because the
+/// The maximum number of outputs that a registry accepts from one node. It is more than a node lists, because the
 /// withdrawal of one entry may arrive after the entry that replaces it.
-const BELIEVED_MAX: usize = 2 * TOLD_MAX;
+const ACCEPTED_MAX: usize = 2 * TOLD_MAX;
 
-/// For each node the number of the last change that a registry has heard of.
+/// A version vector: for each node, the number of the last change that a registry has received.
 pub type Digest = BTreeMap<NodeId, u64>;
 
 /// Some of one node's changes. Any node may pass them on.
@@ -55,11 +54,11 @@ pub struct Delta {
     pub after: u64,
     /// The number of the last change in this delta. Later changes may follow in another one.
     pub upto: u64,
-    /// True if the delta begins a full list of the node's entries, so that all others are withdrawn.
+    /// True if the delta starts a full list of the node's entries, so that all others are withdrawn.
     pub is_whole: bool,
     /// The number of outputs that the node holds and does not list.
     pub left_out: u64,
-    /// The sets that the changes' places refer to.
+    /// The sets that [`Change::places`] refers to.
     pub sets: Vec<Arc<KeptSet>>,
     /// The changes, ordered by number.
     pub changes: Vec<Change>,
@@ -76,7 +75,7 @@ pub struct Change {
     pub nbytes: Option<u64>,
     /// The attempt that computed the output.
     pub attempt: Attempt,
-    /// The places of the output in kept sets: position in [`Delta::sets`], and partition within that set.
+    /// The output's partitions in kept sets: index in [`Delta::sets`], and partition within that set.
     pub places: SmallVec<[(u32, u32); 1]>,
 }
 
@@ -87,8 +86,7 @@ pub struct Holding {
     pub attempt: Attempt,
     /// The output's size in bytes.
     pub nbytes: u64,
-    /// The output's places in kept sets; empty if it has no name, so that only clients and tasks of its job look for
-    /// it.
+    /// The output's partitions in kept sets; empty if it is unnamed, so that only its own job needs it.
     pub places: SmallVec<[KeptPlace; 1]>,
 }
 
@@ -115,8 +113,8 @@ pub struct Registry {
 /// The entries of one node, as far as this registry knows them.
 #[derive(Debug, Default)]
 struct OriginState {
-    /// The number of the last change that this registry has heard of.
-    heard: u64,
+    /// The number of the last change that this registry has received.
+    version: u64,
     /// The registry has forgotten withdrawals up to this number.
     forgotten: u64,
     /// The number of outputs that the node holds and does not list.
@@ -130,10 +128,10 @@ struct OriginState {
 }
 
 impl Registry {
-    /// Creates a registry without entries. `first` must be larger than the number of any change that this node made in
-    /// an earlier life, such as the current time; 0 will do for a new node.
+    /// Creates an empty registry. `first` must exceed every change number from an earlier incarnation of this node, for
+    /// example the current time; 0 is fine for a new node.
     pub fn new(own: NodeId, first: u64) -> Registry {
-        let origin = OriginState { heard: first, forgotten: first, ..OriginState::default() };
+        let origin = OriginState { version: first, forgotten: first, ..OriginState::default() };
         Registry {
             id: own,
             own: OwnOutputs::default(),
@@ -149,33 +147,33 @@ impl Registry {
 
     /// Lists an output of this node.
     pub fn hold(&mut self, task: TaskId, holding: Holding) {
-        let changes = self.own.hold(task, holding, self.share());
+        let changes = self.own.hold(task, holding, self.quota());
         self.apply_own(changes);
     }
 
     /// Withdraws an output that this node no longer holds. Does nothing if the output was not listed.
     pub fn withdraw(&mut self, task: TaskId) {
-        let changes = self.own.drop(task, self.share());
+        let changes = self.own.drop(task, self.quota());
         self.apply_own(changes);
     }
 
     /// The number of outputs that this node lists. Rounding the number of nodes keeps it the same while a few nodes
     /// come and go.
-    fn share(&self) -> usize {
+    fn quota(&self) -> usize {
         (ENTRIES_MAX / self.nodes.len().next_power_of_two()).clamp(1, TOLD_MAX)
     }
 
-    fn settle_share(&mut self) {
-        let changes = self.own.settle(self.share());
+    fn apply_quota(&mut self) {
+        let changes = self.own.enforce_quota(self.quota());
         self.apply_own(changes);
     }
 
     fn apply_own(&mut self, changes: Vec<OwnChange>) {
         let left_out = self.own.left_out();
         let Some(origin) = self.nodes.get_mut(&self.id) else { return };
-        let mut number = origin.heard;
+        let mut number = origin.version;
         // A different number of left out outputs is a change too.
-        origin.heard += (changes.len() as u64).max(u64::from(origin.left_out != left_out));
+        origin.version += (changes.len() as u64).max(u64::from(origin.left_out != left_out));
         origin.left_out = left_out;
         for (task, holding) in changes {
             number += 1;
@@ -186,7 +184,7 @@ impl Registry {
     /// Adds a node that is up, so that its entries are kept.
     pub fn node_up(&mut self, node: NodeId) {
         self.nodes.entry(node).or_default();
-        self.settle_share();
+        self.apply_quota();
     }
 
     /// Removes a node that is down, with its entries. Changes of it that arrive later are ignored.
@@ -198,7 +196,7 @@ impl Registry {
             for task in origin.latest.into_keys() {
                 self.drop_holder(task, node);
             }
-            self.settle_share();
+            self.apply_quota();
         }
     }
 
@@ -225,14 +223,14 @@ impl Registry {
         self.holders.is_empty()
     }
 
-    /// The number of the last change that this registry has heard of each node.
+    /// The number of the last change that this registry has received from each node.
     pub fn digest(&self) -> Digest {
-        self.nodes.iter().map(|(&node, origin)| (node, origin.heard)).collect()
+        self.nodes.iter().map(|(&node, origin)| (node, origin.version)).collect()
     }
 
     /// The [digest](Registry::digest) without the nodes that have made no change. It asks for the same changes.
     pub fn sparse_digest(&self) -> Digest {
-        self.nodes.iter().map(|(&node, origin)| (node, origin.heard)).filter(|(_, heard)| *heard > 0).collect()
+        self.nodes.iter().map(|(&node, origin)| (node, origin.version)).filter(|(_, version)| *version > 0).collect()
     }
 
     /// The number of nodes that are up, this one included.
@@ -244,25 +242,25 @@ impl Registry {
     /// lacking, all entries of that node are sent, whatever their number.
     pub fn lacking(&self, digest: &Digest, changes_max: usize) -> Vec<Delta> {
         let mut deltas = Vec::new();
-        let mut room = changes_max;
+        let mut budget = changes_max;
         for (&origin, known) in &self.nodes {
-            let heard = digest.get(&origin).copied().unwrap_or(0);
-            if heard >= known.heard || room == 0 {
+            let version = digest.get(&origin).copied().unwrap_or(0);
+            if version >= known.version || budget == 0 {
                 continue;
             }
             // The receiver lacks forgotten withdrawals, so it needs all entries, in one delta.
-            let is_whole = heard < known.forgotten;
-            let (after, most) = if is_whole { (0, usize::MAX) } else { (heard, room) };
+            let is_whole = version < known.forgotten;
+            let (after, limit) = if is_whole { (0, usize::MAX) } else { (version, budget) };
             let mut sets = SetTable::default();
             let changes: Vec<Change> = known
                 .changes
                 .range(after + 1..)
-                .take(most)
+                .take(limit)
                 .map(|(&number, &(task, _))| self.change(origin, task, number, &mut sets))
                 .collect();
             let is_all = changes.last().is_none_or(|last| known.changes.keys().next_back() == Some(&last.number));
-            let upto = if is_all { known.heard } else { changes.last().map_or(known.heard, |last| last.number) };
-            room = room.saturating_sub(changes.len());
+            let upto = if is_all { known.version } else { changes.last().map_or(known.version, |last| last.number) };
+            budget = budget.saturating_sub(changes.len());
             let left_out = known.left_out;
             deltas.push(Delta { origin, after, upto, is_whole, left_out, sets: sets.all, changes });
         }
@@ -288,14 +286,14 @@ impl Registry {
             return false;
         }
         let Some(origin) = self.nodes.get_mut(&delta.origin) else { return false };
-        let follows = delta.is_whole || origin.heard >= delta.after;
-        if delta.upto <= origin.heard || !follows {
+        let follows = delta.is_whole || origin.version >= delta.after;
+        if delta.upto <= origin.version || !follows {
             return false;
         }
-        origin.heard = delta.upto;
+        origin.version = delta.upto;
         origin.left_out = delta.left_out;
         if delta.is_whole {
-            self.begin_whole(delta);
+            self.reset_origin(delta);
         }
         for change in delta.changes.iter().filter(|change| change.number <= delta.upto) {
             let places = change.places.iter().filter_map(|(set, partition)| {
@@ -310,11 +308,11 @@ impl Registry {
     }
 
     /// Drops all entries of the delta's node, since a full list follows.
-    fn begin_whole(&mut self, delta: &Delta) {
+    fn reset_origin(&mut self, delta: &Delta) {
         let Some(origin) = self.nodes.get_mut(&delta.origin) else { return };
-        let (heard, left_out) = (delta.upto, delta.left_out);
+        let (version, left_out) = (delta.upto, delta.left_out);
         let old =
-            std::mem::replace(origin, OriginState { heard, forgotten: heard, left_out, ..OriginState::default() });
+            std::mem::replace(origin, OriginState { version, forgotten: version, left_out, ..OriginState::default() });
         for task in old.latest.into_keys() {
             self.drop_holder(task, delta.origin);
         }
@@ -326,12 +324,12 @@ impl Registry {
         if origin.latest.get(&task).is_some_and(|&latest| latest >= number) {
             return;
         }
-        // No node gives one number to two changes. The second would not count for any bound.
+        // A correct node never reuses a number. A duplicate would escape the size limits.
         if origin.changes.contains_key(&number) {
             return;
         }
         // A node that keeps to its share never lists this many outputs.
-        if holding.is_some() && !origin.latest.contains_key(&task) && origin.held() >= BELIEVED_MAX {
+        if holding.is_some() && !origin.latest.contains_key(&task) && origin.held() >= ACCEPTED_MAX {
             return;
         }
         if let Some(before) = origin.latest.insert(task, number)
@@ -372,8 +370,8 @@ impl Registry {
             let withdrawn = origin.changes.iter().filter(|(_, (_, is_held))| !is_held).map(|(&number, _)| number);
             assert!(withdrawn.eq(origin.withdrawn.iter().copied()), "withdrawn entries are listed");
             assert!(origin.withdrawn.len() <= WITHDRAWN_MAX, "withdrawn entries are bounded");
-            assert!(origin.held() <= BELIEVED_MAX, "entries are bounded");
-            assert!(origin.changes.keys().all(|&number| number <= origin.heard), "no change is from the future");
+            assert!(origin.held() <= ACCEPTED_MAX, "entries are bounded");
+            assert!(origin.changes.keys().all(|&number| number <= origin.version), "no change is from the future");
             for (number, (task, is_held)) in &origin.changes {
                 assert_eq!(origin.latest.get(task), Some(number));
                 let held = self.holders.get(task).is_some_and(|holders| holders.contains_key(node));

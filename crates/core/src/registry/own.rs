@@ -1,4 +1,4 @@
-//! The choice of this node's outputs that the registry lists: as many as its share allows, named ones first, then the
+//! Selects which of this node's outputs are published in the registry: up to its quota, named ones first, then the
 //! largest.
 
 use std::cmp::Reverse;
@@ -15,7 +15,7 @@ type ListingRank = (bool, Reverse<u64>, TaskId);
 #[derive(Debug, Default)]
 pub(super) struct OwnOutputs {
     held: BTreeMap<TaskId, Holding>,
-    /// The listed outputs and those beyond the share. Every listed one ranks before all left out ones.
+    /// The listed outputs, and those over the quota. Every listed output ranks before all unlisted ones.
     listed: BTreeSet<ListingRank>,
     left_out: BTreeSet<ListingRank>,
 }
@@ -33,14 +33,14 @@ impl OwnOutputs {
     }
 
     /// Adds an output, or changes its description.
-    pub(super) fn hold(&mut self, task: TaskId, holding: Holding, share: usize) -> Vec<OwnChange> {
+    pub(super) fn hold(&mut self, task: TaskId, holding: Holding, quota: usize) -> Vec<OwnChange> {
         if self.held.get(&task) == Some(&holding) {
             return Vec::new();
         }
         let before = self.held.insert(task, holding.clone());
         let was_listed = before.is_some_and(|before| self.forget(task, &before));
         self.left_out.insert(rank(task, &holding));
-        let mut changes = self.settle(share);
+        let mut changes = self.enforce_quota(quota);
         // If the output is listed again, the changes contain its new description. Otherwise it must be withdrawn.
         if was_listed && !changes.iter().any(|(other, _)| *other == task) {
             changes.push((task, None));
@@ -49,11 +49,11 @@ impl OwnOutputs {
     }
 
     /// Removes an output.
-    pub(super) fn drop(&mut self, task: TaskId, share: usize) -> Vec<OwnChange> {
+    pub(super) fn drop(&mut self, task: TaskId, quota: usize) -> Vec<OwnChange> {
         let Some(before) = self.held.remove(&task) else { return Vec::new() };
         let was_listed = self.forget(task, &before);
         let mut changes: Vec<OwnChange> = was_listed.then_some((task, None)).into_iter().collect();
-        changes.extend(self.settle(share));
+        changes.extend(self.enforce_quota(quota));
         changes
     }
 
@@ -64,19 +64,19 @@ impl OwnOutputs {
         self.listed.remove(&rank)
     }
 
-    /// Moves outputs between the lists so that the best ones are listed, as many as the share allows.
-    pub(super) fn settle(&mut self, share: usize) -> Vec<OwnChange> {
+    /// Moves outputs between the lists so that the best ones are listed, up to the quota.
+    pub(super) fn enforce_quota(&mut self, quota: usize) -> Vec<OwnChange> {
         let mut changed: BTreeMap<TaskId, bool> = BTreeMap::new();
         loop {
             let is_next_better = self.left_out.first() < self.listed.last();
-            if self.listed.len() > share || self.listed.len() == share && is_next_better && !self.left_out.is_empty() {
+            if self.listed.len() > quota || self.listed.len() == quota && is_next_better && !self.left_out.is_empty() {
                 let Some(last) = self.listed.pop_last() else { break };
                 // An output that is added and removed within this call causes no change.
                 if changed.insert(last.2, false) == Some(true) {
                     changed.remove(&last.2);
                 }
                 self.left_out.insert(last);
-            } else if self.listed.len() < share
+            } else if self.listed.len() < quota
                 && let Some(first) = self.left_out.pop_first()
             {
                 if changed.insert(first.2, true) == Some(false) {

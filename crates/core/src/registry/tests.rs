@@ -1,3 +1,5 @@
+//! Tests of gossip convergence and of the size limits of the registry.
+
 use proptest::prelude::*;
 use smallvec::smallvec;
 
@@ -23,7 +25,7 @@ fn mesh(nodes: u8) -> Vec<Registry> {
 }
 
 /// Sends `to` the changes that it lacks from `from`, encoded as on the wire.
-fn ask(registries: &mut [Registry], to: usize, from: usize, changes_max: usize) -> bool {
+fn pull_changes(registries: &mut [Registry], to: usize, from: usize, changes_max: usize) -> bool {
     let digest = registries[to].sparse_digest();
     let deltas = registries[from].lacking(&digest, changes_max);
     let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_stdvec(&deltas).unwrap()).unwrap();
@@ -41,7 +43,7 @@ fn converge(registries: &mut [Registry], changes_max: usize) {
     while is_new {
         is_new = false;
         for pair in 0..nodes * nodes {
-            is_new |= ask(registries, pair / nodes, pair % nodes, changes_max);
+            is_new |= pull_changes(registries, pair / nodes, pair % nodes, changes_max);
         }
     }
 }
@@ -54,12 +56,12 @@ fn assert_same(registries: &[Registry]) {
 }
 
 #[test]
-fn who_has_is_answered_on_every_node_after_gossip_through_a_third() {
+fn gossip_reaches_every_node_through_a_third() {
     let mut registries = mesh(3);
     registries[0].publish(task(7), 100);
     registries[2].publish(task(7), 100);
-    ask(&mut registries, 1, 0, 10);
-    ask(&mut registries, 2, 1, 10);
+    pull_changes(&mut registries, 1, 0, 10);
+    pull_changes(&mut registries, 2, 1, 10);
     assert_eq!(registries[2].who_has(task(7)), [(node(0), 100), (node(2), 100)]);
     registries[0].withdraw(task(7));
     converge(&mut registries, 10);
@@ -68,21 +70,21 @@ fn who_has_is_answered_on_every_node_after_gossip_through_a_third() {
 }
 
 #[test]
-fn a_node_that_is_down_holds_nothing_and_late_news_of_it_is_ignored() {
+fn entries_and_late_deltas_of_a_down_node_are_dropped() {
     let mut registries = mesh(3);
     registries[0].publish(task(1), 5);
     let late = registries[0].lacking(&Digest::new(), 10);
-    ask(&mut registries, 1, 0, 10);
+    pull_changes(&mut registries, 1, 0, 10);
     registries[1].node_down(node(0));
     assert_eq!(registries[1].who_has(task(1)), []);
     assert!(!late.iter().any(|delta| registries[1].merge(delta)));
     registries[1].node_up(node(0));
-    assert!(ask(&mut registries, 1, 0, 10));
+    assert!(pull_changes(&mut registries, 1, 0, 10));
     assert_eq!(registries[1].who_has(task(1)), [(node(0), 5)]);
 }
 
 #[test]
-fn who_lacks_forgotten_withdrawals_is_told_everything_instead() {
+fn peer_that_lacks_dropped_tombstones_gets_a_snapshot() {
     let mut registries = mesh(2);
     registries[0].publish(task(0), 1);
     converge(&mut registries, 100);
@@ -101,7 +103,7 @@ fn who_lacks_forgotten_withdrawals_is_told_everything_instead() {
 }
 
 #[test]
-fn a_node_that_comes_back_to_life_is_heard_although_its_numbers_begin_anew() {
+fn restarted_node_is_accepted_with_new_change_numbers() {
     let mut registries = mesh(2);
     registries[0].publish(task(1), 1);
     registries[0].publish(task(2), 1);
@@ -120,7 +122,7 @@ fn kept(attempt: u32, name: &str, partition: u32) -> Holding {
 }
 
 #[test]
-fn at_the_bound_what_has_a_name_is_told_first_and_then_the_largest_and_others_follow_when_there_is_room() {
+fn quota_prefers_named_then_largest_outputs_and_refills() {
     let mut registries = mesh(2);
     let count = TOLD_MAX as u32 + 10;
     (0..count).for_each(|index| registries[0].publish(task(index), u64::from(index) + 100));
@@ -139,7 +141,7 @@ fn at_the_bound_what_has_a_name_is_told_first_and_then_the_largest_and_others_fo
 }
 
 #[test]
-fn at_the_bound_a_larger_output_takes_the_place_of_another_whatever_their_numbers_are() {
+fn larger_output_displaces_a_smaller_one_at_the_quota() {
     let mut registries = mesh(2);
     (1..=TOLD_MAX as u32).for_each(|index| registries[0].publish(task(index), 100));
     converge(&mut registries, 1_000);
@@ -151,7 +153,7 @@ fn at_the_bound_a_larger_output_takes_the_place_of_another_whatever_their_number
 }
 
 #[test]
-fn the_more_nodes_there_are_the_less_each_tells() {
+fn quota_shrinks_with_the_number_of_nodes() {
     let mut registry = Registry::new(node(0), 0);
     (0..5_000).for_each(|index| registry.publish(task(index), 1));
     (1..64).for_each(|number| registry.node_up(node(number)));
@@ -163,9 +165,9 @@ fn the_more_nodes_there_are_the_less_each_tells() {
 }
 
 #[test]
-fn a_peer_that_tells_too_much_is_not_believed_all_of_it() {
+fn entries_beyond_the_per_peer_limit_are_ignored() {
     let mut registries = mesh(2);
-    let count = BELIEVED_MAX as u64 + 5;
+    let count = ACCEPTED_MAX as u64 + 5;
     let change = |number: u64| Change {
         task: task(number as u32),
         number,
@@ -178,11 +180,11 @@ fn a_peer_that_tells_too_much_is_not_believed_all_of_it() {
         Delta { origin: node(0), after: 0, upto: count, is_whole: false, left_out: 0, sets: Vec::new(), changes };
     assert!(registries[1].merge(&delta));
     registries[1].check_invariants();
-    assert_eq!(registries[1].len(), BELIEVED_MAX);
+    assert_eq!(registries[1].len(), ACCEPTED_MAX);
 }
 
 #[test]
-fn data_sets_are_known_everywhere_by_their_partitions_and_of_two_tries_the_later_one_counts() {
+fn data_sets_converge_and_the_later_attempt_wins() {
     let mut registries = mesh(3);
     registries[0].hold(task(4), kept(1, "a", 0));
     registries[0].hold(task(5), kept(3, "a", 2));
@@ -213,7 +215,7 @@ proptest! {
                 0 => registries[one].publish(task(index), u64::from(index)),
                 1 => registries[one].withdraw(task(index)),
                 2 => {
-                    ask(&mut registries, one, other, changes_max);
+                    pull_changes(&mut registries, one, other, changes_max);
                 }
                 // The message is sent now, and arrives late and twice.
                 _ => {
@@ -247,7 +249,7 @@ fn delta_with_numbers(numbers: &[u64]) -> Delta {
 }
 
 #[test]
-fn changes_with_one_number_do_not_get_past_the_bound() {
+fn duplicate_change_numbers_do_not_bypass_the_limit() {
     let registry = &mut mesh(2)[0];
     registry.merge(&delta_with_numbers(&[1; 3]));
     registry.check_invariants();
@@ -255,7 +257,7 @@ fn changes_with_one_number_do_not_get_past_the_bound() {
 }
 
 #[test]
-fn a_change_with_the_highest_number_is_passed_on() {
+fn change_with_the_maximum_number_is_forwarded() {
     let (registry, delta) = (&mut mesh(2)[0], delta_with_numbers(&[u64::MAX]));
     registry.merge(&delta);
     assert_eq!(registry.lacking(&Digest::new(), 10), [delta]);

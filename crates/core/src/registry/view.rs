@@ -1,4 +1,4 @@
-//! A view of the registry for people: its outputs, grouped by the names that they are kept under.
+//! A read-only view of the registry: its outputs, grouped by data set or job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub enum DataName {
     OfJob(JobId),
 }
 
-/// Outputs that belong together, as far as one node has heard.
+/// Outputs that belong together, as far as one node knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSet {
     /// The name of the outputs.
@@ -76,8 +76,8 @@ impl Registry {
 }
 
 impl DataSet {
-    /// Adds a partition. Of two outputs for one place the later one counts, as the other comes from before a loss, or
-    /// from an earlier set of the same name.
+    /// Adds a partition. Of two outputs for one partition the later one wins, as the other predates a loss or belongs
+    /// to an earlier set of the same name.
     fn add(&mut self, number: u32, partition: DataPartition) {
         if let DataName::OfJob(_) = self.name {
             self.len += u32::from(!self.partitions.contains_key(&number));

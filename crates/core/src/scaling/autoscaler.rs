@@ -1,5 +1,5 @@
-//! The controller of a cluster's size. It decides on *groups*: workers that are started and stopped together, such as
-//! those of one batch job or one pod. The workers of the group `PREFIX-7` have that name, or `PREFIX-7-SUFFIX`.
+//! The autoscaler, like Dask's `Adaptive`. It manages *groups*: workers that start and stop together, such as those of
+//! one batch job or one pod. The workers of the group `PREFIX-7` have that name, or `PREFIX-7-SUFFIX`.
 //!
 //! ```text
 //! start --> pending --> running --> retiring --> stop
@@ -8,14 +8,14 @@
 //!              |        missing ------------------+
 //!              +---- not needed, or too late -----+
 //! ```
-//! It grows at once. It follows a steep fall of the demand after one cooldown, and a slight one, which may be noise,
-//! only after many. Workers that are needed again within two cooldowns of their retirement double the cooldown, so a
-//! periodic load settles too.
+//! It scales up immediately. It scales down one cooldown after a steep drop in demand, and only many cooldowns after a
+//! slight drop, which may be noise. If workers are needed again within two cooldowns of their retirement, the cooldown
+//! doubles, so that a periodic load does not cause flapping.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::{Demand, Remaining, TARGET_DURATION, WorkerLoad, capacity_of, retirement_cost, threads_of};
+use super::{Demand, RemainingCapacity, TARGET_DURATION, WorkerLoad, capacity_of, retirement_cost, threads_of};
 use crate::ids::{NodeId, Time};
 
 /// The time that a group's workers have to come back, after a lost link or a restart.
@@ -31,18 +31,18 @@ const DECAY_COOLDOWNS: u32 = 200;
 /// The pause after a group has failed to start. It doubles with each further round of failures.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// The largest number of groups in one plan. Later plans have the others.
+/// The maximum number of groups in one plan. Later plans have the others.
 const STARTS_MAX: usize = 256;
 
 /// The settings of an [`Autoscaler`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScalingPolicy {
-    /// The smallest number of groups.
+    /// The minimum number of groups.
     pub minimum: usize,
-    /// The largest number of groups, without those that are retiring. It goes before the minimum.
+    /// The maximum number of groups, excluding retiring ones. It takes precedence over the minimum.
     pub maximum: usize,
-    /// The largest number of groups including the retiring ones, such as the number of hosts.
+    /// The maximum number of groups including the retiring ones, such as the number of hosts.
     pub capacity: usize,
     /// The number of threads of a group. With `None`, one group is started to find out.
     pub group_threads: Option<u64>,
@@ -50,7 +50,7 @@ pub struct ScalingPolicy {
     pub target_duration: Duration,
     /// The time for which the demand has to stay low before workers retire.
     pub cooldown: Duration,
-    /// The time after which a group without a worker is given up; `None` to wait for ever.
+    /// The time after which a group without a worker is given up; `None` to wait forever.
     pub start_timeout: Option<Duration>,
 }
 
@@ -95,13 +95,13 @@ enum GroupState {
     Missing {
         since: Time,
     },
-    /// The caller knows that it is over. The scheduler may still list its workers.
+    /// The caller has reported that it ended. The scheduler may still list its workers.
     Ended,
 }
 
 /// A worker that had tasks, outputs or state when it was last seen. It may come back with them.
 #[derive(Clone, Copy, Debug)]
-struct Holder {
+struct DataHolder {
     group: u64,
     missing_since: Option<Time>,
 }
@@ -117,9 +117,9 @@ pub struct Autoscaler {
     prefix: String,
     next_number: u64,
     groups: BTreeMap<u64, GroupState>,
-    /// Their groups are not stopped.
-    holders: BTreeMap<NodeId, Holder>,
-    /// The largest number of threads that a group was seen to have.
+    /// The workers that may hold data or state. Their groups are not stopped.
+    holders: BTreeMap<NodeId, DataHolder>,
+    /// The maximum number of threads that a group was seen to have.
     seen_threads: Option<u64>,
     /// The recent demands in threads, each higher than all later ones.
     peaks: VecDeque<(Time, u64)>,
@@ -153,7 +153,7 @@ impl Autoscaler {
         }
     }
 
-    /// Decides on the cluster's present demand. Call it at intervals, and carry out each plan.
+    /// Decides on the cluster's present demand. Call it at intervals, and execute each plan.
     pub fn decide(&mut self, now: Time, demand: &Demand) -> ScalingPlan {
         let mut plan = ScalingPlan::default();
         let members = self.members(demand);
@@ -161,8 +161,8 @@ impl Autoscaler {
         self.observe_holders(now, demand);
         self.observe_absent(now, &members, &mut plan);
         let peak = self.peak_threads(now, demand);
-        let room = self.policy.capacity.saturating_sub(self.groups.len());
-        match self.groups_for(demand.threads, demand, &members).saturating_sub(self.size()).min(room) {
+        let headroom = self.policy.capacity.saturating_sub(self.groups.len());
+        match self.groups_for(demand.threads, demand, &members).saturating_sub(self.size()).min(headroom) {
             0 => self.shrink(now, demand, peak, members, &mut plan),
             lacking => self.grow(now, lacking, &mut plan),
         }
@@ -259,7 +259,7 @@ impl Autoscaler {
         self.holders.retain(|_, holder| elapsed(now, *holder.missing_since.get_or_insert(now)) < MISSING_TIMEOUT);
         for worker in &demand.workers {
             match self.number_in(&worker.name).filter(|_| worker.is_pinned || !worker.is_empty()) {
-                Some(group) => self.holders.insert(worker.node, Holder { group, missing_since: None }),
+                Some(group) => self.holders.insert(worker.node, DataHolder { group, missing_since: None }),
                 None => self.holders.remove(&worker.node),
             };
         }
@@ -319,38 +319,41 @@ impl Autoscaler {
             self.factor_changed_at = now;
             self.cooldown_factor = self.cooldown_factor.div_ceil(2);
         }
-        // Short tasks may begin and end between two decisions.
+        // Short tasks may start and end between two decisions.
         let was_used = demand.staying().any(|worker| Duration::from_micros(worker.idle_us) < cooldown);
         let peak_within =
             |time| self.peaks.iter().find(|(at, _)| elapsed(now, *at) < time).map_or(demand.threads, |it| it.1);
         peak_within(remembered).min(peak_within(cooldown).saturating_mul(NOISE_FACTOR)).max(was_used.into())
     }
 
-    /// The number of groups that give the cluster these many threads, within the bounds.
+    /// The number of groups that give the cluster this many threads, within the bounds.
     fn groups_for(&self, threads: u64, demand: &Demand, members: &Members<'_>) -> usize {
-        let own = threads.saturating_sub(threads_of(self.foreign(demand)));
+        let own = threads.saturating_sub(threads_of(self.unmanaged_workers(demand)));
         let groups = own.div_ceil(self.policy.group_threads.or(self.seen_threads).unwrap_or(own).max(1));
-        // Workers that retire by themselves need somebody to take over.
-        let lacks_heir = demand.staying().next().is_none() && !demand.workers.iter().all(WorkerLoad::is_empty);
-        let least =
-            self.policy.minimum.max((demand.lacks_worker || lacks_heir).into()).max(self.heirs(demand, members));
+        // Workers that retire on their own need a successor.
+        let needs_successor = demand.staying().next().is_none() && !demand.workers.iter().all(WorkerLoad::is_empty);
+        let least = self
+            .policy
+            .minimum
+            .max((demand.lacks_worker || needs_successor).into())
+            .max(self.successor_groups(demand, members));
         usize::try_from(groups).unwrap_or(usize::MAX).max(least).min(self.policy.maximum)
     }
 
-    fn foreign<'a>(&self, demand: &'a Demand) -> impl Iterator<Item = &'a WorkerLoad> {
+    fn unmanaged_workers<'a>(&self, demand: &'a Demand) -> impl Iterator<Item = &'a WorkerLoad> {
         demand.staying().filter(|worker| self.number_in(&worker.name).is_none())
     }
 
-    /// While an ended group has outputs: the number of groups that all outputs need, up to the number that have some
-    /// or are handing them over.
-    fn heirs(&self, demand: &Demand, members: &Members<'_>) -> usize {
+    /// The number of groups needed to hold all outputs while an ended group still has some. It is capped at the number
+    /// of groups that hold outputs or are handing them over.
+    fn successor_groups(&self, demand: &Demand, members: &Members<'_>) -> usize {
         let has_ended = |number| self.groups.get(number) == Some(&GroupState::Ended);
         let holding =
             || members.iter().filter(|(_, workers)| workers.is_empty() || workers.iter().any(|it| it.outputs > 0));
         let Some((_, workers)) = holding().find(|(number, workers)| has_ended(*number) && !workers.is_empty()) else {
             return 0;
         };
-        let nbytes = u128::from(demand.nbytes.max(1)).saturating_sub(capacity_of(self.foreign(demand)));
+        let nbytes = u128::from(demand.nbytes.max(1)).saturating_sub(capacity_of(self.unmanaged_workers(demand)));
         nbytes.div_ceil(capacity_of(workers.iter().copied()).max(1)).min(holding().count() as u128) as usize
     }
 
@@ -369,8 +372,8 @@ impl Autoscaler {
         }
     }
 
-    /// Cancels the newest pending groups, and then retires the cheapest running ones. Busy ones go only to keep the
-    /// maximum. Ended groups whose outputs do not fit elsewhere wait for the pending ones.
+    /// Cancels the newest pending groups, then retires the cheapest running ones. Busy groups retire only to enforce
+    /// the maximum. Ended groups whose outputs do not fit elsewhere wait for the pending ones.
     fn shrink(&mut self, now: Time, demand: &Demand, peak: u64, members: Members<'_>, plan: &mut ScalingPlan) {
         let wanted = self.groups_for(peak, demand, &members);
         let mut size = self.count(|state| matches!(state, GroupState::Pending { .. } | GroupState::Running));
@@ -379,22 +382,22 @@ impl Autoscaler {
             size -= 1;
         }
         let mut running: Vec<_> = members.into_iter().rev().collect();
-        let mut remaining = Remaining::of(demand);
+        let mut remaining = RemainingCapacity::of(demand);
         let has_pending = !self.pending_numbers().is_empty();
         for (_, workers) in running.extract_if(.., |(number, _)| self.groups.get(number) != Some(&GroupState::Running))
         {
-            if (!has_pending || remaining.has_room_without(&workers)) && remaining.release_if_safe(&workers) {
+            if (!has_pending || remaining.has_memory_without(&workers)) && remaining.release_if_safe(&workers) {
                 plan.retire.extend(workers.iter().map(|worker| worker.node));
             }
         }
         running.sort_by_key(|(_, workers)| retirement_cost(workers));
         for (number, workers) in running {
             let is_over_maximum = size > self.policy.maximum;
-            let goes = match is_over_maximum {
+            let is_retired = match is_over_maximum {
                 true => remaining.release_if_safe(&workers),
                 false => size > wanted && remaining.release_if_spare(&workers, peak),
             };
-            if goes {
+            if is_retired {
                 self.groups.insert(number, GroupState::Retiring);
                 self.shrunk_at = (!is_over_maximum).then_some(now);
                 plan.retire.extend(workers.iter().map(|worker| worker.node));

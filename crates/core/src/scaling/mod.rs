@@ -1,5 +1,5 @@
-//! The size of a cluster. The scheduler reports its [`Demand`], and an [`Autoscaler`] turns a series of such reports
-//! into workers to start and to retire.
+//! Adaptive scaling. The scheduler reports its [`Demand`], and an [`Autoscaler`] turns a series of such reports into
+//! workers to start and to retire.
 
 mod autoscaler;
 #[cfg(test)]
@@ -26,7 +26,7 @@ pub struct Demand {
     pub nbytes: u64,
     /// True if a task, a scattered value or an actor waits, and none of the present workers can take it.
     pub lacks_worker: bool,
-    /// The workers, beginning with the one that is cheapest to retire.
+    /// The workers, starting with the one that is cheapest to retire.
     pub workers: Vec<WorkerLoad>,
 }
 
@@ -80,7 +80,7 @@ impl Demand {
 
     /// The idle workers that the cluster can do without, the cheapest first.
     pub fn surplus(&self) -> Vec<&WorkerLoad> {
-        let mut remaining = Remaining::of(self);
+        let mut remaining = RemainingCapacity::of(self);
         self.staying().filter(|worker| remaining.release_if_spare(&[worker], self.threads)).collect()
     }
 
@@ -115,19 +115,19 @@ fn retirement_cost(workers: &[&WorkerLoad]) -> (bool, u64, u64) {
 }
 
 /// The workers that are left while others are chosen to retire.
-struct Remaining {
+struct RemainingCapacity {
     threads: u64,
     capacity_bytes: u128,
     needed_bytes: u128,
     /// True if no worker has a task or an output, so that the last one may go.
     is_cluster_empty: bool,
-    /// True if a leaving worker has outputs, for which empty workers may be needed.
+    /// True if a retiring worker has outputs, for which empty workers may be needed.
     are_outputs_moving: bool,
 }
 
-impl Remaining {
-    fn of(demand: &Demand) -> Remaining {
-        Remaining {
+impl RemainingCapacity {
+    fn of(demand: &Demand) -> RemainingCapacity {
+        RemainingCapacity {
             threads: threads_of(demand.staying()),
             capacity_bytes: capacity_of(demand.staying()),
             needed_bytes: demand.nbytes.into(),
@@ -136,19 +136,19 @@ impl Remaining {
         }
     }
 
-    fn without(&self, workers: &[&WorkerLoad]) -> Remaining {
+    fn without(&self, workers: &[&WorkerLoad]) -> RemainingCapacity {
         let capacity_bytes = capacity_of(workers.iter().copied());
         let threads = self.threads - threads_of(workers.iter().copied());
-        Remaining { threads, capacity_bytes: self.capacity_bytes - capacity_bytes, ..*self }
+        RemainingCapacity { threads, capacity_bytes: self.capacity_bytes - capacity_bytes, ..*self }
     }
 
-    /// True if the others have memory for the outputs of these workers.
-    fn has_room_without(&self, workers: &[&WorkerLoad]) -> bool {
+    /// True if the remaining workers have memory for the outputs of these workers.
+    fn has_memory_without(&self, workers: &[&WorkerLoad]) -> bool {
         let is_unused = !self.are_outputs_moving && workers.iter().all(|worker| worker.outputs == 0);
         is_unused || self.without(workers).capacity_bytes >= self.needed_bytes
     }
 
-    /// Takes these workers away if that loses nothing.
+    /// Removes these workers if no data or state would be lost.
     fn release_if_safe(&mut self, workers: &[&WorkerLoad]) -> bool {
         let rest = self.without(workers);
         let is_safe = workers.iter().all(|worker| !worker.is_pinned) && (rest.threads > 0 || self.is_cluster_empty);
@@ -158,10 +158,10 @@ impl Remaining {
         is_safe
     }
 
-    /// Takes these workers away if, besides, they are idle and the others have `threads` and memory for their outputs.
+    /// Removes these workers if that is safe, they are idle, and the rest have `threads` and memory for their outputs.
     fn release_if_spare(&mut self, workers: &[&WorkerLoad], threads: u64) -> bool {
         let rest = self.without(workers);
         let is_idle = workers.iter().all(|worker| worker.tasks == 0);
-        is_idle && self.has_room_without(workers) && rest.threads >= threads && self.release_if_safe(workers)
+        is_idle && self.has_memory_without(workers) && rest.threads >= threads && self.release_if_safe(workers)
     }
 }

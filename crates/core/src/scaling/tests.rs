@@ -1,4 +1,4 @@
-//! Tests of the autoscaler, which decides once a second on a cluster that the test plays.
+//! Tests of the autoscaler, which decides once a second on a simulated cluster.
 
 use super::*;
 use crate::ids::Time;
@@ -23,7 +23,7 @@ impl Env {
         self.demand.workers.push(WorkerLoad { node, name, nthreads: 1, idle_us: u64::MAX, ..WorkerLoad::default() });
     }
 
-    /// The effects of these many decisions.
+    /// Runs one decision per second, and returns the effects.
     fn run(&mut self, seconds: u64) -> Vec<String> {
         let mut effects = Vec::new();
         for _ in 0..seconds {
@@ -53,7 +53,7 @@ fn pending_groups_count_and_are_cancelled_after_the_cooldown() {
 }
 
 #[test]
-fn the_first_group_tells_the_size_of_the_others() {
+fn first_group_determines_the_group_size() {
     let mut env = Env::new(0, 9, &[]);
     (env.autoscaler.policy.group_threads, env.demand.threads) = (None, 4);
     assert_eq!(env.run(5), ["start g-0"]);
@@ -92,14 +92,14 @@ fn enough_workers_stay_to_keep_the_outputs_in_memory() {
 }
 
 #[test]
-fn a_group_that_retires_by_itself_gets_an_heir() {
+fn self_retiring_group_gets_a_successor() {
     let mut env = Env::new(0, 1, &["g-0"]);
     (env.demand.workers[0].is_retiring, env.demand.workers[0].outputs) = (true, 1);
     assert_eq!(env.run(100), ["start g-1"]);
 }
 
 #[test]
-fn a_slight_fall_counts_much_later_than_a_steep_one() {
+fn slight_drop_scales_down_much_later_than_a_steep_one() {
     let mut env = Env::new(0, 9, &["g-0", "g-1", "g-2", "g-3"]);
     env.demand.threads = 1;
     assert_eq!(env.run(4), ["retire g-3"]);
@@ -117,7 +117,7 @@ fn lost_workers_have_time_to_come_back() {
 }
 
 #[test]
-fn groups_that_never_join_are_tried_ever_more_seldom() {
+fn failed_starts_back_off_exponentially() {
     let mut env = Env::new(1, 1, &[]);
     env.autoscaler.policy.start_timeout = Some(Duration::from_secs(1));
     assert_eq!(env.run(600).iter().filter(|effect| effect.starts_with("start")).count(), 10);
@@ -148,7 +148,7 @@ fn a_retiring_group_that_vanishes_with_outputs_has_time_to_come_back() {
 }
 
 #[test]
-fn idle_groups_that_end_together_retire_as_their_heirs_join() {
+fn idle_groups_that_end_together_retire_as_successors_join() {
     let mut env = Env::new(0, 9, &["g-0", "g-1", "g-2"]);
     for worker in &mut env.demand.workers {
         (worker.memory_limit, worker.outputs, worker.nbytes) = (100, 1, 40);

@@ -1,9 +1,9 @@
-//! The requirements of tasks, each distinct set once, with the workers that meet it.
+//! Requirement classes: interned sets of resource and worker restrictions, each with its eligible workers and a queue.
 //!
-//! Tasks without requirements are in class [`ClassId::ANY`] and are not handled here. If no worker has room for a task
-//! of another class, it waits in the queue of its class, because it would hold up the tasks in a shared queue. A
-//! class that needs only capabilities uses the shared queues as long as every worker has them. A class may also exclude
-//! the workers on which its tasks have [failed](super::failures).
+//! Unrestricted tasks are in [`ClassId::ANY`] and are not handled here. A restricted task that cannot be assigned waits
+//! in its class's queue, to avoid head-of-line blocking in the shared queues. A class that needs only capabilities uses
+//! the shared queues as long as every worker has them. A class may also exclude the workers on which its tasks have
+//! [failed](super::failures).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,9 +31,9 @@ pub(super) struct Class {
     pub(super) requirements: Arc<Requirements>,
     /// The workers that are excluded whatever the requirements say, in ascending order.
     pub(super) avoided: Vec<WorkerId>,
-    /// The required workers that may be prefixes of ids: no worker had such a name when the class was created.
+    /// The worker restrictions to match as node id prefixes: no worker had that name when the class was created.
     id_prefixes: Vec<String>,
-    /// The number of records of this class.
+    /// The number of tasks in this class.
     tasks: u64,
     /// The workers that the requirements name and that have the resources, in ascending order.
     named: Vec<PoolSlot>,
@@ -44,7 +44,7 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// The workers that may run tasks of this class, with or without room.
+    /// The workers that may run tasks of this class, whatever their load.
     pub(super) fn eligible(&self) -> &[PoolSlot] {
         let is_open = self.requirements.workers.is_empty();
         if is_open || (self.requirements.allow_other_workers && self.named.is_empty()) {
@@ -54,13 +54,13 @@ impl Class {
         }
     }
 
-    /// The workers that would be eligible if only these were there.
-    pub(super) fn eligible_among(&self, is_there: impl Fn(PoolSlot) -> bool) -> impl Iterator<Item = PoolSlot> {
-        let has_named = self.named.iter().any(|slot| is_there(*slot));
+    /// The workers that would be eligible if the cluster consisted only of those that pass the filter.
+    pub(super) fn eligible_among(&self, is_present: impl Fn(PoolSlot) -> bool) -> impl Iterator<Item = PoolSlot> {
+        let has_named = self.named.iter().any(|slot| is_present(*slot));
         let takes_others =
             self.requirements.workers.is_empty() || (self.requirements.allow_other_workers && !has_named);
         let workers = if takes_others { &self.others } else { &self.named };
-        workers.iter().copied().filter(move |slot| is_there(*slot))
+        workers.iter().copied().filter(move |slot| is_present(*slot))
     }
 
     /// True if this worker may run tasks of this class.
@@ -73,8 +73,8 @@ impl Class {
         self.is_eligible(slot) || (self.requirements.allow_other_workers && self.others.binary_search(&slot).is_ok())
     }
 
-    /// True if this worker is avoided, and meets the requirements.
-    pub(super) fn only_avoids(&self, worker: &PoolWorker) -> bool {
+    /// True if this worker meets the requirements and is excluded only because of failures.
+    pub(super) fn is_only_avoided(&self, worker: &PoolWorker) -> bool {
         self.avoided.contains(&worker.id)
             && (self.requirements.workers.is_empty()
                 || (self.requirements.allow_other_workers && self.named.is_empty())
@@ -94,16 +94,16 @@ impl Class {
     fn add_worker(&mut self, slot: PoolSlot, PoolWorker { id, info, .. }: &PoolWorker) {
         if self.has_resources(info) && !self.avoided.contains(id) {
             let list = if self.is_named(info) { &mut self.named } else { &mut self.others };
-            if let Err(place) = list.binary_search(&slot) {
-                list.insert(place, slot);
+            if let Err(position) = list.binary_search(&slot) {
+                list.insert(position, slot);
             }
         }
     }
 
     fn remove_worker(&mut self, slot: PoolSlot) {
         for list in [&mut self.named, &mut self.others] {
-            if let Ok(place) = list.binary_search(&slot) {
-                list.remove(place);
+            if let Ok(position) = list.binary_search(&slot) {
+                list.remove(position);
             }
         }
     }
@@ -122,7 +122,7 @@ fn has_name(info: &WorkerInfo, name: &str) -> bool {
     name == info.name || (!info.host.is_empty() && name == info.host)
 }
 
-/// Checks the bounds of requirements. The error describes the violated bound for people.
+/// Validates the size limits of requirements. The error is a message for the user.
 pub(super) fn check(requirements: &Requirements) -> Result<(), String> {
     let names = || requirements.resources.keys().chain(&requirements.workers);
     if requirements.resources.len() > REQUIREMENTS_MAX || requirements.workers.len() > REQUIREMENTS_MAX {
@@ -136,7 +136,7 @@ pub(super) fn check(requirements: &Requirements) -> Result<(), String> {
 
 /// All classes that have tasks.
 #[derive(Debug, Default)]
-pub(super) struct Classes {
+pub(super) struct ClassTable {
     /// The classes, indexed by id minus 1.
     classes: Vec<Option<Box<Class>>>,
     free: Vec<ClassId>,
@@ -145,7 +145,7 @@ pub(super) struct Classes {
     waiting: BTreeSet<ClassId>,
 }
 
-impl Classes {
+impl ClassTable {
     pub(super) fn get(&self, id: ClassId) -> Option<&Class> {
         self.classes.get((id.0 as usize).checked_sub(1)?)?.as_deref()
     }
@@ -154,12 +154,12 @@ impl Classes {
         self.classes.get_mut((id.0 as usize).checked_sub(1)?)?.as_deref_mut()
     }
 
-    /// True if tasks of this class need only capabilities, and these many workers have them.
+    /// True if this class needs only capabilities, and all of the cluster's `workers` have them.
     pub(super) fn is_open_to(&self, id: ClassId, workers: usize) -> bool {
         self.get(id).is_none_or(|class| class.is_open_to(workers))
     }
 
-    /// The number of classes whose tasks need only capabilities that these many workers have.
+    /// The number of classes that need only capabilities which all of the cluster's `workers` have.
     pub(super) fn count_open_to(&self, workers: usize) -> usize {
         self.iter().filter(|(_, class)| class.is_open_to(workers)).count()
     }
@@ -170,11 +170,11 @@ impl Classes {
     }
 
     /// True if no task waits in the queue of a class.
-    pub(super) fn waits_nobody(&self) -> bool {
+    pub(super) fn has_no_queued_tasks(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Counts one more task with these requirements and returns its class.
+    /// Returns the class of these requirements, creating it if necessary, and increments its task count.
     pub(super) fn enter(
         &mut self,
         requirements: &Option<Arc<Requirements>>,
@@ -186,7 +186,7 @@ impl Classes {
             .map_or(ClassId::ANY, |requirements| self.enter_avoiding(requirements, Vec::new(), rules, pool))
     }
 
-    /// As [`Classes::enter`], for a task that must not run on these workers, which are in ascending order.
+    /// As [`ClassTable::enter`], for a task that must not run on these workers, which are in ascending order.
     pub(super) fn enter_avoiding(
         &mut self,
         requirements: Arc<Requirements>,
@@ -227,13 +227,13 @@ impl Classes {
             ClassId(self.classes.len() as u32)
         });
         self.index.insert(key, id);
-        if let Some(place) = self.classes.get_mut(id.0 as usize - 1) {
-            *place = Some(Box::new(class));
+        if let Some(entry) = self.classes.get_mut(id.0 as usize - 1) {
+            *entry = Some(Box::new(class));
         }
         id
     }
 
-    /// Counts one task less, because it was forgotten. The last one removes the class.
+    /// Decrements a class's task count, and removes the class at zero.
     pub(super) fn leave(&mut self, id: ClassId) {
         let Some(class) = self.get_mut(id) else { return };
         class.tasks -= 1;
@@ -243,8 +243,8 @@ impl Classes {
         let key = (Arc::clone(&class.requirements), std::mem::take(&mut class.avoided));
         self.index.remove(&key);
         self.waiting.remove(&id);
-        if let Some(place) = self.classes.get_mut(id.0 as usize - 1) {
-            *place = None;
+        if let Some(entry) = self.classes.get_mut(id.0 as usize - 1) {
+            *entry = None;
         }
         self.free.push(id);
     }
@@ -274,8 +274,8 @@ impl Classes {
 
     /// All classes.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ClassId, &Class)> {
-        let places = self.classes.iter().zip(1..);
-        places.filter_map(|(class, number)| class.as_deref().map(|class| (ClassId(number), class)))
+        let entries = self.classes.iter().zip(1..);
+        entries.filter_map(|(class, number)| class.as_deref().map(|class| (ClassId(number), class)))
     }
 
     /// Panics if the lists do not agree with each other, or with `tasks`, the number of records of each class.

@@ -1,83 +1,83 @@
-//! The rule for the number of threads that the cluster could use.
+//! The adaptive scaling target: an estimate of how many threads the cluster could use.
 //!
-//! Each unfinished task counts with its expected run time, but with no more than the target duration, since a task
-//! cannot be split. Tasks that further workers could not run do not count. Large jobs are sampled, so that the cost of
-//! an answer hardly grows with the number of tasks.
+//! Each unfinished task contributes its expected run time, capped at the target duration because a task cannot be
+//! split. Tasks that additional workers could not run are ignored. Large jobs are sampled, so the cost barely grows
+//! with the number of tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scaling::{Demand, WorkerLoad};
 use crate::task_state::TaskState;
 
-use super::board::Board;
 use super::classes::{Class, ClassId};
+use super::cluster_state::ClusterState;
 use super::pool::{PoolSlot, PoolWorker};
 use super::record::{Job, ProcessingPhase, SchedulerTask, StateData};
 
-/// The assumed run time of a function of which no task has ended, in microseconds.
+/// The assumed run time of a function without measurements, in microseconds.
 const UNKNOWN_US: u64 = 500_000;
-/// The number of a job's tasks that are looked at, roughly.
+/// The approximate number of tasks sampled per job.
 const SAMPLE_TASKS: u64 = 8_192;
 
-/// Some unfinished tasks.
+/// The aggregate work of a set of unfinished tasks.
 #[derive(Clone, Copy, Debug, Default)]
-struct Work {
+struct WorkEstimate {
     tasks: u64,
-    /// The number of threads that they would occupy all at once.
+    /// The number of threads needed to run all of them concurrently.
     threads: u64,
     thread_us: u64,
 }
 
-impl Work {
-    fn add(&mut self, other: Work) {
+impl WorkEstimate {
+    fn add(&mut self, other: WorkEstimate) {
         self.tasks += other.tasks;
         self.threads += other.threads;
         self.thread_us = self.thread_us.saturating_add(other.thread_us);
     }
 
-    /// The work of these many tasks, of which this is a sample.
-    fn extrapolate(self, tasks: u64) -> Work {
-        let sample = if self.tasks == 0 { Work { tasks: 1, threads: 1, thread_us: UNKNOWN_US } } else { self };
+    /// Scales this sample up to `tasks` tasks.
+    fn extrapolate(self, tasks: u64) -> WorkEstimate {
+        let sample = if self.tasks == 0 { WorkEstimate { tasks: 1, threads: 1, thread_us: UNKNOWN_US } } else { self };
         let scaled = |sum| scale(sum, tasks, sample.tasks);
-        Work { tasks, threads: scaled(sample.threads), thread_us: scaled(sample.thread_us) }
+        WorkEstimate { tasks, threads: scaled(sample.threads), thread_us: scaled(sample.thread_us) }
     }
 }
 
-/// The sum over `count` items, from that over `sampled` of them.
+/// Extrapolates a sum over `sampled` items to `count` items.
 fn scale(sum: u64, count: u64, sampled: u64) -> u64 {
     u64::try_from(u128::from(sum) * u128::from(count) / u128::from(sampled.max(1))).unwrap_or(u64::MAX)
 }
 
 /// The sums of one pass over workers and jobs.
 #[derive(Default)]
-struct Estimate {
+struct DemandEstimate {
     target_us: u64,
-    /// For each function, the number of its assigned tasks, and the sum of the times in which their workers have finished
-    /// nothing. The mean shows tasks that take longer than expected, and hardly shows a single straggler.
+    /// Per function: the number of assigned tasks, and the summed time since their workers last finished a task. The
+    /// mean reveals tasks that overrun their estimate, but is barely affected by a single straggler.
     running: BTreeMap<u32, (u64, u64)>,
     busy_threads: u64,
-    ready: Work,
+    ready: WorkEstimate,
     /// The tasks that wait for inputs.
-    blocked: Work,
+    blocked: WorkEstimate,
     nbytes: u64,
 }
 
-impl Estimate {
-    fn add_worker(&mut self, board: &Board, worker: &PoolWorker) {
-        let age_us = board.now.micros_since(worker.progress_at).min(self.target_us);
-        let mut assigned = Work::default();
+impl DemandEstimate {
+    fn add_worker(&mut self, cluster: &ClusterState, worker: &PoolWorker) {
+        let age_us = cluster.now.micros_since(worker.progress_at).min(self.target_us);
+        let mut assigned = WorkEstimate::default();
         for task in &worker.processing {
-            let Some(record) = board.jobs.get(*task) else { continue };
+            let Some(record) = cluster.jobs.get(*task) else { continue };
             match record.state {
                 StateData::Processing { phase: ProcessingPhase::Suspended, .. } => {}
                 StateData::Processing { phase: ProcessingPhase::Ahead { .. }, .. } => {
-                    self.blocked.add(self.work_of(board, record));
+                    self.blocked.add(self.work_of(cluster, record));
                 }
-                _ if board.pinned_worker(*task).is_some() => assigned.tasks += 1,
+                _ if cluster.pinned_worker(*task).is_some() => assigned.tasks += 1,
                 _ => {
                     let (count, sum_us) = self.running.entry(record.kind).or_default();
                     (*count, *sum_us) = (*count + 1, sum_us.saturating_add(age_us));
-                    assigned.add(self.work_of(board, record));
+                    assigned.add(self.work_of(cluster, record));
                 }
             }
         }
@@ -85,12 +85,13 @@ impl Estimate {
         self.ready.add(assigned);
     }
 
-    fn add_job(&mut self, board: &Board, job: &Job) {
-        let (mut ready, mut blocked, mut outputs, mut sum_bytes) = (Work::default(), Work::default(), 0, 0_u64);
+    fn add_job(&mut self, cluster: &ClusterState, job: &Job) {
+        let (mut ready, mut blocked, mut outputs, mut sum_bytes) =
+            (WorkEstimate::default(), WorkEstimate::default(), 0, 0_u64);
         for record in job.sample((job.counts.total() / SAMPLE_TASKS) as usize | 1) {
             match record.state {
-                StateData::Queued { .. } | StateData::NoWorker => ready.add(self.work_of(board, record)),
-                StateData::Waiting { .. } | StateData::AtClient => blocked.add(self.work_of(board, record)),
+                StateData::Queued { .. } | StateData::NoWorker => ready.add(self.work_of(cluster, record)),
+                StateData::Waiting { .. } | StateData::AtClient => blocked.add(self.work_of(cluster, record)),
                 StateData::Memory { nbytes, .. } => {
                     (outputs, sum_bytes) = (outputs + 1, sum_bytes.saturating_add(nbytes))
                 }
@@ -103,11 +104,11 @@ impl Estimate {
         self.nbytes = self.nbytes.saturating_add(scale(sum_bytes, count(TaskState::Memory), outputs));
     }
 
-    fn work_of(&self, board: &Board, record: &SchedulerTask) -> Work {
-        let mean_us = board.kinds.measured_us(record.kind).unwrap_or(UNKNOWN_US);
+    fn work_of(&self, cluster: &ClusterState, record: &SchedulerTask) -> WorkEstimate {
+        let mean_us = cluster.kinds.measured_us(record.kind).unwrap_or(UNKNOWN_US);
         let run_us = mean_us.max(self.running.get(&record.kind).map_or(0, |(count, sum_us)| sum_us / count));
-        let threads = board.threads_per_task(record.class);
-        Work { tasks: 1, threads, thread_us: threads.saturating_mul(run_us.clamp(1, self.target_us)) }
+        let threads = cluster.threads_per_task(record.class);
+        WorkEstimate { tasks: 1, threads, thread_us: threads.saturating_mul(run_us.clamp(1, self.target_us)) }
     }
 
     fn threads(&self) -> u64 {
@@ -121,10 +122,10 @@ fn is_restricted(class: &Class) -> bool {
     !class.requirements.workers.is_empty() && !class.requirements.allow_other_workers
 }
 
-impl Board {
+impl ClusterState {
     /// What the cluster needs to finish the known tasks within `target_us`.
     pub(super) fn demand(&self, target_us: u64) -> Demand {
-        let mut estimate = Estimate { target_us: target_us.max(1), ..Estimate::default() };
+        let mut estimate = DemandEstimate { target_us: target_us.max(1), ..DemandEstimate::default() };
         self.pool.iter().for_each(|(_, worker)| estimate.add_worker(self, worker));
         self.jobs.iter().for_each(|(_, job)| estimate.add_job(self, job));
         let pinned = self.pinned_workers();
@@ -132,14 +133,14 @@ impl Board {
         // A sample may miss a few large outputs, or consist of them.
         let held = || workers.iter().map(|worker| worker.nbytes);
         let nbytes = estimate.nbytes.clamp(held().max().unwrap_or(0), held().fold(0, u64::saturating_add));
-        let lacks_worker = !self.parked.is_empty() || (self.pool.is_empty() && estimate.blocked.tasks > 0);
+        let lacks_worker = !self.unrunnable.is_empty() || (self.pool.is_empty() && estimate.blocked.tasks > 0);
         let mut demand = Demand { threads: estimate.threads(), nbytes, lacks_worker, workers };
         demand.sort_workers();
         demand
     }
 
-    /// The number of a new worker's threads that a task takes up: all of them if it needs the only GPU. It is 0 if a
-    /// worker like the present ones could not run the task.
+    /// The number of a new worker's threads that one task occupies: all of them if it needs the only GPU. 0 if a worker
+    /// like the current ones could not run the task.
     fn threads_per_task(&self, class: ClassId) -> u64 {
         let Some(class) = self.classes.get(class) else { return 1 };
         if is_restricted(class) {
@@ -149,12 +150,12 @@ impl Board {
             return self.pool.is_empty().into();
         };
         let offered = |name| worker.info.resources.get(name).map_or(0, |amount| amount.0);
-        let at_once = class.requirements.used().map(|(name, needed)| offered(name) / needed.0).min();
-        at_once.map_or(1, |at_once| u64::from(worker.nthreads()).div_ceil(at_once.max(1)))
+        let concurrency = class.requirements.used().map(|(name, needed)| offered(name) / needed.0).min();
+        concurrency.map_or(1, |concurrency| u64::from(worker.nthreads()).div_ceil(concurrency.max(1)))
     }
 
     /// The workers that have pinned outputs, or to which unfinished tasks are restricted. If any task is restricted,
-    /// this looks at all tasks.
+    /// this examines all tasks.
     pub(super) fn pinned_workers(&self) -> BTreeSet<PoolSlot> {
         let mut restricted: BTreeMap<_, _> = self.classes.iter().filter(|(_, class)| is_restricted(class)).collect();
         let mut pinned: BTreeSet<_> =

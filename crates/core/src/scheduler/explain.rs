@@ -1,14 +1,14 @@
-//! The scheduler's explanations of a task's state.
+//! Answers `Explain` requests: why a task is in its current state.
 
 use crate::explain::{Awaited, Explanation, NAMED_MAX, ObstacleKind, Why};
 use crate::ids::{JobId, TaskId};
 use crate::protocol::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 
 use super::Scheduler;
-use super::board::Board;
 use super::classes::ClassId;
+use super::cluster_state::ClusterState;
 use super::job_queues::JobQueues;
-use super::pool::{PoolSlot, PoolWorker, WorkerRoom};
+use super::pool::{LoadLevel, PoolSlot, PoolWorker};
 use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
 use super::transitions::is_queued;
 
@@ -21,17 +21,21 @@ impl Scheduler {
 
     /// As [`Scheduler::explain`], in the current protocol.
     pub(super) fn explain_task(&self, task: TaskId) -> TaskExplanation {
-        let Some(record) = self.board.jobs.get(task) else {
-            let is_put_off = self.admission.holds(task);
-            let why = if is_put_off { Why::Kept { tasks_max: self.admission.tasks_max } } else { Why::Forgotten };
+        let Some(record) = self.cluster.jobs.get(task) else {
+            let is_backlogged = self.admission.contains_task(task);
+            let why = if is_backlogged { Why::Kept { tasks_max: self.admission.tasks_max } } else { Why::Forgotten };
             return TaskExplanation { task, name: String::new(), why: StateReason::Released(why) };
         };
-        TaskExplanation { task, name: self.board.kinds.name(record.kind), why: self.board.why(task, record) }
+        TaskExplanation {
+            task,
+            name: self.cluster.kinds.name(record.kind),
+            why: self.cluster.state_reason(task, record),
+        }
     }
 }
 
-impl Board {
-    fn why(&self, task: TaskId, record: &SchedulerTask) -> StateReason {
+impl ClusterState {
+    fn state_reason(&self, task: TaskId, record: &SchedulerTask) -> StateReason {
         StateReason::Released(match &record.state {
             StateData::Released => Why::Released,
             StateData::Waiting { .. } | StateData::AtClient => {
@@ -66,7 +70,7 @@ impl Board {
             nthreads: worker.map_or(0, PoolWorker::nthreads),
             inputs: self.missing_inputs(task, record).0,
             is_suspended: phase == ProcessingPhase::Suspended,
-            is_stolen: matches!(phase, ProcessingPhase::Asked { .. }),
+            is_stolen: matches!(phase, ProcessingPhase::StealRequested { .. }),
         }
     }
 
@@ -75,7 +79,7 @@ impl Board {
         Some(Awaited { task, name: self.kinds.name(record.kind), state: record.state.view() })
     }
 
-    /// The first inputs that are not in memory, and the number of the others.
+    /// The first inputs that are not in memory, and the number of those omitted.
     fn missing_inputs(&self, task: TaskId, record: &SchedulerTask) -> (Vec<Awaited>, u32) {
         let mut missing: Vec<u32> = record.inputs.to_vec();
         missing.sort_unstable();
@@ -99,8 +103,7 @@ impl Board {
         self.awaited(self.queue(at)?.first_of(job, |task| is_queued(&self.jobs, at, task))?)
     }
 
-    /// The reason why each worker does not get a ready task, and the number of workers that are left out. Workers that
-    /// could run the task come first.
+    /// Why each worker is not assigned a ready task, and the number of workers omitted. Eligible workers come first.
     fn obstacles(&self, record: &SchedulerTask) -> (Vec<WorkerObstacle>, u32) {
         let mut obstacles: Vec<WorkerObstacle> = self
             .pool
@@ -126,7 +129,7 @@ impl Board {
     fn obstacle(&self, class_id: ClassId, slot: PoolSlot, worker: &PoolWorker) -> ObstacleReason {
         use ObstacleReason::Released;
         let class = self.classes.get(class_id);
-        let is_avoided = class.is_some_and(|class| class.only_avoids(worker));
+        let is_avoided = class.is_some_and(|class| class.is_only_avoided(worker));
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
                 let total = worker.info.resources.get(name);
@@ -147,7 +150,7 @@ impl Board {
         }
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
-                let left = worker.left(name);
+                let left = worker.free_amount(name);
                 if left < *needed {
                     return Released(ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 });
                 }
@@ -159,7 +162,7 @@ impl Board {
         if is_avoided {
             return ObstacleReason::Avoided;
         }
-        if worker.room() == WorkerRoom::Idle {
+        if worker.load_level() == LoadLevel::Idle {
             return Released(ObstacleKind::Free);
         }
         Released(ObstacleKind::Full { processing: worker.processing.len() as u32, occupancy_us: worker.occupancy_us })

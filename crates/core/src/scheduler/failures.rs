@@ -1,12 +1,12 @@
-//! Keeps retries away from the workers on which they have failed, and finds workers that are broken.
+//! Retry placement and worker quarantine: keeps retries off workers where they failed, and detects broken workers.
 //!
-//! A task that has failed gets a [class](super::classes) that excludes these workers, if another one may run it. It
-//! waits for room there like any task with requirements, until it [returns](super::returns).
+//! A failed task moves to a [class](super::classes) that excludes those workers, provided that another worker can run
+//! it. It is then queued like any restricted task, until it [falls back](super::retry_fallback) to an excluded worker.
 //!
-//! A broken worker fails fast, so it would take a retry from every queued task. After some tasks of one function in a
-//! row have had their first failure there, it is therefore *quarantined*: it gets no tasks for a time that doubles with
-//! each further one. If other workers complete those tasks, it is named in a warning. Neither happens if the function
-//! fails on all workers.
+//! A broken worker fails fast, so it would consume one retry of every queued task. After several consecutive tasks of
+//! one function have had their first failure on a worker, that worker is *quarantined*: it gets no tasks for a period
+//! that doubles with each further failure. If other workers complete those tasks, a warning names the worker. Neither
+//! happens if the function fails on all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,52 +18,52 @@ use crate::fixed::FixedMap;
 use crate::ids::{JobId, KindId, TaskId, Time, WorkerId};
 use crate::protocol::{ClientReply, Outputs};
 
-use super::board::Board;
 use super::classes::{Class, ClassId};
-use super::pool::{PoolSlot, PoolWorker, WorkerPool, WorkerRoom};
+use super::cluster_state::ClusterState;
+use super::pool::{LoadLevel, PoolSlot, PoolWorker, WorkerPool};
 use super::record::QueuedAt;
-use super::returns::Returns;
+use super::retry_fallback::RetryFallbacks;
 use super::transitions::is_queued;
 
-/// The number of failures in a row from which a worker is quarantined, and of tasks that others must complete before
-/// it is named.
+/// The number of consecutive failures that quarantines a worker. A warning needs as many of its failed tasks to
+/// complete elsewhere.
 const STREAK_MIN: u32 = 3;
 
 /// The length of the first and of the longest quarantine, in microseconds.
 const QUARANTINE_US: (u64, u64) = (1_000_000, 30_000_000);
 
-/// The largest number of workers that are remembered for one task, and that are avoided for other tasks' failures.
+/// The maximum number of workers that are remembered for one task, and that are avoided for other tasks' failures.
 const AVOIDED_MAX: usize = 16;
 
-/// The length up to which a queue of retries is placed again when the suspects change.
-const DIVERTED_MAX: usize = 256;
+/// The maximum length of a retry queue that is placed again when the set of suspect workers changes.
+const REQUEUED_MAX: usize = 256;
 
-/// The largest number of streaks, and of flaky functions. Beyond it, an arbitrary one is forgotten.
+/// The maximum number of streaks, and of flaky functions. Beyond it, an arbitrary one is forgotten.
 const STREAKS_MAX: usize = 10_000;
 
-/// The largest number of characters of an error in a warning.
+/// The maximum number of characters of an error in a warning.
 const ERROR_CHARS_MAX: usize = 300;
 
-type Workers = SmallVec<[WorkerId; 4]>;
+type WorkerIds = SmallVec<[WorkerId; 4]>;
 
-/// The recent failures. Empty under rules that retry anywhere.
+/// Recent task failures. Empty under protocols whose retries run on any worker.
 #[derive(Debug, Default)]
-pub(super) struct Failures {
-    /// For each known task that has failed and not finished since, the workers on which it did, the latest last.
-    by_task: FixedMap<TaskId, Workers>,
+pub(super) struct FailureTracker {
+    /// The workers on which each unfinished task has failed, oldest first.
+    by_task: FixedMap<TaskId, WorkerIds>,
     /// The workers on which the last task of a label or function has failed.
-    streaks: BTreeMap<(KindId, WorkerId), Streak>,
-    /// The labels and functions whose tasks one worker has both failed and completed, until a worker without a streak
-    /// completes one at the first attempt. Their streaks say nothing about workers.
+    streaks: BTreeMap<(KindId, WorkerId), FailureStreak>,
+    /// The labels and functions that have both failed and succeeded on the same worker, so that their streaks are no
+    /// evidence against workers. Cleared when a worker without a streak completes such a task on its first attempt.
     flaky: BTreeSet<KindId>,
     /// All and only the quarantined workers, each with the end of its quarantine.
     quarantined: BTreeMap<PoolSlot, Time>,
-    pub(super) returns: Returns,
+    pub(super) fallbacks: RetryFallbacks,
 }
 
-/// The failures of one label or function on one worker, since the last of its tasks that finished there.
+/// The consecutive failures of one label or function on one worker.
 #[derive(Debug, Default)]
-struct Streak {
+struct FailureStreak {
     /// The number of failures that were their task's first, and were retried.
     retried: u32,
     /// The number of failed tasks that other workers have completed.
@@ -75,7 +75,7 @@ struct Streak {
     last_error: String,
 }
 
-impl Failures {
+impl FailureTracker {
     pub(super) fn has_failed(&self, task: TaskId) -> bool {
         !self.by_task.is_empty() && self.by_task.contains_key(&task)
     }
@@ -88,7 +88,7 @@ impl Failures {
     pub(super) fn forget_task(&mut self, task: TaskId) {
         if !self.by_task.is_empty() {
             self.by_task.remove(&task);
-            self.returns.forget_task(task);
+            self.fallbacks.forget_task(task);
         }
     }
 
@@ -97,15 +97,15 @@ impl Failures {
         self.streaks.retain(|(_, worker), _| *worker != id);
     }
 
-    fn streaks_of(&mut self, kind: KindId) -> impl Iterator<Item = (WorkerId, &mut Streak)> {
+    fn streaks_of(&mut self, kind: KindId) -> impl Iterator<Item = (WorkerId, &mut FailureStreak)> {
         let all = self.streaks.range_mut((kind, WorkerId(0))..=(kind, WorkerId(u32::MAX)));
         all.map(|((_, worker), streak)| (*worker, streak))
     }
 }
 
-impl Board {
-    /// Records the failure of a task that was just taken back from this worker.
-    pub(super) fn note_failure(
+impl ClusterState {
+    /// Records the failure of a task that was just unassigned from this worker.
+    pub(super) fn record_failure(
         &mut self,
         task: TaskId,
         slot: PoolSlot,
@@ -115,9 +115,9 @@ impl Board {
     ) {
         let Some((kind, worker)) = self.streak_key(task, slot).filter(|_| self.rules.retries_elsewhere) else { return };
         self.set_avoided(task, Vec::new());
-        self.failures.returns.note_failure(task, worker);
+        self.failures.fallbacks.record_failure(task, worker);
         let failed_on = self.failures.by_task.entry(task).or_default();
-        // Further failures of one task say more about the task than about the worker.
+        // Repeated failures of one task point to the task rather than to the worker.
         let counts = is_retried && failed_on.is_empty();
         failed_on.retain(|other| *other != worker);
         if failed_on.len() == AVOIDED_MAX {
@@ -130,8 +130,8 @@ impl Board {
             self.blame_function(kind);
         }
         if is_new {
-            // Retries that wait for this worker look for a better one.
-            self.place_retries_again(|_, class| class.is_eligible(slot));
+            // Place the retries that wait for this worker again.
+            self.requeue_retries(|_, class| class.is_eligible(slot));
             if self.failures.streaks.len() >= STREAKS_MAX {
                 self.failures.streaks.pop_first();
             }
@@ -148,7 +148,7 @@ impl Board {
     }
 
     /// Records that a worker has completed a task, and warns of workers that keep failing such tasks.
-    pub(super) fn note_completion(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
+    pub(super) fn record_completion(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
         if self.failures.streaks.is_empty() && self.failures.flaky.is_empty() {
             return;
         }
@@ -160,7 +160,7 @@ impl Board {
             }
             return self.blame_function(kind);
         }
-        let failed_on = Workers::from_slice(self.failures.workers_of(task));
+        let failed_on = WorkerIds::from_slice(self.failures.workers_of(task));
         if failed_on.is_empty() {
             self.failures.flaky.remove(&kind);
         }
@@ -169,15 +169,15 @@ impl Board {
             streak.works_elsewhere |= failed_on.is_empty();
             streak.completed_elsewhere = streak.completed_elsewhere.saturating_add(failed_on.contains(&suspect).into());
             if streak.works_elsewhere && streak.completed_elsewhere >= STREAK_MIN && streak.warned != Some(task.job) {
-                // Each further warning needs evidence of its own, or two jobs would get one for every task.
+                // Reset the count, or two alternating jobs would get a warning for every task.
                 (streak.warned, streak.completed_elsewhere) = (Some(task.job), 0);
                 broken.push((suspect, streak.last_error.clone()));
             }
         }
-        broken.into_iter().for_each(|(worker, error)| self.warn_of(worker, task, &error, effects));
+        broken.into_iter().for_each(|(worker, error)| self.warn_broken_worker(worker, task, &error, effects));
     }
 
-    fn warn_of(&self, worker: WorkerId, task: TaskId, error: &str, effects: &mut Outputs) {
+    fn warn_broken_worker(&self, worker: WorkerId, task: TaskId, error: &str, effects: &mut Outputs) {
         let Some(PoolWorker { info, .. }) = self.pool.slot(worker).and_then(|slot| self.pool.get(slot)) else { return };
         let host = if info.host.is_empty() { String::new() } else { format!(" on host {}", info.host) };
         let text = format!(
@@ -188,18 +188,18 @@ impl Board {
             self.name_of(task)
         );
         if let Some(job) = self.jobs.job(task.job) {
-            effects.tell_client(job.client, ClientReply::Warning { text: text.clone() });
+            effects.send_to_client(job.client, ClientReply::Warning { text: text.clone() });
         }
         effects.warnings.push(text);
     }
 
     fn streak_key(&self, task: TaskId, slot: PoolSlot) -> Option<(KindId, WorkerId)> {
-        Some((self.kinds.shown_id(self.jobs.get(task)?.kind), self.pool.get(slot)?.id))
+        Some((self.kinds.display_id(self.jobs.get(task)?.kind), self.pool.get(slot)?.id))
     }
 
     /// Stops counting the failures of a function against its workers, since it fails on others too.
     fn blame_function(&mut self, kind: KindId) {
-        let mut suspects = Workers::new();
+        let mut suspects = WorkerIds::new();
         for (worker, streak) in self.failures.streaks_of(kind) {
             suspects.extend((streak.retried >= STREAK_MIN).then_some(worker));
             (streak.retried, streak.completed_elsewhere, streak.works_elsewhere) = (0, 0, false);
@@ -211,12 +211,12 @@ impl Board {
         }
     }
 
-    /// Gives a ready task that has failed before the class that excludes the most suspects, and leaves it a worker.
+    /// Moves a ready retry to the class that excludes the most suspect workers while leaving at least one eligible.
     pub(super) fn avoid_failed_workers(&mut self, task: TaskId) {
         self.set_avoided(task, Vec::new());
         let Some(record) = self.jobs.get(task).filter(|_| self.pinned_worker(task).is_none()) else { return };
-        let kind = self.kinds.shown_id(record.kind);
-        let mut failed_on = Workers::from_slice(self.failures.workers_of(task));
+        let kind = self.kinds.display_id(record.kind);
+        let mut failed_on = WorkerIds::from_slice(self.failures.workers_of(task));
         failed_on.retain(|worker| self.pool.slot(*worker).is_some());
         let mut suspects = failed_on.clone();
         if !self.failures.flaky.contains(&kind) {
@@ -242,17 +242,17 @@ impl Board {
         }
     }
 
-    /// True if a worker other than these takes tasks, and may run this one. The task must not avoid any yet.
+    /// True if a worker that is not avoided accepts tasks and may run this one. The task must not avoid workers yet.
     fn can_run_without(&self, task: TaskId, is_avoided: impl Fn(WorkerId) -> bool) -> bool {
         let is_left = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !is_avoided(worker.id));
         match self.jobs.get(task).and_then(|record| self.classes.get(record.class)) {
-            Some(class) => class.eligible_among(is_left).any(|slot| self.takes_tasks(slot)),
-            None => self.pool.iter().any(|(slot, worker)| worker.takes_tasks() && is_left(slot)),
+            Some(class) => class.eligible_among(is_left).any(|slot| self.accepts_tasks(slot)),
+            None => self.pool.iter().any(|(slot, worker)| worker.accepts_tasks() && is_left(slot)),
         }
     }
 
-    fn takes_tasks(&self, slot: PoolSlot) -> bool {
-        self.pool.get(slot).is_some_and(PoolWorker::takes_tasks)
+    fn accepts_tasks(&self, slot: PoolSlot) -> bool {
+        self.pool.get(slot).is_some_and(PoolWorker::accepts_tasks)
     }
 
     /// Moves a task that is neither queued nor assigned to the class of its requirements that avoids these workers.
@@ -269,58 +269,58 @@ impl Board {
 
     fn quarantine(&mut self, slot: PoolSlot, length_us: u64, effects: &mut Outputs) {
         let end = Time(self.now.0.saturating_add(length_us));
-        // The failures of tasks that the worker had already do not prolong it.
+        // Failures of tasks that were already assigned do not extend the quarantine.
         if self.failures.quarantined.contains_key(&slot) {
             return;
         }
         self.failures.quarantined.insert(slot, end);
         self.pool.set_quarantined(slot, true);
         self.drain_queue_of(slot);
-        self.ask_back_all(slot, effects);
+        self.steal_all_from(slot, effects);
     }
 
     fn end_quarantine(&mut self, slot: PoolSlot) {
         if self.failures.quarantined.remove(&slot).is_some() {
             self.pool.set_quarantined(slot, false);
-            self.due.with_room.push(slot);
+            self.pending.with_capacity.push(slot);
         }
     }
 
-    /// Ends quarantines that are over, and frees tasks for which no worker is left. Called at each tick.
+    /// Ends expired quarantines, and unblocks tasks that have no eligible worker left. Called on each tick.
     pub(super) fn review_failures(&mut self, effects: &mut Outputs) {
         if self.failures.quarantined.is_empty() && self.failures.by_task.is_empty() {
             return;
         }
-        let are_all_needed = !self.pool.iter().any(|(_, worker)| worker.takes_tasks());
+        let are_all_needed = !self.pool.iter().any(|(_, worker)| worker.accepts_tasks());
         let over = self.failures.quarantined.iter().filter(|(_, end)| are_all_needed || **end <= self.now);
         for slot in over.map(|(slot, _)| *slot).collect::<Vec<_>>() {
             self.end_quarantine(slot);
         }
         // A worker may have ceased to be a suspect while retries avoid it.
-        self.place_retries_again(|pool, class| {
+        self.requeue_retries(|pool, class| {
             let is_idle = |id: &WorkerId| {
-                pool.slot(*id).and_then(|slot| pool.get(slot)).is_some_and(|it| it.room() == WorkerRoom::Idle)
+                pool.slot(*id).and_then(|slot| pool.get(slot)).is_some_and(|it| it.load_level() == LoadLevel::Idle)
             };
             class.avoided.len() > 1 && class.avoided.iter().any(is_idle)
         });
         for id in self.classes.waiting().collect::<Vec<ClassId>>() {
             let Some(class) = self.classes.get(id) else { continue };
-            if class.eligible().iter().any(|slot| self.takes_tasks(*slot)) {
+            if class.eligible().iter().any(|slot| self.accepts_tasks(*slot)) {
                 continue;
             }
             if class.avoided.is_empty() {
-                self.serve_in_quarantine(id, effects);
+                self.assign_despite_quarantine(id, effects);
             } else {
-                self.place_again(id);
+                self.requeue_class(id);
             }
         }
     }
 
-    /// Sends tasks of a class that only quarantined workers may run, so that they do not wait for the quarantine's end.
-    fn serve_in_quarantine(&mut self, id: ClassId, effects: &mut Outputs) {
-        let has_room = |worker: &PoolWorker| worker.is_open() && worker.in_flight() <= worker.nthreads() as usize;
+    /// Assigns tasks that only quarantined workers may run, rather than letting them wait out the quarantine.
+    fn assign_despite_quarantine(&mut self, id: ClassId, effects: &mut Outputs) {
+        let has_capacity = |worker: &PoolWorker| worker.is_open() && worker.in_flight() <= worker.nthreads() as usize;
         for slot in self.classes.get(id).map_or_else(Vec::new, |class| class.eligible().to_vec()) {
-            while self.pool.get(slot).is_some_and(has_room)
+            while self.pool.get(slot).is_some_and(has_capacity)
                 && self.may_run_at(id, slot)
                 && let Some(task) = self.take_from_class(id)
             {
@@ -329,29 +329,29 @@ impl Board {
         }
     }
 
-    /// Has the queued tasks of a class placed again.
-    fn place_again(&mut self, id: ClassId) {
+    /// Resubmits the queued tasks of a class for placement.
+    fn requeue_class(&mut self, id: ClassId) {
         let Some((queue, jobs)) = self.queue_mut(QueuedAt::Class(id)) else { return };
         let queued = queue.drain(|task| is_queued(jobs, QueuedAt::Class(id), task));
         self.classes.queue_changed(id);
         queued.into_iter().for_each(|task| self.make_ready(task));
     }
 
-    /// Has the queued retries of some classes placed again, as far as that is cheap.
-    fn place_retries_again(&mut self, is_affected: impl Fn(&WorkerPool, &Class) -> bool) {
-        let is_meant = |class: &Class| {
-            !class.avoided.is_empty() && class.queue.len() <= DIVERTED_MAX && is_affected(&self.pool, class)
+    /// Resubmits the queued retries of the affected classes for placement, unless their queues are long.
+    fn requeue_retries(&mut self, is_affected: impl Fn(&WorkerPool, &Class) -> bool) {
+        let is_selected = |class: &Class| {
+            !class.avoided.is_empty() && class.queue.len() <= REQUEUED_MAX && is_affected(&self.pool, class)
         };
-        let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_meant));
+        let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_selected));
         for id in affected.take(AVOIDED_MAX).collect::<Vec<ClassId>>() {
-            self.place_again(id);
+            self.requeue_class(id);
         }
     }
 
     /// Panics if the failures name a task or a worker that is gone, or if a task avoids workers without a failure.
     pub(super) fn check_failures(&self) {
-        self.check_returns();
-        let Failures { by_task, streaks, quarantined, .. } = &self.failures;
+        self.check_fallbacks();
+        let FailureTracker { by_task, streaks, quarantined, .. } = &self.failures;
         assert!(by_task.keys().all(|task| self.jobs.get(*task).is_some()), "a forgotten task has failures");
         assert!(streaks.keys().all(|(_, worker)| self.pool.slot(*worker).is_some()), "a lost worker has a streak");
         let marked = self.pool.iter().filter(|(_, worker)| worker.is_quarantined).map(|(slot, _)| slot);

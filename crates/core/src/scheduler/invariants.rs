@@ -1,4 +1,4 @@
-//! The conditions that hold between events. A failure here is a fault of the scheduler, never of a peer.
+//! Invariant checks, like Dask's `validate_state`. A violation is a scheduler bug, never the fault of a peer.
 
 use std::collections::BTreeMap;
 
@@ -6,23 +6,23 @@ use crate::ids::{JobId, TaskId};
 use crate::spec::Resources;
 
 use super::Scheduler;
-use super::board::Board;
 use super::classes::ClassId;
+use super::cluster_state::ClusterState;
 use super::kinds::is_label;
-use super::pool::{PoolSlot, WorkerRoom};
-use super::record::{Job, NOBODY, ProcessingPhase, QueuedAt, SchedulerTask, StateData};
+use super::pool::{LoadLevel, PoolSlot};
+use super::record::{Job, NO_CLIENT, ProcessingPhase, QueuedAt, SchedulerTask, StateData};
 use super::view::{StateCounts, TaskState};
 
 /// Sums over all records, to be compared with the counts of queues and workers.
 #[derive(Debug, Default)]
 struct RecordTotals {
     roots: usize,
-    parked: usize,
+    unrunnable: usize,
     queued: BTreeMap<PoolSlot, usize>,
     processing: BTreeMap<PoolSlot, usize>,
     held: BTreeMap<PoolSlot, (usize, u64)>,
     occupancy_us: BTreeMap<PoolSlot, u64>,
-    /// The numbers of tasks that were sent ahead, that are suspended, and that are asked back.
+    /// The numbers of sent-ahead tasks, suspended tasks and pending steal requests.
     phases: BTreeMap<PoolSlot, (usize, usize, usize)>,
     used: BTreeMap<PoolSlot, Resources>,
     classes: BTreeMap<ClassId, u64>,
@@ -32,41 +32,45 @@ struct RecordTotals {
 impl Scheduler {
     /// Panics if the scheduler's records contradict each other. The cost is a pass over all records.
     pub fn check_invariants(&self) {
-        assert!(self.board.due.is_empty(), "an event was not ended");
-        assert!(self.board.placement.bytes_at.iter().all(|bytes| *bytes == 0));
+        assert!(self.cluster.pending.is_empty(), "an event was not ended");
+        assert!(self.cluster.placement.bytes_at.iter().all(|bytes| *bytes == 0));
         let mut sums = RecordTotals::default();
         let kept = self.kept_outputs.jobs();
-        for (id, job) in self.board.jobs.iter() {
+        for (id, job) in self.cluster.jobs.iter() {
             let has_client = self.clients.get(&job.client).is_some_and(|jobs| jobs.contains(&id));
-            let is_in_between = kept.contains(&id) || job.fired > 0 || self.recovery.awaits(id);
-            assert!(has_client || job.client == NOBODY && is_in_between, "{id:?} is of no client");
+            let is_in_between = kept.contains(&id) || job.fired > 0 || self.recovery.is_restoring(id);
+            assert!(has_client || job.client == NO_CLIENT && is_in_between, "{id:?} has no client");
             self.check_job(id, job, &mut sums);
         }
-        self.board.pool.check();
-        self.board.check_workers(&sums);
-        assert_eq!(self.board.roots.len(), sums.roots, "the roots' queue is counted wrongly");
-        assert_eq!(self.board.parked.len(), sums.parked, "the parked tasks are counted wrongly");
+        self.cluster.pool.check();
+        self.cluster.check_workers(&sums);
+        assert_eq!(self.cluster.roots.len(), sums.roots, "the roots' queue is counted wrongly");
+        assert_eq!(self.cluster.unrunnable.len(), sums.unrunnable, "the unrunnable tasks are counted wrongly");
         assert_eq!(
-            self.board.live,
-            self.board.jobs.iter().map(|(_, job)| job.len() as u64).sum::<u64>(),
+            self.cluster.live,
+            self.cluster.jobs.iter().map(|(_, job)| job.len() as u64).sum::<u64>(),
             "tasks are counted wrongly"
         );
         if sums.roots > 0 || !sums.queued.is_empty() {
-            for (_, worker) in self.board.pool.iter() {
-                assert!(worker.room() >= WorkerRoom::Open, "worker {:?} has room and tasks are queued", worker.id);
+            for (_, worker) in self.cluster.pool.iter() {
+                assert!(
+                    worker.load_level() >= LoadLevel::Medium,
+                    "worker {:?} has free capacity while tasks are queued",
+                    worker.id
+                );
             }
         }
-        self.board.check_classes(&sums);
-        self.board.check_failures();
-        self.moves.check();
-        self.check_copies();
+        self.cluster.check_classes(&sums);
+        self.cluster.check_failures();
+        self.transfers.check();
+        self.check_replication();
         self.check_labels();
-        for (task, to) in self.moves.iter() {
+        for (task, to) in self.transfers.iter() {
             assert!(
-                self.board.jobs.get(task).is_some_and(|record| record.state.is_memory()),
-                "{task} is copied and not there"
+                self.cluster.jobs.get(task).is_some_and(|record| record.state.is_memory()),
+                "{task} is being transferred but is not in memory"
             );
-            assert!(self.board.pool.get(to).is_some(), "{task} is copied to a worker that is gone");
+            assert!(self.cluster.pool.get(to).is_some(), "{task} is copied to a worker that is gone");
         }
     }
 
@@ -86,12 +90,12 @@ impl Scheduler {
         }
         assert_eq!(counts, job.counts, "the states are counted wrongly");
         assert_eq!(live, job.len());
-        let fired = job.iter().filter(|(_, record)| record.is_fired).count();
+        let fired = job.iter().filter(|(_, record)| record.is_fire_and_forget).count();
         assert_eq!(fired, job.fired as usize, "the fire-and-forget tasks are counted wrongly");
         let claimed_us: u64 = job.iter().map(|(_, record)| u64::from(record.state.claim_us())).sum();
         assert_eq!(claimed_us, job.usage.claimed_us, "the claims are counted wrongly");
-        let contends = self.board.rules.shares_threads && counts.get(TaskState::Queued) > 0;
-        assert!(!contends || self.board.contenders.contains(id), "{id:?} has queued tasks and gets no share");
+        let contends = self.cluster.rules.shares_threads && counts.get(TaskState::Queued) > 0;
+        assert!(!contends || self.cluster.competing_jobs.contains(id), "{id:?} has queued tasks and gets no share");
         edges.sort_unstable();
         let mut edges = edges.into_iter().peekable();
         for (index, record) in job.iter() {
@@ -113,7 +117,7 @@ impl Scheduler {
         if record.class != ClassId::ANY {
             *sums.classes.entry(record.class).or_default() += 1;
         }
-        let not_there = record
+        let missing_inputs = record
             .inputs
             .iter()
             .filter(|input| !job.get(**input).is_some_and(|record| record.state.is_memory()))
@@ -122,30 +126,30 @@ impl Scheduler {
             StateData::Released => assert!(!record.is_needed(), "{task} is needed and released"),
             StateData::AtClient => {
                 let client = self.recovery.client_of(task.job).unwrap_or(job.client);
-                let is_asked = self.resending.clients.contains(&client) || self.recovery.awaits(task.job);
+                let is_asked = self.resending.clients.contains(&client) || self.recovery.is_restoring(task.job);
                 assert!(is_asked && !record.is_computable(), "{task} waits for a client that does not send it");
             }
             StateData::Waiting { unfinished } => {
                 assert!(*unfinished > 0, "{task} is ready and was not placed");
-                assert_eq!(*unfinished, not_there, "{task} waits for something else");
+                assert_eq!(*unfinished, missing_inputs, "{task} waits for something else");
             }
             StateData::Queued { at } => {
-                assert_eq!(not_there, 0, "{task} is queued without its inputs");
+                assert_eq!(missing_inputs, 0, "{task} is queued without its inputs");
                 let is_in_class = matches!(at, QueuedAt::Class(_));
-                assert!(is_in_class || self.board.runs_anywhere(record.class), "{task} is queued for all workers");
+                assert!(is_in_class || self.cluster.runs_anywhere(record.class), "{task} is queued for all workers");
                 let queue = match at {
                     QueuedAt::Roots => {
                         sums.roots += 1;
-                        Some(&self.board.roots)
+                        Some(&self.cluster.roots)
                     }
                     QueuedAt::Worker(slot) => {
                         *sums.queued.entry(*slot).or_default() += 1;
-                        self.board.pool.get(*slot).map(|worker| &worker.queue)
+                        self.cluster.pool.get(*slot).map(|worker| &worker.queue)
                     }
                     QueuedAt::Class(class) => {
                         assert_eq!(*class, record.class, "{task} is queued with another class");
                         *sums.queued_in.entry(*class).or_default() += 1;
-                        self.board.classes.get(*class).map(|class| &class.queue)
+                        self.cluster.classes.get(*class).map(|class| &class.queue)
                     }
                 };
                 // The check would take quadratic time if it searched long queues.
@@ -154,21 +158,24 @@ impl Scheduler {
                 }
             }
             StateData::NoWorker => {
-                assert_eq!(not_there, 0, "{task} is parked without its inputs");
-                let eligible =
-                    self.board.classes.get(record.class).map_or(self.board.pool.len(), |class| class.eligible().len());
+                assert_eq!(missing_inputs, 0, "{task} is in no-worker without its inputs");
+                let eligible = self
+                    .cluster
+                    .classes
+                    .get(record.class)
+                    .map_or(self.cluster.pool.len(), |class| class.eligible().len());
                 assert_eq!(eligible, 0, "{task} waits for a worker and there is one");
-                sums.parked += 1;
+                sums.unrunnable += 1;
             }
             StateData::Processing { worker, position, expected_us, phase, .. } => {
-                let class = self.board.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
-                assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is where it cannot run");
-                self.board.check_phase(task, job, record, *worker, *phase, not_there, sums);
-                let at = self.board.pool.get(*worker).and_then(|worker| worker.processing.get(*position as usize));
-                assert_eq!(at, Some(&task), "{task} is not where it is processed");
+                let class = self.cluster.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
+                assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is on an ineligible worker");
+                self.cluster.check_phase(task, job, record, *worker, *phase, missing_inputs, sums);
+                let at = self.cluster.pool.get(*worker).and_then(|worker| worker.processing.get(*position as usize));
+                assert_eq!(at, Some(&task), "{task} is not at its position in its worker's list");
                 *sums.processing.entry(*worker).or_default() += 1;
                 *sums.occupancy_us.entry(*worker).or_default() += u64::from(*expected_us);
-                if let Some(class) = self.board.classes.get(record.class) {
+                if let Some(class) = self.cluster.classes.get(record.class) {
                     let used = sums.used.entry(*worker).or_default();
                     for (name, needed) in class.requirements.used() {
                         used.entry(name.clone()).or_default().0 += needed.0;
@@ -176,9 +183,9 @@ impl Scheduler {
                 }
             }
             StateData::Memory { nbytes, holders } => {
-                assert!(record.is_needed(), "{task} is kept for nobody");
-                assert!(!holders.is_empty(), "{task} is held by nobody");
-                self.check_copies_of(task, record);
+                assert!(record.is_needed(), "{task} is in memory but not needed");
+                assert!(!holders.is_empty(), "{task} has no holder");
+                self.check_replicas_of(task, record);
                 for (at, slot) in holders.iter().enumerate() {
                     assert!(!holders[..at].contains(slot), "{task} names a holder twice");
                     let held = sums.held.entry(*slot).or_default();
@@ -190,13 +197,16 @@ impl Scheduler {
                 assert_eq!(record.waiters, 0, "{task} has failed and is waited for");
             }
         }
-        assert!(!record.is_fired || record.state.is_pending(), "{task} has ended and is still needed for its own sake");
+        assert!(
+            !record.is_fire_and_forget || record.state.is_pending(),
+            "{task} has ended and is still needed for its own sake"
+        );
         assert!(!record.announced || (record.wanted && record.state.is_memory()), "{task} was announced and is gone");
         assert!(record.is_computable() || !record.state.is_pending() || matches!(record.state, StateData::AtClient));
     }
 }
 
-impl Board {
+impl ClusterState {
     fn check_classes(&self, sums: &RecordTotals) {
         self.classes.check(&sums.classes);
         for (id, class) in self.classes.iter() {
@@ -206,10 +216,10 @@ impl Board {
             }
             assert!(!class.eligible().is_empty(), "{id:?} has a queue and no workers");
             for worker in class.eligible().iter().filter_map(|slot| self.pool.get(*slot)) {
-                let has_left = worker.has_left(&class.requirements.resources);
+                let has_free_resources = worker.has_free_resources(&class.requirements.resources);
                 assert!(
-                    worker.room() == WorkerRoom::Full || !has_left,
-                    "worker {:?} could run what {id:?} queues",
+                    worker.load_level() == LoadLevel::Full || !has_free_resources,
+                    "worker {:?} could run a queued task of {id:?}",
                     worker.id
                 );
             }
@@ -223,14 +233,14 @@ impl Board {
         record: &SchedulerTask,
         slot: PoolSlot,
         phase: ProcessingPhase,
-        not_there: u32,
+        missing_inputs: u32,
         sums: &mut RecordTotals,
     ) {
         let phases = sums.phases.entry(slot).or_default();
         match phase {
             ProcessingPhase::Ahead { unfinished } => {
                 phases.0 += 1;
-                assert_eq!(not_there, unfinished, "{task} was sent ahead of something else");
+                assert_eq!(missing_inputs, unfinished, "{task} was sent ahead of something else");
                 for input in &record.inputs {
                     let is_fit = match job.get(*input).map(|record| &record.state) {
                         Some(StateData::Memory { .. }) => true,
@@ -241,11 +251,11 @@ impl Board {
                 }
             }
             ProcessingPhase::Suspended => phases.1 += 1,
-            ProcessingPhase::Asked { .. } => phases.2 += 1,
-            ProcessingPhase::Sent | ProcessingPhase::Begun => {}
+            ProcessingPhase::StealRequested { .. } => phases.2 += 1,
+            ProcessingPhase::Sent | ProcessingPhase::Started => {}
         }
         if !matches!(phase, ProcessingPhase::Ahead { .. }) {
-            assert_eq!(not_there, 0, "{task} is processed without its inputs");
+            assert_eq!(missing_inputs, 0, "{task} is processed without its inputs");
         }
     }
 

@@ -1,8 +1,8 @@
-//! The outputs and running tasks that workers have from before they registered.
+//! Reconciliation of worker inventories: the outputs and running tasks that a worker reports when it registers.
 //!
-//! If the scheduler knows the task, it uses the output, unless somebody has computed it meanwhile; then the output is
-//! dropped. Outputs and runs of unknown tasks wait as orphans for a client that may still want them: for a while after
-//! the scheduler has begun, and as long as a client restores its job.
+//! An output of a known task is adopted, unless the task was recomputed in the meantime; then it is freed. Outputs and
+//! executions of unknown tasks become *orphans*, which a reconnecting client may claim: for a grace period after the
+//! scheduler starts, and for as long as a client is restoring that job.
 
 use std::collections::BTreeMap;
 
@@ -13,49 +13,49 @@ use crate::protocol::Outputs;
 use crate::wire::{Inventory, StillRunning, ToWorker};
 
 use super::Scheduler;
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::pool::{NBYTES_MAX, PoolSlot};
-use super::record::{NOBODY, StateData};
+use super::record::{NO_CLIENT, StateData};
 
 /// The time that orphans are kept after the recovery, in microseconds.
-pub(super) const ORPHANS_US: u64 = 30_000_000;
+pub(super) const ORPHAN_GRACE_US: u64 = 30_000_000;
 
-/// The time between two searches for old orphans, in microseconds.
-const PAUSE_US: u64 = 1_000_000;
+/// The interval between sweeps for expired orphans, in microseconds.
+const SWEEP_INTERVAL_US: u64 = 1_000_000;
 
-/// The largest number of unknown tasks of which workers may have outputs or runs.
+/// The maximum number of orphaned tasks.
 const ORPHANS_MAX: usize = 20_000_000;
 
 /// An output of an unknown task.
 #[derive(Clone, Copy, Debug)]
-struct Orphan {
+struct OrphanOutput {
     slot: PoolSlot,
     attempt: Attempt,
     nbytes: u64,
 }
 
-/// The outputs and runs that workers have of unknown tasks.
+/// The outputs and executions of unknown tasks.
 #[derive(Debug, Default)]
-pub(super) struct Orphans {
-    outputs: BTreeMap<TaskId, SmallVec<[Orphan; 1]>>,
+pub(super) struct OrphanTable {
+    outputs: BTreeMap<TaskId, SmallVec<[OrphanOutput; 1]>>,
     running: BTreeMap<TaskId, SmallVec<[(PoolSlot, StillRunning); 1]>>,
-    /// The time of the next search for old orphans.
-    look_at: Time,
-    /// The time until which clients from before may ask for orphans.
+    /// The time of the next sweep.
+    next_sweep_at: Time,
+    /// The end of the grace period in which reconnecting clients may claim orphans.
     pub(super) until: Time,
 }
 
-impl Orphans {
+impl OrphanTable {
     pub(super) fn is_empty(&self) -> bool {
         self.outputs.is_empty() && self.running.is_empty()
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.outputs.len() + self.running.len() < ORPHANS_MAX
     }
 
-    /// Adds a worker's output of a task, in place of another one that this worker had.
-    fn add(&mut self, task: TaskId, orphan: Orphan) {
+    /// Adds a worker's output of a task, replacing that worker's previous one.
+    fn add(&mut self, task: TaskId, orphan: OrphanOutput) {
         let orphans = self.outputs.entry(task).or_default();
         orphans.retain(|other| other.slot != orphan.slot);
         orphans.push(orphan);
@@ -66,8 +66,14 @@ impl Orphans {
         self.outputs.get(&task).is_some_and(|orphans| orphans.iter().any(|orphan| orphan.slot == slot))
     }
 
-    /// Removes a run that has ended, and adds its output if there is one. Returns false if no such run waits here.
-    pub(super) fn has_ended(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, nbytes: Option<u64>) -> bool {
+    /// Removes a completed execution and adds its output, if any. Returns false if the execution is not an orphan.
+    pub(super) fn complete_execution(
+        &mut self,
+        slot: PoolSlot,
+        task: TaskId,
+        attempt: Attempt,
+        nbytes: Option<u64>,
+    ) -> bool {
         let Some(running) = self.running.get_mut(&task) else { return false };
         let before = running.len();
         running.retain(|(at, running)| *at != slot || running.attempt != attempt);
@@ -76,12 +82,12 @@ impl Orphans {
             self.running.remove(&task);
         }
         if let Some(nbytes) = nbytes.filter(|_| has_ended) {
-            self.add(task, Orphan { slot, attempt, nbytes });
+            self.add(task, OrphanOutput { slot, attempt, nbytes });
         }
         has_ended
     }
 
-    /// Notes that the run of an unknown task is suspended, or goes on.
+    /// Records that an orphaned execution was suspended or resumed.
     pub(super) fn set_suspended(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, is_suspended: bool) {
         for (at, running) in self.running.get_mut(&task).into_iter().flatten() {
             if *at == slot && running.attempt == attempt {
@@ -103,7 +109,7 @@ impl Orphans {
     }
 }
 
-/// The output, or the run, that workers have of a restored task.
+/// An orphaned output or execution that a restored task has claimed.
 #[derive(Debug)]
 pub(super) enum ClaimedWork {
     Held { attempt: Attempt, nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
@@ -120,27 +126,27 @@ impl Scheduler {
         }
     }
 
-    /// True if somebody may still ask for this unknown task.
-    fn may_be_wanted(&self, task: TaskId) -> bool {
-        if task.is_part() || !self.orphans.has_room() {
+    /// True if a client may still claim this unknown task.
+    fn may_be_claimed(&self, task: TaskId) -> bool {
+        if task.is_part() || !self.orphans.has_capacity() {
             return false;
         }
-        let may_be_resumed = self.board.jobs.job(task.job).is_none_or(|job| job.client == NOBODY);
-        self.recovery.awaits(task.job) || self.is_early() && may_be_resumed
+        let may_be_resumed = self.cluster.jobs.job(task.job).is_none_or(|job| job.client == NO_CLIENT);
+        self.recovery.is_restoring(task.job) || self.is_in_grace_period() && may_be_resumed
     }
 
-    /// True if clients from before may still come.
-    fn is_early(&self) -> bool {
-        self.recovery.is_under_way || self.board.now < self.orphans.until
+    /// True while clients of the previous scheduler may still reconnect.
+    fn is_in_grace_period(&self) -> bool {
+        self.recovery.is_in_progress || self.cluster.now < self.orphans.until
     }
 
     /// Adds the values that a client has scattered and will restore.
     pub(super) fn orphan_values(&mut self, job: JobId, values: Vec<(u32, u64, Vec<WorkerId>)>) {
         for (index, nbytes, workers) in values {
             let task = TaskId::new(job, index);
-            for slot in workers.into_iter().filter_map(|worker| self.board.pool.slot(worker)) {
-                if self.board.jobs.get(task).is_none() && self.orphans.has_room() {
-                    self.orphans.add(task, Orphan { slot, attempt: Attempt(0), nbytes: nbytes.min(NBYTES_MAX) });
+            for slot in workers.into_iter().filter_map(|worker| self.cluster.pool.slot(worker)) {
+                if self.cluster.jobs.get(task).is_none() && self.orphans.has_capacity() {
+                    self.orphans.add(task, OrphanOutput { slot, attempt: Attempt(0), nbytes: nbytes.min(NBYTES_MAX) });
                 }
             }
         }
@@ -154,64 +160,64 @@ impl Scheduler {
         nbytes: u64,
         effects: &mut Outputs,
     ) {
-        if self.board.jobs.get(task).is_none() && self.may_be_wanted(task) {
-            return self.orphans.add(task, Orphan { slot, attempt, nbytes });
+        if self.cluster.jobs.get(task).is_none() && self.may_be_claimed(task) {
+            return self.orphans.add(task, OrphanOutput { slot, attempt, nbytes });
         }
-        let Some(record) = self.board.jobs.get_mut(task) else { return self.board.tell_to_free(slot, task, effects) };
+        let Some(record) = self.cluster.jobs.get_mut(task) else { return self.cluster.send_free(slot, task, effects) };
         match &mut record.state {
             StateData::Memory { holders, .. } if holders.contains(&slot) => {}
             StateData::Memory { nbytes, holders } if record.attempt == attempt => {
                 holders.push(slot);
                 let nbytes = *nbytes;
-                self.board.pool.hold(slot, task, nbytes);
-                self.move_away_if_retiring(slot, task, effects);
-                self.list_later(task);
+                self.cluster.pool.hold(slot, task, nbytes);
+                self.evacuate_if_retiring(slot, task, effects);
+                self.schedule_listing(task);
             }
-            state if state.is_pending() => self.take_in(task, slot, attempt, nbytes, effects),
-            _ => self.board.tell_to_free(slot, task, effects),
+            state if state.is_pending() => self.adopt_output(task, slot, attempt, nbytes, effects),
+            _ => self.cluster.send_free(slot, task, effects),
         }
     }
 
-    /// Uses an output of an earlier attempt for a task that was to be computed.
-    fn take_in(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, nbytes: u64, effects: &mut Outputs) {
+    /// Completes a pending task with the output of an earlier attempt.
+    fn adopt_output(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, nbytes: u64, effects: &mut Outputs) {
         self.transition(task, StateData::Memory { nbytes, holders: [slot].into_iter().collect() }, effects);
-        if let Some(record) = self.board.jobs.get_mut(task) {
-            // The record names the attempt that computed the output. The highest attempt given out is remembered apart,
-            // so that none is given out twice.
-            self.board.attempts.after = self.board.attempts.after.max(record.attempt);
+        if let Some(record) = self.cluster.jobs.get_mut(task) {
+            // The record holds the attempt that computed the output. Track the highest issued attempt separately, so
+            // that no number is reused.
+            self.cluster.attempts.after = self.cluster.attempts.after.max(record.attempt);
             record.attempt = attempt;
         }
-        self.board.pool.hold(slot, task, nbytes);
-        self.come_into_memory(task);
-        self.board.announce(task, effects);
-        self.tell_watchers_where(task, effects);
-        self.move_away_if_retiring(slot, task, effects);
+        self.cluster.pool.hold(slot, task, nbytes);
+        self.propagate_completion(task);
+        self.cluster.announce(task, effects);
+        self.notify_watchers_finished(task, effects);
+        self.evacuate_if_retiring(slot, task, effects);
     }
 
     fn on_still_running(&mut self, slot: PoolSlot, running: StillRunning, effects: &mut Outputs) {
         let StillRunning { task, attempt, is_suspended } = running;
-        let Some(record) = self.board.jobs.get(task) else {
-            if self.may_be_wanted(task) {
+        let Some(record) = self.cluster.jobs.get(task) else {
+            if self.may_be_claimed(task) {
                 let orphans = self.orphans.running.entry(task).or_default();
                 orphans.retain(|orphan| orphan.0 != slot);
                 orphans.push((slot, running));
             } else {
-                self.board.tell_to_cancel(slot, task, attempt, effects);
+                self.cluster.send_cancel(slot, task, attempt, effects);
             }
             return;
         };
         // All inputs of a queued task are in memory, and nobody else runs it.
         let is_queued = matches!(record.state, StateData::Queued { .. } | StateData::NoWorker);
-        if is_queued && record.attempt <= attempt && self.board.may_run_at(record.class, slot) {
+        if is_queued && record.attempt <= attempt && self.cluster.may_run_at(record.class, slot) {
             self.transition(task, StateData::Waiting { unfinished: 0 }, effects);
-            self.board.take_up_running(task, slot, attempt, is_suspended);
+            self.cluster.adopt_running(task, slot, attempt, is_suspended);
         } else if !matches!(record.state, StateData::Processing { worker, .. } if worker == slot) {
-            self.board.tell_to_cancel(slot, task, attempt, effects);
+            self.cluster.send_cancel(slot, task, attempt, effects);
         }
     }
 
-    /// Removes and returns the orphans of a task that is about to be restored. Of several outputs the one of the last
-    /// attempt is taken, because others may have seen it.
+    /// Removes and returns the orphans of a task that is being restored. The output of the latest attempt wins, because
+    /// other tasks may already have read it.
     pub(super) fn claim(&mut self, task: TaskId, effects: &mut Outputs) -> Option<ClaimedWork> {
         if self.orphans.is_empty() {
             return None;
@@ -226,18 +232,18 @@ impl Scheduler {
                     holders.push(orphan.slot);
                     nbytes = orphan.nbytes;
                 } else {
-                    self.board.tell_to_free(orphan.slot, task, effects);
+                    self.cluster.send_free(orphan.slot, task, effects);
                 }
             }
             for (slot, running) in running {
-                self.board.tell_to_cancel(slot, task, running.attempt, effects);
+                self.cluster.send_cancel(slot, task, running.attempt, effects);
             }
             return Some(ClaimedWork::Held { attempt, nbytes, holders });
         }
         let last = running.iter().max_by_key(|(slot, running)| (running.attempt, *slot)).copied();
         for (slot, other) in running {
             if last.is_some_and(|last| last.0 != slot) {
-                self.board.tell_to_cancel(slot, task, other.attempt, effects);
+                self.cluster.send_cancel(slot, task, other.attempt, effects);
             }
         }
         last.map(|(slot, running)| ClaimedWork::Running {
@@ -247,14 +253,14 @@ impl Scheduler {
         })
     }
 
-    /// Drops the orphans of a closed job, unless its client may come again. Then they wait like all others.
-    pub(super) fn leave_orphans_of(&mut self, job: JobId, effects: &mut Outputs) {
-        if !self.is_early() {
+    /// Drops the orphans of a closed job, unless its client may still reconnect. In that case they expire as usual.
+    pub(super) fn expire_orphans_of(&mut self, job: JobId, effects: &mut Outputs) {
+        if !self.is_in_grace_period() {
             self.drop_orphans_of(job, effects);
         }
     }
 
-    /// Drops the orphans of a job that nobody will ask for.
+    /// Drops all orphans of a job.
     pub(super) fn drop_orphans_of(&mut self, job: JobId, effects: &mut Outputs) {
         if self.orphans.is_empty() {
             return;
@@ -265,14 +271,14 @@ impl Scheduler {
         self.drop_orphans(outputs, running, effects);
     }
 
-    /// Drops the orphans that nobody has asked for in time.
+    /// Drops the orphans that were not claimed in time.
     pub(super) fn drop_old_orphans(&mut self, effects: &mut Outputs) {
-        if self.orphans.is_empty() || self.is_early() || self.board.now < self.orphans.look_at {
+        if self.orphans.is_empty() || self.is_in_grace_period() || self.cluster.now < self.orphans.next_sweep_at {
             return;
         }
-        self.orphans.look_at.0 = self.board.now.0.saturating_add(PAUSE_US);
+        self.orphans.next_sweep_at.0 = self.cluster.now.0.saturating_add(SWEEP_INTERVAL_US);
         let recovery = &self.recovery;
-        let is_old = |task: &TaskId| !recovery.awaits(task.job);
+        let is_old = |task: &TaskId| !recovery.is_restoring(task.job);
         let outputs: Vec<TaskId> = self.orphans.outputs.keys().copied().filter(is_old).collect();
         let running: Vec<TaskId> = self.orphans.running.keys().copied().filter(is_old).collect();
         self.drop_orphans(outputs, running, effects);
@@ -281,32 +287,32 @@ impl Scheduler {
     fn drop_orphans(&mut self, outputs: Vec<TaskId>, running: Vec<TaskId>, effects: &mut Outputs) {
         for task in outputs {
             for orphan in self.orphans.outputs.remove(&task).unwrap_or_default() {
-                self.board.tell_to_free(orphan.slot, task, effects);
+                self.cluster.send_free(orphan.slot, task, effects);
             }
         }
         for task in running {
             for (slot, running) in self.orphans.running.remove(&task).unwrap_or_default() {
-                self.board.tell_to_cancel(slot, task, running.attempt, effects);
+                self.cluster.send_cancel(slot, task, running.attempt, effects);
             }
         }
     }
 }
 
-impl Board {
-    /// Frees or cancels claimed work that turned out to be useless.
-    pub(super) fn give_up_claim(&mut self, task: TaskId, claim: Option<ClaimedWork>, effects: &mut Outputs) {
+impl ClusterState {
+    /// Frees or cancels claimed work that cannot be used.
+    pub(super) fn discard_claim(&mut self, task: TaskId, claim: Option<ClaimedWork>, effects: &mut Outputs) {
         match claim {
             Some(ClaimedWork::Held { holders, .. }) => {
-                holders.into_iter().for_each(|slot| self.tell_to_free(slot, task, effects));
+                holders.into_iter().for_each(|slot| self.send_free(slot, task, effects));
             }
-            Some(ClaimedWork::Running { slot, attempt, .. }) => self.tell_to_cancel(slot, task, attempt, effects),
+            Some(ClaimedWork::Running { slot, attempt, .. }) => self.send_cancel(slot, task, attempt, effects),
             None => {}
         }
     }
 
-    fn tell_to_cancel(&self, slot: PoolSlot, task: TaskId, attempt: Attempt, effects: &mut Outputs) {
+    fn send_cancel(&self, slot: PoolSlot, task: TaskId, attempt: Attempt, effects: &mut Outputs) {
         if let Some(worker) = self.pool.get(slot) {
-            effects.tell_worker(worker.id, ToWorker::Cancel { task, attempt });
+            effects.send_to_worker(worker.id, ToWorker::Cancel { task, attempt });
         }
     }
 }

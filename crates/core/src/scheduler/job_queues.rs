@@ -1,4 +1,4 @@
-//! A queue of ready tasks that keeps jobs apart, so that the first task of each job can be taken.
+//! A ready queue that is partitioned by job, so that fair sharing can pop the first task of any job.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use crate::wire::Priority;
 use super::queue::{QueueEntry, ReadyQueue};
 use super::rules::Rules;
 
-/// The largest number of jobs, beside the owner, that are compared when one is chosen.
+/// The maximum number of jobs, beside the owner, that are compared when one is chosen.
 const SAMPLE: usize = 16;
 
-/// Ready tasks by job. A job that is alone pays for no lookup.
+/// Ready tasks by job. A single job needs no map lookup.
 #[derive(Debug, Default)]
 pub(super) struct JobQueues {
-    /// The job that has found the queue empty; `None` under rules without shares, where `main` has all tasks.
+    /// The job that pushed into the empty queue; `None` without fair sharing, where `main` holds all tasks.
     owner: Option<JobId>,
     main: ReadyQueue,
     /// The tasks of the other jobs, by user priority and job. None of these queues is empty.
     others: BTreeMap<(i32, JobId), ReadyQueue>,
     len: usize,
-    /// The first and the last job of the sample. It moves on whenever a task is taken.
+    /// The first and last job of the sample window, which advances with each pop.
     cursor: JobId,
     sampled_last: JobId,
 }
@@ -41,7 +41,7 @@ impl JobQueues {
 
     pub(super) fn push(&mut self, priority: Priority, task: TaskId, rules: Rules) {
         if self.is_empty() && rules.shares_threads && self.owner != Some(task.job) {
-            // Stale entries of the last owner must not come to life when its tasks are queued again.
+            // Stale entries of the previous owner must not become valid again when its tasks are requeued.
             (self.owner, self.main) = (Some(task.job), ReadyQueue::default());
         }
         self.len += 1;
@@ -52,9 +52,9 @@ impl JobQueues {
         }
     }
 
-    /// Counts a task that has left the queue otherwise than through `pop`.
-    pub(super) fn forget_one(&mut self, entry: QueueEntry, is_queued: impl Fn(TaskId) -> bool) {
-        self.remove_one(entry, |queue| queue.forget_one(is_queued));
+    /// Accounts for a task that left the queue without `pop`.
+    pub(super) fn mark_removed(&mut self, entry: QueueEntry, is_queued: impl Fn(TaskId) -> bool) {
+        self.remove_one(entry, |queue| queue.mark_removed(is_queued));
     }
 
     /// A task of the highest user priority that is the first of its job. It stays in the queue.
@@ -70,7 +70,7 @@ impl JobQueues {
         main.into_iter().chain(self.others.values_mut().next().and_then(|queue| queue.peek(is_queued))).min()
     }
 
-    /// Takes the task that `peek` shows. The caller must change its state at once.
+    /// Removes the task that `peek` returns. The caller must change its state immediately.
     pub(super) fn pop(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
         if self.others.is_empty() {
             return self.main.pop(is_queued).inspect(|_| self.len -= 1);
@@ -79,7 +79,7 @@ impl JobQueues {
         self.pop_head(head, is_queued)
     }
 
-    /// Takes the first task of a job. The caller must change its state at once.
+    /// Takes the first task of a job. The caller must change its state immediately.
     pub(super) fn pop_head(&mut self, head: QueueEntry, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
         self.cursor = JobId(self.sampled_last.0.wrapping_add(1));
         self.remove_one(head, |queue| queue.pop(is_queued))?

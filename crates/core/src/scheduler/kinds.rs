@@ -1,4 +1,4 @@
-//! The functions that the cluster's binaries contain, and the labels of their tasks, with run times.
+//! Task kinds: the registered functions and task labels, with run time statistics like those of Dask's `TaskPrefix`.
 //!
 //! ```text
 //! 0..                  a function of this binary
@@ -12,10 +12,10 @@ use crate::ids::KindId;
 use crate::label::Label;
 use crate::wire::KindInfo;
 
+use super::clients::unknown_kind_info;
 use super::pool::UNKNOWN_US;
 use super::record::{KIND_LABEL_MIN, KIND_MISSING_MIN, KIND_SCATTERED};
 use super::rules::Rules;
-use super::submit::nameless;
 
 /// The longest run time that the scheduler accepts from a worker, in microseconds: one hour.
 const RUN_US_MAX: u64 = 3_600_000_000;
@@ -45,18 +45,18 @@ struct LabelStats {
     /// The number of the label's function.
     function: u32,
     mean: MeanRunTime,
-    /// The number of clients and jobs that have the label. When there are none, another label gets its number.
-    holders: u32,
+    /// The number of clients and jobs that refer to the label. At zero, its number is reused.
+    ref_count: u32,
 }
 
 /// The functions that the cluster's binaries contain, and the labels that clients have introduced.
 #[derive(Debug)]
-pub(super) struct Kinds {
+pub(super) struct KindTable {
     kinds: Vec<KindStats>,
     labels: Vec<LabelStats>,
-    /// The numbers of labels that nobody has.
+    /// The unused label numbers.
     free: Vec<u32>,
-    /// The number of functions that this binary lacks and somebody has named.
+    /// The number of referenced functions that this binary lacks.
     missing: u32,
     index: FixedMap<KindId, u32>,
 }
@@ -66,11 +66,11 @@ pub(super) fn is_label(kind: u32) -> bool {
     (KIND_LABEL_MIN..KIND_MISSING_MIN).contains(&kind)
 }
 
-impl Kinds {
-    pub(super) fn new(infos: Vec<KindInfo>) -> Kinds {
+impl KindTable {
+    pub(super) fn new(infos: Vec<KindInfo>) -> KindTable {
         let index = infos.iter().enumerate().map(|(at, info)| (info.kind, at as u32)).collect();
         let kinds = infos.into_iter().map(|info| KindStats { info, mean: MeanRunTime::default() }).collect();
-        Kinds { kinds, labels: Vec::new(), free: Vec::new(), missing: 0, index }
+        KindTable { kinds, labels: Vec::new(), free: Vec::new(), missing: 0, index }
     }
 
     /// The number of a function of this binary, or of a label.
@@ -92,7 +92,7 @@ impl Kinds {
     }
 
     /// The id under which tasks are counted: that of the label, or else of the function.
-    pub(super) fn shown_id(&self, kind: u32) -> KindId {
+    pub(super) fn display_id(&self, kind: u32) -> KindId {
         self.stats(kind).map_or_else(|| self.id(kind), |stats| stats.id)
     }
 
@@ -106,7 +106,7 @@ impl Kinds {
         }
         if kind >= KIND_MISSING_MIN {
             let missing = self.index.iter().find(|(_, number)| **number == kind);
-            return missing.map_or_else(String::new, |(id, _)| nameless(*id).name);
+            return missing.map_or_else(String::new, |(id, _)| unknown_kind_info(*id).name);
         }
         self.kinds.get(kind as usize).map_or_else(String::new, |kind| kind.info.name.clone())
     }
@@ -115,7 +115,7 @@ impl Kinds {
         self.find(kind).map_or_else(String::new, |kind| self.name(kind))
     }
 
-    /// Counts a run time of this function, and of the label.
+    /// Records a run time for the label and for its function.
     pub(super) fn observe(&mut self, kind: u32, run_us: u64) {
         let function = self.function(kind);
         if let Some(label) = self.label_mut(kind) {
@@ -126,9 +126,9 @@ impl Kinds {
         }
     }
 
-    /// The expected run time of a task with this function, in microseconds, at least 1. A label has run times of its
-    /// own. Those of its function may be of quite other work: after many small tasks, all tasks of a new label would be
-    /// sent at once.
+    /// The expected run time of a task of this kind, in microseconds, at least 1. A label uses only its own statistics,
+    /// since its function's may come from unrelated work: after many short tasks, all tasks of a new label would be
+    /// assigned in one go.
     pub(super) fn expected_us(&self, kind: u32, rules: Rules) -> u32 {
         let of_label = self.stats(kind).and_then(|label| label.mean.0);
         let function = if rules.distrusts_new_labels { kind } else { self.function(kind) };
@@ -145,7 +145,7 @@ impl Kinds {
         Some(mean?.0? / 16)
     }
 
-    /// The number of a label's function; other numbers stay.
+    /// Maps a label's number to its function's. Other numbers are returned unchanged.
     fn function(&self, kind: u32) -> u32 {
         self.stats(kind).map_or(kind, |label| label.function)
     }
@@ -163,15 +163,15 @@ impl Kinds {
         self.stats(kind).map(|stats| &stats.label)
     }
 
-    /// Counts a further holder of a label, and returns the label's number. `None` if the label is invalid or its
+    /// Interns a label, increments its reference count and returns its number. `None` if the label is invalid or its
     /// function is missing.
-    pub(super) fn hold_label(&mut self, label: &Label) -> Option<u32> {
+    pub(super) fn retain_label(&mut self, label: &Label) -> Option<u32> {
         let id = label.kind();
         if let Some(kind) = self.index.get(&id).copied() {
-            return self.hold(kind).then_some(kind);
+            return self.retain_number(kind).then_some(kind);
         }
         let function = self.find(label.function).filter(|kind| !is_label(*kind) && label.is_valid())?;
-        let stats = LabelStats { label: label.clone(), id, function, mean: MeanRunTime::default(), holders: 1 };
+        let stats = LabelStats { label: label.clone(), id, function, mean: MeanRunTime::default(), ref_count: 1 };
         let kind = match self.free.pop() {
             Some(kind) => {
                 *self.label_mut(kind)? = stats;
@@ -186,25 +186,25 @@ impl Kinds {
         Some(kind)
     }
 
-    /// Counts a further holder of a label. Returns false if this is the number of something else.
-    pub(super) fn hold(&mut self, kind: u32) -> bool {
-        self.label_mut(kind).map(|label| label.holders += 1).is_some()
+    /// Increments a label's reference count. Returns false if `kind` is not a label.
+    pub(super) fn retain_number(&mut self, kind: u32) -> bool {
+        self.label_mut(kind).map(|label| label.ref_count += 1).is_some()
     }
 
-    /// Counts that a label has one holder less. The last one takes the label with it.
-    pub(super) fn let_go(&mut self, kind: u32) {
+    /// Decrements a label's reference count, and removes the label at zero.
+    pub(super) fn release_label(&mut self, kind: u32) {
         let Some(label) = self.label_mut(kind) else { return };
-        label.holders -= 1;
-        if label.holders == 0 {
+        label.ref_count -= 1;
+        if label.ref_count == 0 {
             let id = label.id;
             self.index.remove(&id);
             self.free.push(kind);
         }
     }
 
-    /// The number of holders of each label that has any.
-    pub(super) fn holders(&self) -> impl Iterator<Item = (u32, u32)> {
-        let all = (KIND_LABEL_MIN..).zip(&self.labels).map(|(kind, label)| (kind, label.holders));
-        all.filter(|(_, holders)| *holders > 0)
+    /// The reference count of each live label.
+    pub(super) fn ref_counts(&self) -> impl Iterator<Item = (u32, u32)> {
+        let all = (KIND_LABEL_MIN..).zip(&self.labels).map(|(kind, label)| (kind, label.ref_count));
+        all.filter(|(_, count)| *count > 0)
     }
 }

@@ -1,7 +1,7 @@
-//! The labels of tasks. A label lasts as long as the client that has introduced it, and each job with tasks of it.
+//! Reference counting of task labels. A label lives as long as the client that registered it, or any job that uses it.
 //!
-//! The ledger keeps the tasks of detached jobs and data sets with their functions only. Their labels follow in an entry
-//! of their own ([`KeptLabels`]), so that tasks never depend on a label.
+//! The ledger stores kept tasks under their function ids. Their labels follow in a separate entry ([`KeptLabels`]), so
+//! that restoring a task never depends on a label.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::protocol::{LedgerEntry, Outputs};
 use crate::share::Weight;
 
 use super::Scheduler;
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 
 /// The numbers of the labels that clients have introduced.
@@ -27,44 +27,44 @@ impl Scheduler {
             if held.len() >= LABELS_MAX {
                 return;
             }
-            if let Some(kind) = self.board.kinds.hold_label(label)
+            if let Some(kind) = self.cluster.kinds.retain_label(label)
                 && !held.insert(kind)
             {
-                self.board.kinds.let_go(kind);
+                self.cluster.kinds.release_label(kind);
             }
         }
     }
 
-    /// Drops the labels of a client that is gone, except for those that jobs have.
+    /// Releases the label references of a disconnected client.
     pub(super) fn drop_labels_of(&mut self, client: ClientId) {
         for kind in self.labels.0.remove(&client).into_iter().flatten() {
-            self.board.kinds.let_go(kind);
+            self.cluster.kinds.release_label(kind);
         }
     }
 
-    /// Panics if the holders of a label are counted wrongly.
+    /// Panics if a label's reference count is wrong.
     pub(super) fn check_labels(&self) {
-        let of_jobs = self.board.jobs.iter().flat_map(|(_, job)| &job.labels);
-        let mut holders: BTreeMap<u32, u32> = BTreeMap::new();
+        let of_jobs = self.cluster.jobs.iter().flat_map(|(_, job)| &job.labels);
+        let mut ref_counts: BTreeMap<u32, u32> = BTreeMap::new();
         for kind in self.labels.0.values().flatten().chain(of_jobs) {
-            *holders.entry(*kind).or_default() += 1;
+            *ref_counts.entry(*kind).or_default() += 1;
         }
-        assert!(self.board.kinds.holders().eq(holders), "the holders of labels are counted wrongly");
+        assert!(self.cluster.kinds.ref_counts().eq(ref_counts), "the reference counts of labels are wrong");
     }
 
-    /// Has the ledger remember the labels of tasks that it keeps, and their job's weight.
+    /// Writes the labels of kept tasks, and their job's weight, to the ledger.
     pub(super) fn log_labels(&self, kept: &KeptEntry, effects: &mut Outputs) {
-        let Some(job) = self.board.jobs.job(kept.job) else { return };
-        let mut places: BTreeMap<u32, u32> = BTreeMap::new();
+        let Some(job) = self.cluster.jobs.job(kept.job) else { return };
+        let mut positions: BTreeMap<u32, u32> = BTreeMap::new();
         let (mut labels, mut tasks) = (Vec::new(), Vec::new());
         for index in kept.tasks.iter().map(|spec| spec.task.index) {
             let Some(kind) = job.get(index).map(|record| record.kind) else { continue };
-            let Some(label) = self.board.kinds.label(kind) else { continue };
-            let place = *places.entry(kind).or_insert_with(|| {
+            let Some(label) = self.cluster.kinds.label(kind) else { continue };
+            let position = *positions.entry(kind).or_insert_with(|| {
                 labels.push(label.clone());
                 labels.len() as u32 - 1
             });
-            tasks.push((index, place));
+            tasks.push((index, position));
         }
         let has_labels = !labels.is_empty();
         let labels = Arc::new(KeptLabels { name: kept.name.clone(), job: kept.job, labels, tasks });
@@ -75,36 +75,36 @@ impl Scheduler {
         }
     }
 
-    /// Introduces the labels of kept tasks from the ledger. Returns the labels' ids by the tasks' indices, and the
-    /// numbers that the caller has to let go once the tasks are taken up.
-    pub(super) fn hold_kept_labels(&mut self, kept: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
+    /// Registers the labels of kept tasks from the ledger. Returns the label ids by task index, and the references that
+    /// the caller must release once the tasks are restored.
+    pub(super) fn retain_kept_labels(&mut self, kept: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
         let Some((known, weight)) = self.recovery.labels.remove(&kept.name).filter(|known| known.0.job == kept.job)
         else {
             return Default::default();
         };
-        // A client that has come back knows the weight better.
+        // The weight from a reconnected client takes precedence.
         if let Some(weight) = weight
-            && let Some(job) = self.board.jobs.job_mut(kept.job).filter(|_| !self.recovery.awaits(kept.job))
+            && let Some(job) = self.cluster.jobs.job_mut(kept.job).filter(|_| !self.recovery.is_restoring(kept.job))
         {
             job.usage.weight = weight;
         }
-        let numbers = known.labels.iter().take(LABELS_MAX).filter_map(|label| self.board.kinds.hold_label(label));
+        let numbers = known.labels.iter().take(LABELS_MAX).filter_map(|label| self.cluster.kinds.retain_label(label));
         let numbers: Vec<u32> = numbers.collect();
-        let id = |place: u32| known.labels.get(place as usize).map(Label::kind);
-        let is_there = |kind: &KindId| self.board.kinds.find(*kind).is_some_and(is_label);
-        let ids = known.tasks.iter().filter_map(|(index, place)| Some((*index, id(*place).filter(is_there)?)));
+        let id = |position: u32| known.labels.get(position as usize).map(Label::kind);
+        let is_present = |kind: &KindId| self.cluster.kinds.find(*kind).is_some_and(is_label);
+        let ids = known.tasks.iter().filter_map(|(index, position)| Some((*index, id(*position).filter(is_present)?)));
         (ids.collect(), numbers)
     }
 }
 
-impl Board {
+impl ClusterState {
     /// Notes that a job has tasks of this function or label. A label then lasts as long as the job.
-    pub(super) fn note_label(&mut self, job: JobId, kind: u32) {
+    pub(super) fn retain_job_label(&mut self, job: JobId, kind: u32) {
         if is_label(kind)
             && let Some(job) = self.jobs.job_mut(job)
             && job.labels.insert(kind)
         {
-            self.kinds.hold(kind);
+            self.kinds.retain_number(kind);
         }
     }
 }

@@ -1,9 +1,10 @@
-//! The choice of outputs that workers list in the [`registry`](crate::registry), so that they are found while there is
-//! no scheduler, or when no holder is left that this scheduler has named. These are outputs that are kept without a
-//! client, outputs with replicas, and outputs that last and are worth a fetch. Most outputs of a running job are
-//! dropped before that.
+//! Decides which outputs workers publish in the gossiped [`registry`](crate::registry).
 //!
-//! A message goes to all holders of an output whenever it has a new holder or a new name.
+//! The registry locates an output when there is no scheduler, or when all holders that the scheduler named are gone. It
+//! gets kept outputs, replicated outputs, and long-lived outputs that are large enough to be worth fetching. Most
+//! intermediate results are freed before they qualify.
+//!
+//! All holders of an output are notified whenever it gains a holder or a name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,17 +15,17 @@ use crate::protocol::Outputs;
 use crate::wire::{INLINE_RESULT_BYTES_MAX, KeptSet, ListedOutput, ToWorker};
 
 use super::Scheduler;
-use super::keep::{KeptPlaces, SetsOfJob};
+use super::kept_outputs::{KeptPartitions, SetsOfJob};
 use super::record::{SchedulerTask, StateData};
 
 /// The age from which an output without a name is listed, in microseconds.
-pub(super) const LASTS_US: u64 = 1_000_000;
+pub(super) const LISTING_AGE_MIN_US: u64 = 1_000_000;
 
-/// The size from which an output that no client holds is worth a fetch by tasks, in bytes.
-pub(super) const WORTH_BYTES_MIN: u64 = 1 << 20;
+/// The minimum size at which an output that no client holds is listed, in bytes.
+pub(super) const LISTING_BYTES_MIN: u64 = 1 << 20;
 
-/// The largest number of outputs that one tick looks at.
-const LOOKED_AT_MAX: usize = 16 * 1024;
+/// The maximum number of outputs that one tick examines.
+const SCAN_MAX: usize = 16 * 1024;
 
 /// The outputs whose holders will be told to list them.
 #[derive(Debug, Default)]
@@ -36,80 +37,81 @@ pub(super) struct PendingListings {
 }
 
 impl SchedulerTask {
-    /// True if somebody may look for the output without this scheduler's help.
-    pub(super) fn is_looked_for(&self) -> bool {
+    /// True if the output should be listed in the registry.
+    pub(super) fn should_be_listed(&self) -> bool {
         let StateData::Memory { nbytes, .. } = self.state else { return false };
-        let is_worth_it = nbytes > INLINE_RESULT_BYTES_MAX as u64 && (self.wanted || nbytes >= WORTH_BYTES_MIN);
-        self.has_to_stay() || is_worth_it
+        let is_worth_it = nbytes > INLINE_RESULT_BYTES_MAX as u64 && (self.wanted || nbytes >= LISTING_BYTES_MIN);
+        self.is_kept_or_replicated() || is_worth_it
     }
 
-    fn has_to_stay(&self) -> bool {
+    fn is_kept_or_replicated(&self) -> bool {
         self.kept_names > 0 || self.replicas > 1
     }
 }
 
 impl Scheduler {
-    /// Marks an output that has come, or has come to another worker, to be listed.
-    pub(super) fn list_later(&mut self, task: TaskId) {
-        let Some(record) = self.board.jobs.get(task).filter(|record| record.is_looked_for()) else { return };
-        if record.has_to_stay() {
+    /// Schedules the listing of an output that is new or has a new holder.
+    pub(super) fn schedule_listing(&mut self, task: TaskId) {
+        let Some(record) = self.cluster.jobs.get(task).filter(|record| record.should_be_listed()) else { return };
+        if record.is_kept_or_replicated() {
             self.listing.soon.insert(task);
         } else {
-            self.listing.later.push_back((Time(self.board.now.0.saturating_add(LASTS_US)), task));
+            self.listing.later.push_back((Time(self.cluster.now.0.saturating_add(LISTING_AGE_MIN_US)), task));
         }
     }
 
-    /// Marks an output that is kept under one name more or less to be listed again.
-    pub(super) fn list_anew(&mut self, task: TaskId) {
-        if self.board.jobs.get(task).is_some_and(|record| record.state.is_memory()) {
+    /// Schedules an output to be listed again because its kept names have changed.
+    pub(super) fn schedule_relisting(&mut self, task: TaskId) {
+        if self.cluster.jobs.get(task).is_some_and(|record| record.state.is_memory()) {
             self.listing.soon.insert(task);
         }
     }
 
     /// Tells workers to list outputs. Called at each tick.
-    pub(super) fn tell_listed(&mut self, effects: &mut Outputs) {
-        let now = self.board.now;
+    pub(super) fn send_listings(&mut self, effects: &mut Outputs) {
+        let now = self.cluster.now;
         while let Some((_, task)) = self.listing.later.pop_front_if(|(due, _)| *due <= now) {
-            if self.board.jobs.get(task).is_some_and(SchedulerTask::is_looked_for) {
+            if self.cluster.jobs.get(task).is_some_and(SchedulerTask::should_be_listed) {
                 self.listing.soon.insert(task);
             }
         }
         if self.listing.soon.is_empty() {
             return;
         }
-        let mut lists: BTreeMap<WorkerId, ListOrder> = BTreeMap::new();
+        let mut lists: BTreeMap<WorkerId, ListMessage> = BTreeMap::new();
         let mut kept: Option<(JobId, SetsOfJob<'_>)> = None;
-        for _ in 0..LOOKED_AT_MAX {
+        for _ in 0..SCAN_MAX {
             // The tasks are taken in order, so that those of one job follow each other.
             let Some(task) = self.listing.soon.pop_first() else { break };
-            let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
+            let Some(StateData::Memory { holders, .. }) = self.cluster.jobs.get(task).map(|record| &record.state)
+            else {
                 continue;
             };
             if kept.as_ref().is_none_or(|(job, _)| *job != task.job) {
                 kept = Some((task.job, self.kept_outputs.sets_of(task.job)));
             }
             let sets = kept.as_ref().map_or(&[][..], |(_, sets)| sets);
-            for worker in self.board.worker_ids(holders) {
+            for worker in self.cluster.worker_ids(holders) {
                 lists.entry(worker).or_default().add(task, sets);
             }
         }
-        for (worker, ListOrder { sets, outputs, .. }) in lists {
-            effects.tell_worker(worker, ToWorker::List { sets, outputs });
+        for (worker, ListMessage { sets, outputs, .. }) in lists {
+            effects.send_to_worker(worker, ToWorker::List { sets, outputs });
         }
     }
 }
 
 /// The content of one worker's [`ToWorker::List`].
 #[derive(Debug, Default)]
-struct ListOrder {
+struct ListMessage {
     sets: Vec<Arc<KeptSet>>,
     /// The position of each set in `sets`, by its address, which stays the same while the message is built.
     numbers: FixedMap<usize, u32>,
     outputs: Vec<ListedOutput>,
 }
 
-impl ListOrder {
-    fn add(&mut self, task: TaskId, sets: &[(Arc<KeptSet>, &KeptPlaces)]) {
+impl ListMessage {
+    fn add(&mut self, task: TaskId, sets: &[(Arc<KeptSet>, &KeptPartitions)]) {
         let mut output = ListedOutput { task, places: Default::default() };
         for (set, places) in sets {
             for partition in places.of(task.index) {

@@ -1,7 +1,7 @@
-//! The scheduler machine. It decides which task runs on which worker, and when.
+//! The scheduler state machine. It decides which task runs on which worker, and when.
 //!
-//! The scheduler never reads a payload, never sees a value and never waits. It checks every message against its records
-//! and ignores what does not fit, so a late, duplicated or wrong message changes nothing.
+//! The scheduler never reads a payload, never sees a value and never blocks. It validates every message against its
+//! state and ignores those that do not match, so a late, duplicate or invalid message changes nothing.
 //!
 //! ```text
 //!                 +------------------------------ an input is lost ----+
@@ -12,78 +12,76 @@
 //!    |            +---- a failed input -------+----+--> erred
 //!    +------------------- nobody needs it any more --------+
 //! ```
-//! From every state a task is forgotten when its client does not hold it and no known task names it as an input. Until
-//! then its description is kept, because a lost output may have to be computed again from the beginning.
+//! From any state, a task is forgotten once its client has released it and no known task depends on it. Until then its
+//! specification is kept, because a lost output may have to be recomputed from its lineage.
 //!
-//! **Order.** The user's priority decides first, then the shares of jobs, then the order of submission, then the
-//! [order](crate::order) within a submission. The only user of unfinished inputs takes their place in the order, so that
-//! a chain is followed to its end even if its links were submitted level by level. Tasks without inputs wait in one queue, the roots. Workers get only as many of
-//! them as keep their threads busy for a while, so that few tasks are begun at a time. A task whose inputs are finished
-//! goes at once to the worker that has to fetch the fewest bytes, and among equal ones to the least busy. If that
-//! worker is full, the task waits in its queue. A worker with room takes from its own queue first, then from the roots,
-//! and then, if it is running dry, from the longest queue of another worker; a root with a higher user priority goes
-//! before all of these. So begun work is finished before new work begins, and no worker idles while a task is queued.
-//! A task also counts as a root if its inputs are *common*: few, small, and taken by so many tasks that every worker
-//! will have them, such as a function or its settings.
+//! **Priority.** Tasks are ordered by user priority, then by their job's fair share, then by submission, then by the
+//! [graph order](crate::order) within a submission. The sole dependent of unfinished inputs inherits their priority, so
+//! a chain runs depth-first even if it was submitted level by level.
 //!
-//! **Requirements.** Tasks that need resources or certain workers are placed among the workers that fit. They wait in a
-//! queue of their own class, so that they do not hold up other tasks. Capabilities that all workers have are no
-//! requirement.
+//! **Placement.** Tasks without inputs wait in the root queue. A worker gets only enough of them to keep its threads
+//! busy briefly, which prevents root task overproduction. A task also counts as a root if its inputs are *common*: few,
+//! small, and with so many dependents that every worker will fetch them, like a function or its settings. Any other
+//! ready task goes to the worker that has to fetch the fewest bytes, with ties going to the least busy. If that worker
+//! is saturated, the task waits in the worker's queue. A worker with free capacity pulls from its own queue, then from
+//! the root queue, and then, if it is nearly idle, from the longest queue of another worker; a root with a higher user
+//! priority precedes all of these. Work in progress thus finishes before new work starts, and no worker idles while a
+//! task is queued.
 //!
-//! **Phases.** A processing task may have been sent ahead of its inputs (`ahead`), or be asked back for an idle worker
-//! (`steal`). It is suspended while it waits for tasks that it has submitted itself.
+//! **Restrictions.** Tasks that need resources or specific workers are placed among the eligible workers. They wait in
+//! a queue per requirement class, so that they do not block other tasks. A capability that all workers have is not a
+//! restriction.
 //!
-//! - [`view`], `report`, `progress`, `explain`, `demand`: answers to questions about the scheduler's state.
-//! - `board`: the tasks and workers, with the decisions that depend on these alone: `place`, `ahead` and `steal`.
-//! - `record`: the tasks' records; `queue`: ready tasks; `pool`: the workers; `kinds`: the functions, and `labels`: the
-//!   labels of their tasks; `classes`: the requirements.
-//! - `shares`: the choice between jobs; `usage`: the threads that a job uses; `job_queues`: ready tasks by job.
-//! - `recover`: jobs that clients resume; `take_up`: the tasks of these jobs; `inventory`: outputs and tasks that
-//!   workers have from before; `keep`: outputs that are kept without a client; `fired`: tasks that outlive their client.
-//! - `submit`: the messages of clients; `admit`: the limit on known tasks; `retry`: failed tasks that run again;
-//!   `resend`: scattered values that their clients send again; `workers`: joining, leaving and the messages of workers.
-//! - `transitions`: the consequences of a change of state; `place`: the choice of a worker; `ahead`: tasks that are
-//!   sent before their inputs; `steal`: tasks that are asked back; `moves`: copies on request, and workers that leave;
-//!   `copies`: the upkeep of replicas; `listing`: the outputs that workers list in the registry.
-//! - `failures`: the workers that retries avoid, and those that are quarantined; `returns`: retries that go back to
-//!   a worker that they avoid.
-//! - `stream`: the records of the task stream; `rules`: the rules that differ between protocols.
-//! - `invariants`: the conditions that hold between events.
+//! **Phases.** A processing task may have been sent ahead of its inputs, have a steal request pending, or be suspended
+//! while it waits for tasks that it submitted (like Dask's `secede`).
+//!
+//! - State: `cluster_state` (tasks, workers and queues), `record` (task and job records), `pool` (workers), `queue` and
+//!   `job_queues` (ready tasks), `kinds` and `labels` (functions), `classes` (restrictions), `pins` (worker-bound
+//!   outputs).
+//! - Messages: `clients`, `workers`, `admission` (backpressure), `retry` (manual retries), `resend` (lost scattered
+//!   values).
+//! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
+//! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`.
+//! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `kept_outputs`,
+//!   `fire_and_forget`.
+//! - Failover: `recovery` (reconnecting clients), `restore` (their tasks), `inventory` (reconnecting workers).
+//! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `stream` (the task stream).
+//! - `rules`: behaviour that differs between protocol versions; `invariants`: the checks that hold between events.
 
-mod admit;
-mod ahead;
-mod board;
+mod admission;
 mod classes;
-mod copies;
+mod clients;
+mod cluster_state;
 mod demand;
 mod explain;
 mod failures;
-mod fired;
+mod fair_share;
+mod fire_and_forget;
 mod invariants;
 mod inventory;
 mod job_queues;
-mod keep;
+mod kept_outputs;
 mod kinds;
 mod labels;
 mod listing;
-mod moves;
 mod pins;
-mod place;
+mod placement;
 mod pool;
 mod progress;
 mod queue;
 mod record;
-mod recover;
+mod recovery;
+mod replication;
 mod report;
 mod resend;
+mod restore;
 mod retry;
-mod returns;
+mod retry_fallback;
 mod rules;
-mod shares;
-mod steal;
+mod send_ahead;
+mod stealing;
 mod stream;
-mod submit;
-mod take_up;
+mod transfers;
 mod transitions;
 mod usage;
 pub mod view;
@@ -102,21 +100,21 @@ use crate::ledger::{Entry, KeptEntry, KeptLabels};
 use crate::protocol::{ClientReply, Envelope, Input, Outputs, WorkerOrder};
 use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerInfo};
 
-use self::admit::Admission;
-use self::board::Board;
-use self::copies::Copies;
-use self::fired::FiredJobs;
-use self::inventory::Orphans;
-use self::keep::KeptOutputs;
+use self::admission::AdmissionControl;
+use self::cluster_state::ClusterState;
+use self::fire_and_forget::FireAndForgetJobs;
+use self::inventory::OrphanTable;
+use self::kept_outputs::KeptOutputs;
 use self::labels::ClientLabels;
 use self::listing::PendingListings;
-use self::moves::Moves;
-use self::record::{JobTable, NOBODY};
-use self::recover::Recovery;
-use self::resend::Resending;
+use self::record::{JobTable, NO_CLIENT};
+use self::recovery::RecoveryState;
+use self::replication::ReplicationQueue;
+use self::resend::ResendState;
 use self::rules::Rules;
 use self::stream::StreamRecorder;
 pub use self::stream::{PAGE_RECORDS_MAX, RECORDS_MAX};
+use self::transfers::TransferTable;
 pub use self::view::{JobView, StateCounts, TaskState, WorkerView};
 
 /// An event that the scheduler reacts to.
@@ -148,7 +146,7 @@ pub enum Event {
         /// The client's id, which no client had before.
         client: ClientId,
     },
-    /// A client is gone, so nobody wants the results of its jobs.
+    /// A client has disconnected, which releases the results of its jobs.
     ClientLost {
         /// The client.
         client: ClientId,
@@ -160,9 +158,9 @@ pub enum Event {
         /// The message.
         message: FromClient,
     },
-    /// The ledger keeps these outputs. A new scheduler hears of them before anything else.
+    /// The ledger keeps these outputs. A new scheduler receives this before any other event.
     Restored(Arc<KeptEntry>),
-    /// The recovery is over: workers and clients from before have had time to report.
+    /// The recovery is over: the previous scheduler's workers and clients have had time to reconnect.
     Recovered,
     /// A quorum has recorded this entry in the ledger.
     Logged(Entry),
@@ -170,14 +168,14 @@ pub enum Event {
     NotLogged {
         /// The entry.
         entry: Entry,
-        /// The reason, for people.
+        /// The reason, for display.
         problem: String,
     },
-    /// The tasks that the ledger keeps under a name have these labels. A new scheduler hears of them before
+    /// The labels of the tasks that the ledger keeps under a name. A new scheduler receives this before
     /// [`Event::Recovered`].
     RestoredLabels(Arc<KeptLabels>),
-    /// The following events are those of a scheduler that spoke this earlier version of the protocol, and have to be
-    /// decided on as it did. The [reader](crate::record::Reader) of its record puts this before them.
+    /// The following events were recorded under this earlier protocol version, and must be replayed with its rules. The
+    /// [reader](crate::record::Reader) of a recording emits this first.
     OfProtocol(u32),
 }
 
@@ -202,17 +200,17 @@ pub struct Config {
     /// The functions in this binary, and so in every worker that may join. A submission that names another function is
     /// refused.
     pub kinds: Vec<KindInfo>,
-    /// The number of workers or processes that may be lost while they run a task before the task is given up.
+    /// The number of workers or processes that may die while running a task before the task is marked as erred.
     pub allowed_failures: u32,
     /// The saturation: the amount of work that each thread of a worker is given in advance, in microseconds. Run times
     /// are estimated from earlier tasks of the same function. A larger value hides longer round trips; a smaller one
     /// leaves more tasks to be placed later.
     pub saturation_us: u64,
-    /// The largest number of tasks that the scheduler knows at a time; 0 for no limit. Further submissions wait.
+    /// The maximum number of tasks that the scheduler knows at a time; 0 for no limit. Further submissions wait.
     pub tasks_max: u64,
     /// True if a task may be sent to the worker that computes its inputs before they are finished.
     pub send_ahead: bool,
-    /// True if idle workers get tasks that wait at busy ones.
+    /// True to enable work stealing.
     pub stealing: bool,
 }
 
@@ -230,18 +228,18 @@ impl Default for Config {
 }
 
 impl Outputs {
-    fn tell_worker(&mut self, worker: WorkerId, message: impl Into<WorkerOrder>) {
+    fn send_to_worker(&mut self, worker: WorkerId, message: impl Into<WorkerOrder>) {
         self.to_workers.push((worker, message.into()));
     }
 
-    fn tell_client(&mut self, client: ClientId, message: impl Into<ClientReply>) {
-        if client != NOBODY {
+    fn send_to_client(&mut self, client: ClientId, message: impl Into<ClientReply>) {
+        if client != NO_CLIENT {
             self.to_clients.push((client, message.into()));
         }
     }
 }
 
-/// The scheduler machine, described in the module's text.
+/// The scheduler state machine. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Scheduler {
     term: Term,
@@ -250,20 +248,20 @@ pub struct Scheduler {
     submission: u32,
     /// The connected clients and their jobs.
     clients: BTreeMap<ClientId, Vec<JobId>>,
-    admission: Admission,
-    board: Board,
-    /// The copies that are being made, and the workers that are about to leave.
-    moves: Moves,
-    copies: Copies,
+    admission: AdmissionControl,
+    cluster: ClusterState,
+    /// Replica transfers in flight, and retiring workers.
+    transfers: TransferTable,
+    replication: ReplicationQueue,
     listing: PendingListings,
     labels: ClientLabels,
     /// The jobs that clients and the ledger restore.
-    recovery: Recovery,
-    /// The outputs and tasks that workers have of unknown tasks.
-    orphans: Orphans,
+    recovery: RecoveryState,
+    /// Outputs and executions that workers report for unknown tasks.
+    orphans: OrphanTable,
     kept_outputs: KeptOutputs,
-    fired: FiredJobs,
-    resending: Resending,
+    fired: FireAndForgetJobs,
+    resending: ResendState,
     stream: StreamRecorder,
     /// Reused by [`Scheduler::handle`], and empty between events.
     outputs: Outputs,
@@ -280,17 +278,17 @@ impl Scheduler {
             allowed_failures: config.allowed_failures,
             submission: 0,
             clients: BTreeMap::new(),
-            admission: Admission::new(config.tasks_max),
-            board: Board::new(config),
-            moves: Moves::default(),
-            copies: Copies::default(),
+            admission: AdmissionControl::new(config.tasks_max),
+            cluster: ClusterState::new(config),
+            transfers: TransferTable::default(),
+            replication: ReplicationQueue::default(),
             listing: PendingListings::default(),
             labels: ClientLabels::default(),
-            recovery: Recovery::default(),
-            orphans: Orphans::default(),
+            recovery: RecoveryState::default(),
+            orphans: OrphanTable::default(),
             kept_outputs: KeptOutputs::default(),
-            fired: FiredJobs::default(),
-            resending: Resending::default(),
+            fired: FireAndForgetJobs::default(),
+            resending: ResendState::default(),
             stream: StreamRecorder::default(),
             outputs: Outputs::default(),
             #[cfg(debug_assertions)]
@@ -298,10 +296,10 @@ impl Scheduler {
         }
     }
 
-    /// Sets the scheduler's term of office, which its clients are told.
+    /// Sets the scheduler's election term, which is reported to its clients.
     pub fn in_term(mut self, term: Term) -> Scheduler {
         self.term = term;
-        self.board.attempts.after = Attempt::first_of(term);
+        self.cluster.attempts.after = Attempt::first_of(term);
         self
     }
 
@@ -309,19 +307,19 @@ impl Scheduler {
     /// kept outputs ([`Event::Restored`]), then the reports of workers and clients, until [`Event::Recovered`].
     pub fn recovering(mut self) -> Scheduler {
         self.kept_outputs.reserve();
-        self.recovery.is_under_way = true;
+        self.recovery.is_in_progress = true;
         self
     }
 
-    /// Sets the id of the first job. No earlier scheduler may have used it, so that remains of earlier jobs are not
-    /// taken for this scheduler's.
+    /// Sets the id of the first job. No earlier scheduler may have used it, so that leftovers of earlier jobs are not
+    /// mistaken for this scheduler's.
     pub fn first_job(mut self, job: JobId) -> Scheduler {
-        self.board.jobs = JobTable::starting_at(job);
+        self.cluster.jobs = JobTable::starting_at(job);
         self
     }
 
-    /// Handles an event and appends its effects. The cost of a task's event depends neither on the number of tasks nor
-    /// on that of workers, only on the number of different requirements that queued tasks have.
+    /// Handles an event and appends its effects. The cost of a task event is independent of the number of tasks and
+    /// workers; it depends only on the number of distinct requirements among queued tasks.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Effects) {
         let mut outputs = std::mem::take(&mut self.outputs);
         self.apply(now, Input::from_v10(event), &mut outputs);
@@ -332,21 +330,21 @@ impl Scheduler {
     /// The latest protocol that all registered workers speak; `None` without workers.
     #[doc(hidden)]
     pub fn workers_protocol(&self) -> Option<u32> {
-        self.board.pool.iter().map(|(_, worker)| worker.protocol).min()
+        self.cluster.pool.iter().map(|(_, worker)| worker.protocol).min()
     }
 
     /// As [`Scheduler::handle`], in the current protocol.
     #[doc(hidden)]
     pub fn apply(&mut self, now: Time, input: Input, effects: &mut Outputs) {
-        self.board.now = self.board.now.max(now);
+        self.cluster.now = self.cluster.now.max(now);
         match input {
             Input::Tick => {
                 self.drop_old_orphans(effects);
-                self.look_at_refused(effects);
-                self.tell_listed(effects);
-                self.log_fired_ends(effects);
-                self.board.review_returns(effects);
-                self.board.review_failures(effects);
+                self.retry_replication(effects);
+                self.send_listings(effects);
+                self.log_fire_and_forget_completions(effects);
+                self.cluster.review_fallbacks(effects);
+                self.cluster.review_failures(effects);
             }
             Input::WorkerJoined { worker, info, protocol } => self.on_worker_joined(worker, info, protocol, effects),
             Input::WorkerLost { worker, blames_tasks } => self.on_worker_lost(worker, blames_tasks, effects),
@@ -364,24 +362,24 @@ impl Scheduler {
             Input::NotLogged { entry, problem, was_proposed } => {
                 self.on_not_logged(&entry, &problem, was_proposed, effects);
             }
-            Input::OfProtocol(version) => self.board.rules = Rules::of_protocol(version),
+            Input::OfProtocol(version) => self.cluster.rules = Rules::of_protocol(version),
         }
-        self.settle(effects);
-        self.close_fired_jobs(effects);
-        self.board.place_ready(effects);
-        self.board.fill(effects);
+        self.release_unneeded(effects);
+        self.close_fire_and_forget_jobs(effects);
+        self.cluster.place_ready(effects);
+        self.cluster.fill_workers(effects);
         self.admit_backlogs(effects);
-        self.board.send_ahead(effects);
-        self.board.steal(effects);
-        self.keep_up_copies(effects);
-        self.let_retired_go(effects);
-        self.ask_for_values(effects);
+        self.cluster.send_ahead(effects);
+        self.cluster.steal(effects);
+        self.maintain_replicas(effects);
+        self.dismiss_drained_workers(effects);
+        self.request_missing_values(effects);
         #[cfg(debug_assertions)]
         self.check_sometimes();
     }
 
-    /// Checks the invariants after every event while there are few tasks, and ever less often as there are more, so
-    /// that the cost of the checks per event stays the same.
+    /// Checks the invariants after every event while there are few tasks, and less often as their number grows, so that
+    /// the amortized cost is constant.
     #[cfg(debug_assertions)]
     fn check_sometimes(&mut self) {
         self.unchecked += 1;

@@ -1,7 +1,7 @@
-//! Pinned outputs: those that stand for state on their worker, such as an object in a Python process.
+//! Pinned outputs: handles to state that lives on one worker, such as an object in a Python process.
 //!
-//! That worker is the only holder. The output is neither copied nor moved, and is computed again when the worker leaves
-//! or the state is lost. Workers report their pins to each scheduler, so that the ledger need not have them.
+//! That worker is the only holder. The output is never replicated or moved, and is recomputed when the worker leaves or
+//! the state is lost. Workers report their pins to each new scheduler, so the ledger does not store them.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use crate::protocol::Outputs;
 use crate::wire::PinKind;
 
 use super::Scheduler;
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
 use super::record::StateData;
 
 /// The pins that workers have reported. One counts only while its worker holds the output.
 #[derive(Debug, Default)]
-pub(super) struct Pins {
+pub(super) struct PinTable {
     /// No worker has an empty map.
     by_worker: BTreeMap<PoolSlot, BTreeMap<TaskId, PinKind>>,
-    /// True once a task was sent to its pinned input whatever resources were free there. The worker holds it back.
+    /// True once a task was sent to its pinned input regardless of free resources there. The worker delays it.
     pub(super) may_overbook: bool,
 }
 
-impl Pins {
+impl PinTable {
     fn get(&self, slot: PoolSlot, task: TaskId) -> Option<PinKind> {
         self.by_worker.get(&slot)?.get(&task).copied()
     }
@@ -31,25 +31,25 @@ impl Pins {
 
 impl Scheduler {
     pub(super) fn on_pinned(&mut self, slot: PoolSlot, task: TaskId, kind: PinKind) {
-        self.board.pins.by_worker.entry(slot).or_default().insert(task, kind);
+        self.cluster.pins.by_worker.entry(slot).or_default().insert(task, kind);
     }
 
     /// Handles the end of a pin. If the output is still needed, it is lost.
     pub(super) fn on_unpinned(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
-        let is_lost = self.board.pin_of(task).is_some_and(|(holder, _)| holder == slot);
-        let Some(pins) = self.board.pins.by_worker.get_mut(&slot) else { return };
+        let is_lost = self.cluster.pin_of(task).is_some_and(|(holder, _)| holder == slot);
+        let Some(pins) = self.cluster.pins.by_worker.get_mut(&slot) else { return };
         pins.remove(&task);
         if pins.is_empty() {
-            self.board.pins.by_worker.remove(&slot);
+            self.cluster.pins.by_worker.remove(&slot);
         }
-        self.board.note_unpinned(task);
+        self.cluster.mark_pin_lost(task);
         if is_lost {
-            self.recover(&[task], effects);
+            self.recompute_lost(&[task], effects);
         }
     }
 }
 
-impl Board {
+impl ClusterState {
     /// The worker to which an output in memory is pinned.
     pub(super) fn pin_of(&self, task: TaskId) -> Option<(PoolSlot, PinKind)> {
         let StateData::Memory { holders, .. } = &self.jobs.get(task)?.state else { return None };
@@ -77,17 +77,17 @@ impl Board {
     /// Forgets the pins of a worker that is gone.
     pub(super) fn drop_pins(&mut self, slot: PoolSlot) {
         for task in self.pins.by_worker.remove(&slot).unwrap_or_default().into_keys() {
-            self.note_unpinned(task);
+            self.mark_pin_lost(task);
         }
     }
 
-    fn note_unpinned(&mut self, task: TaskId) {
+    fn mark_pin_lost(&mut self, task: TaskId) {
         if let Some(record) = self.jobs.get_mut(task) {
             record.has_lost_pin = true;
         }
     }
 
-    /// True if an output that this worker has found in its store stands for state that is gone.
+    /// True if an output that this worker found in its store refers to state that no longer exists.
     pub(super) fn is_stale_copy(&self, slot: PoolSlot, task: TaskId) -> bool {
         self.jobs.get(task).is_some_and(|record| record.has_lost_pin) && self.pins.get(slot, task).is_none()
     }

@@ -1,14 +1,13 @@
-//! The registered workers with their tasks, outputs, queues and free room.
+//! The worker pool: per-worker state (Dask's `WorkerState`), indexed by load.
 //!
-//! A worker is given as much work as keeps its threads busy for `saturation_us`, going by the mean run time of each
-//! function, but at least one task more than it has threads, so that a free thread finds its next task there. All other
-//! tasks stay at the scheduler, where they can still go to another worker. Tasks that are sent ahead of their inputs
-//! keep no thread busy until these are finished, so they are counted apart, up to the same bounds. Suspended tasks are
-//! not counted; threads that cancelled tasks still occupy are. A worker that is paused, quarantined or about to leave
-//! has no room.
+//! A worker is assigned enough work to keep its threads busy for `saturation_us`, based on each function's mean run
+//! time, and at least one task more than it has threads, so that a free thread never waits for the scheduler. All other
+//! tasks stay queued on the scheduler, where they can still go to another worker. Sent-ahead tasks occupy no thread
+//! until their inputs finish, so they have a separate budget of the same size. Suspended tasks do not count; threads
+//! that cancelled tasks still occupy do. A paused, quarantined or retiring worker counts as full.
 //!
-//! Workers are grouped by their room. The choice of a worker looks at a [`SAMPLE`] of the best group, so that the cost
-//! of placing a task does not grow with the number of workers.
+//! Workers are bucketed by [`LoadLevel`]. Placement compares a [`SAMPLE`] of the least loaded bucket, so its cost does
+//! not grow with the number of workers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,40 +20,40 @@ use crate::wire::{WorkerInfo, WorkerStatus};
 use super::job_queues::JobQueues;
 use super::record::ProcessingPhase;
 
-/// The largest number of tasks that a thread is given in advance, however short they are. As many again may be sent
+/// The maximum number of tasks that a thread is given in advance, however short they are. As many again may be sent
 /// ahead of their inputs.
 const IN_FLIGHT_TASKS_MAX: u64 = 1_000;
 
 /// The assumed run time of a task whose function never ran, in microseconds. Two such tasks fill a thread.
 pub(super) const UNKNOWN_US: u32 = 5_000;
 
-/// The largest number of threads that the scheduler accepts from a worker's description.
+/// The maximum number of threads that the scheduler accepts from a worker's description.
 const NTHREADS_MAX: u32 = 4_096;
 
-/// The largest size of an output that the scheduler accepts, in bytes, so that sums over many outputs cannot overflow.
+/// The maximum size of an output that the scheduler accepts, in bytes, so that sums over many outputs cannot overflow.
 pub(super) const NBYTES_MAX: u64 = 1 << 46;
 
-/// The largest number of orders to drop a copy that are remembered until the worker is known to have received them. If
-/// there are more, the oldest are forgotten, and a copy may be counted that the worker is about to drop.
-const TAKEN_AWAY_MAX: usize = 100_000;
+/// The maximum number of unacknowledged replica drops that are tracked per worker. Beyond it the oldest are forgotten,
+/// so the scheduler may count a replica that the worker is about to drop.
+const PENDING_DROPS_MAX: usize = 100_000;
 
 /// The number of workers that are compared when one is chosen.
 const SAMPLE: usize = 16;
 
-/// A worker's place in the pool. It is reused once the worker is gone and no record names it.
+/// A worker's index in the pool. It is reused once the worker is gone and no record refers to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PoolSlot(pub(super) u32);
 
-/// A worker's room for further tasks.
+/// How saturated a worker is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WorkerRoom {
+pub(super) enum LoadLevel {
     /// A thread has nothing to do.
     Idle = 0,
-    /// Every thread has a task, and no task waits behind them.
+    /// Every thread has a task, and no task is waiting.
     Low = 1,
-    /// Tasks wait behind the threads, and more may be sent.
-    Open = 2,
-    /// The worker has as many tasks as it should have.
+    /// Tasks are waiting for a thread, and more may be assigned.
+    Medium = 2,
+    /// The worker is saturated, or accepts no tasks.
     Full = 3,
 }
 
@@ -78,48 +77,47 @@ pub(super) struct PoolWorker {
     suspended: usize,
     /// The number of threads that cancelled tasks occupy, as the worker reports it.
     stopping: usize,
-    /// The number of `processing` tasks that are asked back.
-    pub(super) asked_back: usize,
+    /// The number of `processing` tasks with a pending steal request.
+    pub(super) steal_requests: usize,
     /// The sum of the expected run times of `processing`.
     pub(super) occupancy_us: u64,
     /// The time when the idle worker last got a task, or when a task last ended here.
     pub(super) progress_at: Time,
     /// The worker's last report on its memory and threads.
     pub(super) status: WorkerStatus,
-    /// True if the worker is about to leave.
+    /// True if the worker is retiring.
     pub(super) is_retiring: bool,
     /// True if the worker gets no tasks for a while because of its [failures](super::failures).
     pub(super) is_quarantined: bool,
     /// The number of outputs that the worker was told to drop; wraps around.
     pub(super) frees_sent: u32,
-    /// The copies that the worker was told to drop while others stay, each with the number of the order, until the
-    /// worker is known to have received it.
-    taken_away: VecDeque<(u32, TaskId)>,
+    /// The replicas that the worker was told to drop while other replicas remain, each with the sequence number of its
+    /// `Free` message, until the worker acknowledges that message.
+    pending_drops: VecDeque<(u32, TaskId)>,
     /// The amounts of the worker's resources that are in use.
     used: Resources,
-    /// Tasks whose inputs are computed here, and that could not be sent ahead for lack of room. Some of them may not
-    /// wait any more.
-    pub(super) ahead_later: VecDeque<TaskId>,
-    /// Tasks that wait for room here because most of their input bytes are here.
+    /// Tasks whose inputs are computed here, but that did not fit into the send-ahead budget. Entries may be stale.
+    pub(super) deferred_ahead: VecDeque<TaskId>,
+    /// Tasks that wait for capacity here because most of their input bytes are here.
     pub(super) queue: JobQueues,
-    /// The last tasks that were sent although the worker was full, at most one for each thread. Some may have ended.
+    /// The latest tasks that were assigned although the worker was full, at most one per thread. Entries may be stale.
     pub(super) overtakers: Vec<TaskId>,
-    /// All outputs that have come here. Dropped ones are removed when they are the majority.
+    /// The outputs on this worker. Dropped ones are removed lazily, once they are the majority.
     held: Vec<TaskId>,
     /// The number of outputs that are here.
     pub(super) held_live: usize,
     /// The size of these outputs in bytes.
     pub(super) nbytes: u64,
-    /// The group of [`WorkerPool::rooms`] that contains the worker, and its position there.
-    listed: WorkerRoom,
-    room_position: usize,
+    /// The bucket of [`WorkerPool::by_load`] that contains the worker, and its position there.
+    bucket: LoadLevel,
+    bucket_position: usize,
     /// The worker's position among the workers with a queue.
     queue_position: Option<usize>,
 }
 
-/// True if the order `number` is among the first `heard` ones. Both numbers wrap around.
-fn is_heard(number: u32, heard: u32) -> bool {
-    heard.wrapping_sub(number) < u32::MAX / 2
+/// True if message `number` is among the first `received` ones. Both numbers wrap around.
+fn is_received(number: u32, received: u32) -> bool {
+    received.wrapping_sub(number) < u32::MAX / 2
 }
 
 impl PoolWorker {
@@ -133,8 +131,8 @@ impl PoolWorker {
         self.in_flight() + self.stopping
     }
 
-    /// The number of tasks that wait behind those on the worker's threads.
-    pub(super) fn spare(&self) -> usize {
+    /// The number of assigned tasks that wait for a thread.
+    pub(super) fn waiting_tasks(&self) -> usize {
         self.busy().saturating_sub(self.nthreads as usize).min(self.in_flight())
     }
 
@@ -142,39 +140,39 @@ impl PoolWorker {
         self.nthreads
     }
 
-    /// The worker's room at this moment. The groups of the pool follow at the end of the event.
-    pub(super) fn room(&self) -> WorkerRoom {
+    /// The worker's current load level. The pool's buckets are updated by the end of the event.
+    pub(super) fn load_level(&self) -> LoadLevel {
         let in_flight = self.busy() as u64;
         let nthreads = u64::from(self.nthreads);
         let in_flight_us = self.occupancy_us - self.ahead_us;
-        if !self.takes_tasks() {
-            WorkerRoom::Full
+        if !self.accepts_tasks() {
+            LoadLevel::Full
         } else if in_flight < nthreads {
-            WorkerRoom::Idle
+            LoadLevel::Idle
         } else if in_flight == nthreads {
-            WorkerRoom::Low
+            LoadLevel::Low
         } else if in_flight_us < self.saturation_us * nthreads && in_flight < IN_FLIGHT_TASKS_MAX * nthreads {
-            WorkerRoom::Open
+            LoadLevel::Medium
         } else {
-            WorkerRoom::Full
+            LoadLevel::Full
         }
     }
 
-    /// Notes that the worker was just told to drop a copy while others stay.
-    pub(super) fn take_away(&mut self, task: TaskId) {
-        if self.taken_away.len() >= TAKEN_AWAY_MAX {
-            self.taken_away.pop_front();
+    /// Records that the worker was just told to drop a replica while others remain.
+    pub(super) fn record_pending_drop(&mut self, task: TaskId) {
+        if self.pending_drops.len() >= PENDING_DROPS_MAX {
+            self.pending_drops.pop_front();
         }
-        self.taken_away.push_back((self.frees_sent, task));
+        self.pending_drops.push_back((self.frees_sent, task));
     }
 
-    /// True if the worker will drop a copy that it reports. `frees_heard` is the number of orders that it had received
-    /// when it sent the report.
-    pub(super) fn is_taken_away(&mut self, task: TaskId, frees_heard: u32) -> bool {
-        while self.taken_away.front().is_some_and(|(number, _)| is_heard(*number, frees_heard)) {
-            self.taken_away.pop_front();
+    /// True if the worker will drop a replica that it reports. `frees_heard` is the number of `Free` messages that it
+    /// had received when it sent the report.
+    pub(super) fn is_drop_pending(&mut self, task: TaskId, frees_heard: u32) -> bool {
+        while self.pending_drops.front().is_some_and(|(number, _)| is_received(*number, frees_heard)) {
+            self.pending_drops.pop_front();
         }
-        self.taken_away.iter().any(|(_, taken)| *taken == task)
+        self.pending_drops.iter().any(|(_, taken)| *taken == task)
     }
 
     /// The expected time that the worker's threads need for all tasks that it has, in microseconds.
@@ -182,7 +180,7 @@ impl PoolWorker {
         self.occupancy_us / u64::from(self.nthreads)
     }
 
-    /// The expected time until a further task would begin, in microseconds.
+    /// The expected time until a further task would start, in microseconds.
     pub(super) fn next_start_us(&self) -> u64 {
         let ends_before = (self.busy() + 1).saturating_sub(self.nthreads as usize);
         self.wait_us() / self.busy().max(1) as u64 * ends_before as u64
@@ -197,8 +195,8 @@ impl PoolWorker {
                 self.ahead_us += expected_us;
             }
             ProcessingPhase::Suspended => self.suspended += 1,
-            ProcessingPhase::Asked { .. } => self.asked_back += 1,
-            ProcessingPhase::Sent | ProcessingPhase::Begun => {}
+            ProcessingPhase::StealRequested { .. } => self.steal_requests += 1,
+            ProcessingPhase::Sent | ProcessingPhase::Started => {}
         }
     }
 
@@ -211,18 +209,18 @@ impl PoolWorker {
                 self.ahead_us -= expected_us;
             }
             ProcessingPhase::Suspended => self.suspended -= 1,
-            ProcessingPhase::Asked { .. } => self.asked_back -= 1,
-            ProcessingPhase::Sent | ProcessingPhase::Begun => {}
+            ProcessingPhase::StealRequested { .. } => self.steal_requests -= 1,
+            ProcessingPhase::Sent | ProcessingPhase::Started => {}
         }
     }
 
-    /// The number of tasks that were sent ahead, that are suspended, and that are asked back.
+    /// The numbers of sent-ahead tasks, suspended tasks and pending steal requests.
     pub(super) fn phases(&self) -> (usize, usize, usize) {
-        (self.ahead, self.suspended, self.asked_back)
+        (self.ahead, self.suspended, self.steal_requests)
     }
 
     /// True if the worker may be given tasks at all.
-    pub(super) fn takes_tasks(&self) -> bool {
+    pub(super) fn accepts_tasks(&self) -> bool {
         self.is_open() && !self.is_quarantined
     }
 
@@ -232,25 +230,25 @@ impl PoolWorker {
     }
 
     /// The amount of a resource that is not in use.
-    pub(super) fn left(&self, resource: &str) -> Amount {
+    pub(super) fn free_amount(&self, resource: &str) -> Amount {
         let amount = |of: &Resources| of.get(resource).map_or(0, |amount| amount.0);
         Amount(amount(&self.info.resources).saturating_sub(amount(&self.used)))
     }
 
     /// True if these amounts are not in use.
-    pub(super) fn has_left(&self, needs: &Resources) -> bool {
-        needs.iter().all(|(name, needed)| self.left(name) >= *needed)
+    pub(super) fn has_free_resources(&self, needs: &Resources) -> bool {
+        needs.iter().all(|(name, needed)| self.free_amount(name) >= *needed)
     }
 
-    /// Counts the resources of a task that begins.
-    pub(super) fn take_resources(&mut self, requirements: &Requirements) {
+    /// Counts the resources of a task that starts.
+    pub(super) fn acquire_resources(&mut self, requirements: &Requirements) {
         for (name, needed) in requirements.used() {
             self.used.entry(name.clone()).or_default().0 += needed.0;
         }
     }
 
     /// Frees the resources of a task that has ended.
-    pub(super) fn give_resources_back(&mut self, requirements: &Requirements) {
+    pub(super) fn release_resources(&mut self, requirements: &Requirements) {
         for (name, needed) in requirements.used() {
             if let Some(used) = self.used.get_mut(name) {
                 used.0 = used.0.saturating_sub(needed.0);
@@ -263,7 +261,7 @@ impl PoolWorker {
         &self.used
     }
 
-    /// The outputs that came here, some of which may have been dropped.
+    /// The outputs on this worker, possibly including dropped ones.
     pub(super) fn held(&self) -> &[TaskId] {
         &self.held
     }
@@ -277,11 +275,11 @@ pub(super) struct WorkerPool {
     by_id: BTreeMap<WorkerId, PoolSlot>,
     /// The amount of work that a thread is given in advance, in microseconds.
     saturation_us: u64,
-    /// The workers, grouped by [`WorkerRoom`].
-    rooms: [Vec<PoolSlot>; 4],
+    /// The workers, bucketed by [`LoadLevel`].
+    by_load: [Vec<PoolSlot>; 4],
     /// All and only the workers with tasks in their queue.
     with_queue: Vec<PoolSlot>,
-    /// Counts through `with_queue`.
+    /// The round-robin cursor into `with_queue`.
     queue_turn: usize,
     cursor: usize,
     nthreads: u64,
@@ -346,33 +344,33 @@ impl WorkerPool {
             ahead_us: 0,
             suspended: 0,
             stopping: 0,
-            asked_back: 0,
+            steal_requests: 0,
             occupancy_us: 0,
             progress_at: now,
             status: WorkerStatus::default(),
             is_retiring: false,
             is_quarantined: false,
             frees_sent: 0,
-            taken_away: VecDeque::new(),
+            pending_drops: VecDeque::new(),
             used: Resources::new(),
-            ahead_later: VecDeque::new(),
+            deferred_ahead: VecDeque::new(),
             queue: JobQueues::default(),
             overtakers: Vec::new(),
             held: Vec::new(),
             held_live: 0,
             nbytes: 0,
-            listed: WorkerRoom::Full,
-            room_position: self.rooms[WorkerRoom::Full as usize].len(),
+            bucket: LoadLevel::Full,
+            bucket_position: self.by_load[LoadLevel::Full as usize].len(),
             queue_position: None,
         }));
-        self.rooms[WorkerRoom::Full as usize].push(slot);
-        self.update_room(slot);
+        self.by_load[LoadLevel::Full as usize].push(slot);
+        self.update_load_level(slot);
         slot
     }
 
     /// Removes a worker and returns its last state. The slot is free only after [`WorkerPool::reuse`].
     pub(super) fn remove(&mut self, slot: PoolSlot) -> Option<Box<PoolWorker>> {
-        self.leave_room(slot);
+        self.leave_bucket(slot);
         self.leave_queue_list(slot);
         let worker = self.slots.get_mut(slot.0 as usize)?.take()?;
         self.nthreads -= u64::from(worker.nthreads);
@@ -401,12 +399,12 @@ impl WorkerPool {
         worker.processing.push(task);
         worker.enter_phase(phase, expected_us);
         let position = worker.processing.len() as u32 - 1;
-        self.update_room(slot);
+        self.update_load_level(slot);
         position
     }
 
     /// Removes a task from a worker's list and returns the task that has moved to its position. The caller must call
-    /// [`WorkerPool::update_room`] afterwards.
+    /// [`WorkerPool::update_load_level`] afterwards.
     pub(super) fn end(
         &mut self,
         slot: PoolSlot,
@@ -430,21 +428,21 @@ impl WorkerPool {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.leave_phase(from.0, from.1);
         worker.enter_phase(to.0, to.1);
-        self.update_room(slot);
+        self.update_load_level(slot);
     }
 
     /// True if the worker may get another task ahead of its inputs.
-    pub(super) fn has_room_ahead(&self, slot: PoolSlot) -> bool {
+    pub(super) fn has_ahead_capacity(&self, slot: PoolSlot) -> bool {
         self.get(slot).is_some_and(|worker| {
             let nthreads = u64::from(worker.nthreads);
-            worker.takes_tasks()
+            worker.accepts_tasks()
                 && worker.ahead_us < self.saturation_us * nthreads
                 && (worker.ahead as u64) < IN_FLIGHT_TASKS_MAX * nthreads
         })
     }
 
-    /// True if at least half of the room for tasks ahead of their inputs is free.
-    pub(super) fn has_much_room_ahead(&self, slot: PoolSlot) -> bool {
+    /// True if at least half of the worker's send-ahead budget is free.
+    pub(super) fn is_ahead_budget_half_free(&self, slot: PoolSlot) -> bool {
         self.get(slot).is_some_and(|worker| {
             let nthreads = u64::from(worker.nthreads);
             worker.ahead_us * 2 <= self.saturation_us * nthreads
@@ -457,7 +455,7 @@ impl WorkerPool {
         let Some(worker) = self.get_mut(slot) else { return false };
         let is_changed = worker.status.paused != status.paused;
         worker.status = status;
-        self.update_room(slot);
+        self.update_load_level(slot);
         is_changed
     }
 
@@ -465,55 +463,55 @@ impl WorkerPool {
     pub(super) fn set_stopping(&mut self, slot: PoolSlot, slots: u32) {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.stopping = slots.min(worker.nthreads) as usize;
-        self.update_room(slot);
+        self.update_load_level(slot);
     }
 
     pub(super) fn set_retiring(&mut self, slot: PoolSlot, is_retiring: bool) {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.is_retiring = is_retiring;
-        self.update_room(slot);
+        self.update_load_level(slot);
     }
 
     pub(super) fn set_quarantined(&mut self, slot: PoolSlot, is_quarantined: bool) {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.is_quarantined = is_quarantined;
-        self.update_room(slot);
+        self.update_load_level(slot);
     }
 
     /// A sample of the workers that have nothing to do.
     pub(super) fn idle(&self) -> SmallVec<[PoolSlot; SAMPLE]> {
-        self.rooms[WorkerRoom::Idle as usize].iter().copied().take(SAMPLE).collect()
+        self.by_load[LoadLevel::Idle as usize].iter().copied().take(SAMPLE).collect()
     }
 
-    /// The workers without room. Those that had room last are mostly at the end.
+    /// The saturated workers. Those that became saturated most recently tend to be at the end.
     pub(super) fn full(&self) -> &[PoolSlot] {
-        &self.rooms[WorkerRoom::Full as usize]
+        &self.by_load[LoadLevel::Full as usize]
     }
 
     /// The worker with the most waiting work, of a sample of those that may have any.
     pub(super) fn busiest(&mut self) -> Option<PoolSlot> {
-        [WorkerRoom::Full, WorkerRoom::Open].into_iter().find_map(|room| {
-            let list = std::mem::take(&mut self.rooms[room as usize]);
-            let spare = |worker: &PoolWorker| {
-                let is_busy = worker.spare() > 0 && worker.asked_back == 0;
+        [LoadLevel::Full, LoadLevel::Medium].into_iter().find_map(|load| {
+            let list = std::mem::take(&mut self.by_load[load as usize]);
+            let cost = |worker: &PoolWorker| {
+                let is_busy = worker.waiting_tasks() > 0 && worker.steal_requests == 0;
                 if is_busy { u64::MAX - worker.wait_us() } else { u64::MAX }
             };
-            let found = self.sample(&list, spare);
-            self.rooms[room as usize] = list;
-            found.filter(|slot| self.get(*slot).is_some_and(|worker| spare(worker) < u64::MAX))
+            let found = self.sample(&list, cost);
+            self.by_load[load as usize] = list;
+            found.filter(|slot| self.get(*slot).is_some_and(|worker| cost(worker) < u64::MAX))
         })
     }
 
-    /// True if some worker is idle while another has work waiting, as far as the groups show it.
-    pub(super) fn is_uneven(&self) -> bool {
-        let has = |room: WorkerRoom| !self.rooms[room as usize].is_empty();
-        has(WorkerRoom::Idle) && (has(WorkerRoom::Open) || has(WorkerRoom::Full))
+    /// True if the buckets show an idle worker while another one may have tasks waiting.
+    pub(super) fn is_imbalanced(&self) -> bool {
+        let has = |load: LoadLevel| !self.by_load[load as usize].is_empty();
+        has(LoadLevel::Idle) && (has(LoadLevel::Medium) || has(LoadLevel::Full))
     }
 
-    fn sample_room(&mut self, room: WorkerRoom) -> Option<PoolSlot> {
-        let list = std::mem::take(&mut self.rooms[room as usize]);
+    fn sample_bucket(&mut self, load: LoadLevel) -> Option<PoolSlot> {
+        let list = std::mem::take(&mut self.by_load[load as usize]);
         let found = self.sample(&list, PoolWorker::wait_us);
-        self.rooms[room as usize] = list;
+        self.by_load[load as usize] = list;
         found
     }
 
@@ -526,7 +524,7 @@ impl WorkerPool {
     }
 
     /// Counts an output as dropped. Returns true if the worker's list of outputs should be cleaned.
-    pub(super) fn unhold(&mut self, slot: PoolSlot, nbytes: u64) -> bool {
+    pub(super) fn remove_held(&mut self, slot: PoolSlot, nbytes: u64) -> bool {
         let Some(worker) = self.get_mut(slot) else { return false };
         worker.held_live = worker.held_live.saturating_sub(1);
         worker.nbytes = worker.nbytes.saturating_sub(nbytes);
@@ -540,7 +538,7 @@ impl WorkerPool {
     }
 
     /// Removes dropped outputs from a worker's list.
-    pub(super) fn weed_held(&mut self, slot: PoolSlot, is_held: impl Fn(TaskId) -> bool) {
+    pub(super) fn compact_held(&mut self, slot: PoolSlot, is_held: impl Fn(TaskId) -> bool) {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.held.retain(|task| is_held(*task));
         worker.held.sort_unstable();
@@ -586,13 +584,13 @@ impl WorkerPool {
         found
     }
 
-    /// The least busy of a sample of the workers with the most room; `None` if no worker has at least `room`.
-    pub(super) fn least_busy(&mut self, room: WorkerRoom) -> Option<PoolSlot> {
-        [WorkerRoom::Idle, WorkerRoom::Low, WorkerRoom::Open]
+    /// The least busy worker in a sample of the least loaded bucket; `None` if all workers are above `load`.
+    pub(super) fn least_busy(&mut self, load: LoadLevel) -> Option<PoolSlot> {
+        [LoadLevel::Idle, LoadLevel::Low, LoadLevel::Medium]
             .into_iter()
-            .take_while(|class| *class <= room)
-            .find(|class| !self.rooms[*class as usize].is_empty())
-            .and_then(|class| self.sample_room(class))
+            .take_while(|class| *class <= load)
+            .find(|class| !self.by_load[*class as usize].is_empty())
+            .and_then(|class| self.sample_bucket(class))
     }
 
     fn sample(&mut self, list: &[PoolSlot], cost: impl Fn(&PoolWorker) -> u64) -> Option<PoolSlot> {
@@ -612,32 +610,32 @@ impl WorkerPool {
             .map(|found| found.1)
     }
 
-    /// Moves a worker to the group of its room. After a task has ended, the caller does this only once the next one has
-    /// begun, which mostly follows at once.
-    pub(super) fn update_room(&mut self, slot: PoolSlot) {
+    /// Moves a worker to the bucket of its load level. After a task ends, the caller defers this until the next task is
+    /// assigned, which usually follows immediately.
+    pub(super) fn update_load_level(&mut self, slot: PoolSlot) {
         let Some(worker) = self.get(slot) else { return };
-        let room = worker.room();
-        if room == worker.listed {
+        let load = worker.load_level();
+        if load == worker.bucket {
             return;
         }
-        self.leave_room(slot);
-        let position = self.rooms[room as usize].len();
-        self.rooms[room as usize].push(slot);
+        self.leave_bucket(slot);
+        let position = self.by_load[load as usize].len();
+        self.by_load[load as usize].push(slot);
         if let Some(worker) = self.get_mut(slot) {
-            worker.listed = room;
-            worker.room_position = position;
+            worker.bucket = load;
+            worker.bucket_position = position;
         }
     }
 
-    fn leave_room(&mut self, slot: PoolSlot) {
+    fn leave_bucket(&mut self, slot: PoolSlot) {
         let Some(worker) = self.get(slot) else { return };
-        let (room, position) = (worker.listed, worker.room_position);
-        let list = &mut self.rooms[room as usize];
+        let (load, position) = (worker.bucket, worker.bucket_position);
+        let list = &mut self.by_load[load as usize];
         list.swap_remove(position);
         if let Some(moved) = list.get(position).copied()
             && let Some(moved) = self.get_mut(moved)
         {
-            moved.room_position = position;
+            moved.bucket_position = position;
         }
     }
 
@@ -654,12 +652,12 @@ impl WorkerPool {
 
     /// Panics if the lists do not agree with the workers.
     pub(super) fn check(&self) {
-        let listed: usize = self.rooms.iter().map(Vec::len).sum();
-        assert_eq!(listed, self.len(), "every worker is in one room");
+        let bucket: usize = self.by_load.iter().map(Vec::len).sum();
+        assert_eq!(bucket, self.len(), "every worker is in one bucket");
         for (slot, worker) in self.iter() {
-            assert_eq!(self.rooms[worker.listed as usize].get(worker.room_position), Some(&slot));
-            let room = worker.room();
-            assert_eq!(worker.listed, room, "worker {:?} is in the wrong room", worker.id);
+            assert_eq!(self.by_load[worker.bucket as usize].get(worker.bucket_position), Some(&slot));
+            let load = worker.load_level();
+            assert_eq!(worker.bucket, load, "worker {:?} is in the wrong bucket", worker.id);
             assert_eq!(worker.queue.is_empty(), worker.queue_position.is_none());
             if let Some(position) = worker.queue_position {
                 assert_eq!(self.with_queue.get(position), Some(&slot));

@@ -1,5 +1,4 @@
-//! The answers to questions about the functions and the graphs of jobs. Each costs a pass over the tasks of the jobs
-//! that it is about.
+//! Progress and graph queries. Each costs one pass over the tasks of the selected jobs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +6,7 @@ use crate::ids::{JobId, TaskId};
 use crate::query::{FunctionProgress, GraphNode, JobGraph, REPORT_MAX, Report};
 use crate::task_state::TaskState;
 
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 use super::record::{Job, KIND_LABEL_MIN};
 use super::view::StateCounts;
@@ -23,7 +22,7 @@ const STATES: [TaskState; 7] = [
     TaskState::Erred,
 ];
 
-/// The number of arrows for each listed task, above which the tasks are grouped.
+/// The number of edges per listed task above which tasks are grouped by function.
 const EDGES_EACH_MAX: usize = 4;
 
 /// A number of tasks for each function of this binary, and for each label.
@@ -66,7 +65,7 @@ impl StateCounts {
     }
 }
 
-impl Board {
+impl ClusterState {
     fn jobs_of(&self, job: Option<JobId>) -> impl Iterator<Item = (JobId, &Job)> {
         self.jobs.iter().filter(move |(id, _)| job.is_none_or(|job| job == *id))
     }
@@ -121,27 +120,27 @@ impl Board {
         let is_grouped = records.len() > tasks_max || edges() > tasks_max * EDGES_EACH_MAX;
         // A task's node is found by its index, or by its function.
         let key = |index: u32, kind: u32| if is_grouped { kind } else { index };
-        let mut places: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut positions: BTreeMap<u32, u32> = BTreeMap::new();
         let mut nodes: Vec<(GraphNode, StateCounts)> = Vec::new();
-        let mut arrows: BTreeMap<(u32, u32), u64> = BTreeMap::new();
+        let mut edge_counts: BTreeMap<(u32, u32), u64> = BTreeMap::new();
         for (index, record) in records.iter() {
-            let place = *places.entry(key(index, record.kind)).or_insert_with(|| {
+            let position = *positions.entry(key(index, record.kind)).or_insert_with(|| {
                 let task = (!is_grouped).then_some(TaskId::new(job, index));
                 let node = GraphNode { name: self.kinds.name(record.kind), task, states: Vec::new() };
                 nodes.push((node, StateCounts::default()));
                 nodes.len() as u32 - 1
             });
-            if let Some((_, counts)) = nodes.get_mut(place as usize) {
+            if let Some((_, counts)) = nodes.get_mut(position as usize) {
                 counts.add(record.state.view(), 1);
             }
             // An input has a smaller index than the task, so its node exists.
             let inputs = record.inputs.iter().filter_map(|input| Some((*input, records.get(*input)?.kind)));
-            for input in inputs.filter_map(|(input, kind)| places.get(&key(input, kind))) {
-                *arrows.entry((*input, place)).or_default() += 1;
+            for input in inputs.filter_map(|(input, kind)| positions.get(&key(input, kind))) {
+                *edge_counts.entry((*input, position)).or_default() += 1;
             }
         }
         let nodes = nodes.into_iter().map(|(node, counts)| GraphNode { states: counts.present(), ..node });
-        let edges = arrows.into_iter().map(|((input, task), count)| (input, task, count));
+        let edges = edge_counts.into_iter().map(|((input, task), count)| (input, task, count));
         JobGraph { nodes: nodes.collect(), edges: edges.collect() }
     }
 }

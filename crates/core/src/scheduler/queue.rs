@@ -1,8 +1,8 @@
-//! The queue of ready tasks, ordered by priority.
+//! The priority queue of ready tasks.
 //!
-//! Most tasks arrive in order, as submissions are numbered that way. Adding and taking them costs a few nanoseconds
-//! however long the queue is. The others go to a heap beside it. A task that has left the queue's state leaves a stale
-//! entry, which is dropped when it reaches the front, or when stale entries are the majority.
+//! Most tasks arrive in priority order, because submissions are numbered that way. They go into a deque, where push and
+//! pop take a few nanoseconds at any length. Out-of-order tasks go into a heap. Deletion is lazy: a stale entry is
+//! dropped when it reaches the front, or when stale entries are the majority.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -19,9 +19,9 @@ pub(super) type QueueEntry = (Priority, TaskId);
 #[derive(Debug, Default)]
 pub(super) struct ReadyQueue {
     /// The entries that arrived in order, ascending.
-    run: VecDeque<QueueEntry>,
-    /// The entries that arrived after a later one.
-    late: BinaryHeap<Reverse<QueueEntry>>,
+    in_order: VecDeque<QueueEntry>,
+    /// The entries that arrived out of order.
+    out_of_order: BinaryHeap<Reverse<QueueEntry>>,
     /// The number of tasks in the queue. Stale entries do not count.
     live: usize,
 }
@@ -38,24 +38,23 @@ impl ReadyQueue {
 
     pub(super) fn push(&mut self, priority: Priority, task: TaskId) {
         let entry = (priority, task);
-        match self.run.back() {
-            Some(last) if *last > entry => self.late.push(Reverse(entry)),
-            _ => self.run.push_back(entry),
+        match self.in_order.back() {
+            Some(last) if *last > entry => self.out_of_order.push(Reverse(entry)),
+            _ => self.in_order.push_back(entry),
         }
         self.live += 1;
     }
 
     /// Adds all tasks of another queue.
     pub(super) fn append(&mut self, other: ReadyQueue) {
-        self.late.extend(other.run.into_iter().map(Reverse).chain(other.late));
+        self.out_of_order.extend(other.in_order.into_iter().map(Reverse).chain(other.out_of_order));
         self.live += other.live;
     }
 
-    /// Counts a task that has left the queue otherwise than through `pop`. Its entry stays until it reaches the front,
-    /// or until such entries are the majority.
-    pub(super) fn forget_one(&mut self, is_queued: impl Fn(TaskId) -> bool) {
+    /// Accounts for a task that left the queue without `pop`. Its stale entry is removed lazily.
+    pub(super) fn mark_removed(&mut self, is_queued: impl Fn(TaskId) -> bool) {
         self.live = self.live.saturating_sub(1);
-        if self.run.len() + self.late.len() > COMPACTED_MIN + 2 * self.live {
+        if self.in_order.len() + self.out_of_order.len() > COMPACTED_MIN + 2 * self.live {
             self.compact(is_queued);
         }
     }
@@ -63,39 +62,43 @@ impl ReadyQueue {
     /// The first task, which stays in the queue. Stale entries before it are dropped.
     pub(super) fn peek(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
         loop {
-            let from_run = match (self.run.front(), self.late.peek()) {
-                (Some(run), Some(Reverse(late))) => run <= late,
+            let is_in_order = match (self.in_order.front(), self.out_of_order.peek()) {
+                (Some(in_order), Some(Reverse(out_of_order))) => in_order <= out_of_order,
                 (Some(_), None) => true,
                 (None, Some(_)) => false,
                 (None, None) => return None,
             };
-            let entry = if from_run { self.run.front().copied() } else { self.late.peek().map(|entry| entry.0) }?;
+            let entry = if is_in_order {
+                self.in_order.front().copied()
+            } else {
+                self.out_of_order.peek().map(|entry| entry.0)
+            }?;
             if is_queued(entry.1) {
                 return Some(entry);
             }
-            self.pop_front(from_run);
+            self.pop_front(is_in_order);
         }
     }
 
     /// The first task. This searches the whole queue and drops nothing.
     pub(super) fn first(&self, is_queued: impl Fn(TaskId) -> bool) -> Option<TaskId> {
-        let in_run = self.run.iter().copied().find(|entry| is_queued(entry.1));
-        let late = self.late.iter().map(|entry| entry.0).filter(|entry| is_queued(entry.1)).min();
-        in_run.into_iter().chain(late).min().map(|entry| entry.1)
+        let in_run = self.in_order.iter().copied().find(|entry| is_queued(entry.1));
+        let out_of_order = self.out_of_order.iter().map(|entry| entry.0).filter(|entry| is_queued(entry.1)).min();
+        in_run.into_iter().chain(out_of_order).min().map(|entry| entry.1)
     }
 
-    /// Takes the first task. The caller must change its state at once.
+    /// Takes the first task. The caller must change its state immediately.
     pub(super) fn pop(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
         let entry = self.peek(is_queued)?;
-        let from_run = self.run.front() == Some(&entry);
-        self.pop_front(from_run);
+        let is_in_order = self.in_order.front() == Some(&entry);
+        self.pop_front(is_in_order);
         self.live = self.live.saturating_sub(1);
         if self.live == 0 {
-            // The remaining entries are stale. A queue that was long gives its memory back.
-            self.run.clear();
-            self.late.clear();
-            if self.run.capacity() > 1024 {
-                self.run = VecDeque::new();
+            // The remaining entries are stale. Release the memory of a large buffer.
+            self.in_order.clear();
+            self.out_of_order.clear();
+            if self.in_order.capacity() > 1024 {
+                self.in_order = VecDeque::new();
             }
         }
         Some(entry)
@@ -105,28 +108,29 @@ impl ReadyQueue {
     pub(super) fn drain(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Vec<TaskId> {
         self.compact(is_queued);
         self.live = 0;
-        std::mem::take(&mut self.run).into_iter().map(|entry| entry.1).collect()
+        std::mem::take(&mut self.in_order).into_iter().map(|entry| entry.1).collect()
     }
 
-    fn pop_front(&mut self, from_run: bool) {
-        if from_run {
-            self.run.pop_front();
+    fn pop_front(&mut self, is_in_order: bool) {
+        if is_in_order {
+            self.in_order.pop_front();
         } else {
-            self.late.pop();
+            self.out_of_order.pop();
         }
     }
 
     fn compact(&mut self, is_queued: impl Fn(TaskId) -> bool) {
-        let late = std::mem::take(&mut self.late).into_iter().map(|entry| entry.0);
-        let mut entries: Vec<QueueEntry> = std::mem::take(&mut self.run).into_iter().chain(late).collect();
+        let out_of_order = std::mem::take(&mut self.out_of_order).into_iter().map(|entry| entry.0);
+        let mut entries: Vec<QueueEntry> = std::mem::take(&mut self.in_order).into_iter().chain(out_of_order).collect();
         entries.retain(|entry| is_queued(entry.1));
         entries.sort_unstable();
         entries.dedup();
-        self.run = entries.into();
+        self.in_order = entries.into();
     }
 
     /// True if `task` has an entry. This searches the queue, and is meant for checks.
     pub(super) fn contains(&self, priority: Priority, task: TaskId) -> bool {
-        self.run.binary_search(&(priority, task)).is_ok() || self.late.iter().any(|entry| entry.0.1 == task)
+        self.in_order.binary_search(&(priority, task)).is_ok()
+            || self.out_of_order.iter().any(|entry| entry.0.1 == task)
     }
 }

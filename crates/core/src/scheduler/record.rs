@@ -1,8 +1,8 @@
-//! The scheduler's records of tasks and jobs.
+//! Task and job records: the scheduler's counterpart of Dask's `TaskState`.
 //!
-//! A job's records lie in pages of [`PAGE_RECORDS`], indexed by the task's dense index. A page is freed when the last
-//! task on it is forgotten. A task that names an input twice appears twice among the input's dependents, and all counts
-//! below count such edges, so that duplicates need no treatment.
+//! A job's records are stored in pages of [`PAGE_RECORDS`], indexed by the dense task index. A page is freed when its
+//! last task is forgotten. A task that lists an input twice appears twice among that input's dependents, and all
+//! counters count edges, so duplicates need no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use crate::wire::Priority;
 use super::classes::ClassId;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
-use super::usage::Usage;
+use super::usage::JobUsage;
 use super::view::StateCounts;
 
 /// The number of records on one page.
 pub(super) const PAGE_RECORDS: usize = 1024;
 
-/// The client of a job that has none.
-pub(super) const NOBODY: ClientId = ClientId(u32::MAX);
+/// The sentinel for a job without a client.
+pub(super) const NO_CLIENT: ClientId = ClientId(u32::MAX);
 
 /// The kind of a scattered value, which no function can compute again.
 pub(super) const KIND_SCATTERED: u32 = u32::MAX;
@@ -56,13 +56,13 @@ pub(super) enum QueuedAt {
 pub(super) enum ProcessingPhase {
     /// The task was sent before its inputs. The same worker computes each of the `unfinished` inputs first.
     Ahead { unfinished: u32 },
-    /// The task was sent with all inputs finished, and may have begun.
+    /// The task was sent with all inputs finished, and may have started.
     Sent,
-    /// The task was asked back for the worker `thief`. If `thief` is the task's own worker, any other worker may get
+    /// A steal request is pending for the worker `thief`. If `thief` is the task's own worker, any other worker may get
     /// the task.
-    Asked { thief: PoolSlot },
-    /// The task was asked back, but had begun.
-    Begun,
+    StealRequested { thief: PoolSlot },
+    /// The task is known to have started, so it cannot be stolen.
+    Started,
     /// The task waits for tasks that it has submitted itself, and does not count against its worker's threads.
     Suspended,
 }
@@ -74,18 +74,18 @@ pub(super) enum StateData {
     Released,
     /// The task is needed, and `unfinished` of its inputs are not in memory. That is 0 only until the end of the event.
     Waiting { unfinished: u32 },
-    /// The task is needed and its inputs are in memory, but no worker has room.
+    /// The task is needed and its inputs are in memory, but no worker has free capacity.
     Queued { at: QueuedAt },
     /// The task is needed and its inputs are in memory, but no worker may run it.
     NoWorker,
     /// The scattered value is needed, no worker has it, and its client is asked to send it again.
     AtClient,
-    /// The task is assigned under the record's current attempt. `position` is its place in the worker's list, and
-    /// `claim_us` its part of the job's [usage](super::usage).
+    /// The task is assigned under the record's current attempt. `position` is its index in the worker's list, and
+    /// `claim_us` its contribution to the job's [usage](super::usage).
     Processing { worker: PoolSlot, position: u32, expected_us: u32, claim_us: u32, phase: ProcessingPhase },
     /// These workers hold the output. There is at least one between events.
     Memory { nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
-    /// The task or one of its inputs has failed for good.
+    /// The task or one of its inputs has failed permanently.
     Erred { failure: Arc<TaskFailure> },
 }
 
@@ -127,7 +127,7 @@ pub(super) struct SchedulerTask {
     pub(super) payload: Bytes,
     /// The indices of the inputs. Each of them has a record as long as this one exists.
     pub(super) inputs: SmallVec<[u32; 3]>,
-    /// The indices of all tasks that named this one as an input. Forgotten ones are removed now and then.
+    /// The indices of all tasks that depend on this one. Forgotten ones are removed lazily.
     pub(super) dependents: SmallVec<[u32; 4]>,
     /// The number of `dependents` that have a record.
     pub(super) dependents_live: u32,
@@ -140,7 +140,7 @@ pub(super) struct SchedulerTask {
     pub(super) kind: u32,
     /// The class of the task's requirements.
     pub(super) class: ClassId,
-    /// The time limit of one try, in milliseconds; 0 for no limit.
+    /// The time limit of one attempt, in milliseconds; 0 for no limit.
     pub(super) timeout_ms: u32,
     /// The part that the task takes of its inputs.
     pub(super) part: Option<PartOf>,
@@ -152,16 +152,16 @@ pub(super) struct SchedulerTask {
     /// True if the client holds the result.
     pub(super) wanted: bool,
     /// True if the task has to run to its end even if nobody holds the result. False once it has ended.
-    pub(super) is_fired: bool,
-    /// True if the client was told that the output is finished, and not that it was lost.
+    pub(super) is_fire_and_forget: bool,
+    /// True if the client was notified that the output is in memory, and not yet that it was lost.
     pub(super) announced: bool,
     /// True if a dependent has so few inputs that it may be sent ahead of them.
-    pub(super) has_followers: bool,
-    /// True if an earlier output was [pinned](super::pins). Workers may still have copies, which are of no use.
+    pub(super) has_ahead_dependents: bool,
+    /// True if an earlier output was [pinned](super::pins). Workers may still have stale copies.
     pub(super) has_lost_pin: bool,
     /// The number of names under which the output is kept without a client.
     pub(super) kept_names: u8,
-    /// The number of workers that shall hold the output.
+    /// The replication factor.
     pub(super) replicas: u8,
 }
 
@@ -191,9 +191,9 @@ impl SchedulerTask {
             retries_left: options.retries,
             workers_lost: 0,
             wanted: options.wanted,
-            is_fired: false,
+            is_fire_and_forget: false,
             announced: false,
-            has_followers: false,
+            has_ahead_dependents: false,
             has_lost_pin: false,
             kept_names: 0,
             replicas: options.replicas,
@@ -214,17 +214,16 @@ impl SchedulerTask {
 
     /// True if somebody needs the output, now or as soon as it is finished.
     pub(super) fn is_needed(&self) -> bool {
-        self.wanted || self.waiters > 0 || self.kept_names > 0 || self.is_fired
+        self.wanted || self.waiters > 0 || self.kept_names > 0 || self.is_fire_and_forget
     }
 
-    /// The inputs, each with a function that turns the output's size into the number of bytes that this task takes of
-    /// it.
-    pub(super) fn shares(&self) -> impl Iterator<Item = (u32, impl Fn(u64) -> u64)> {
+    /// The inputs, each with a function that maps the output's size to the number of bytes that this task reads.
+    pub(super) fn input_sizes(&self) -> impl Iterator<Item = (u32, impl Fn(u64) -> u64)> {
         let part = self.part;
         self.inputs.iter().enumerate().map(move |(at, input)| (*input, move |nbytes| PartOf::share(part, at, nbytes)))
     }
 
-    /// True if the output can be computed again. A scattered value cannot, nor can the output of a function that this
+    /// True if the output can be recomputed. A scattered value cannot, nor can the output of a function that this
     /// binary lacks.
     pub(super) fn is_computable(&self) -> bool {
         self.kind < KIND_MISSING_MIN
@@ -237,15 +236,15 @@ impl SchedulerTask {
 }
 
 #[derive(Debug, Default)]
-struct Page {
-    /// The number of places before `records` that have no record.
+struct RecordPage {
+    /// The number of empty positions before `records`.
     skipped: usize,
     records: Vec<Option<SchedulerTask>>,
     live: usize,
 }
 
-impl Page {
-    /// Makes the next pushed record get the place `at`. No record may have been put there or behind it.
+impl RecordPage {
+    /// Pads the page so that the next push lands at `at`. No record may have been stored at or after it.
     fn leave_gap(&mut self, at: usize) {
         if self.live == 0 && self.skipped + self.records.len() < at {
             (self.skipped, self.records) = (at, Vec::new());
@@ -254,8 +253,8 @@ impl Page {
         }
     }
 
-    /// The place `at`, which is created if the page does not reach so far, forwards or backwards.
-    fn place(&mut self, at: usize) -> Option<&mut Option<SchedulerTask>> {
+    /// The entry at `at`. The page grows forwards or backwards to include it.
+    fn entry(&mut self, at: usize) -> Option<&mut Option<SchedulerTask>> {
         if self.live == 0 {
             (self.skipped, self.records) = (at, Vec::new());
         } else if at < self.skipped {
@@ -280,18 +279,18 @@ pub(super) struct Job {
     /// The index that the next submitted task must have.
     pub(super) next_index: u32,
     pub(super) counts: StateCounts,
-    pub(super) usage: Usage,
+    pub(super) usage: JobUsage,
     /// A worker in whose queue the job may have many tasks. It is only a hint.
     pub(super) backlog_at: Option<PoolSlot>,
     /// The tasks that were known and are not any more.
     pub(super) forgotten: KindCounts,
     /// The numbers of the labels that tasks of the job have or had.
     pub(super) labels: BTreeSet<u32>,
-    /// The number of unfinished [fire-and-forget](super::fired) tasks.
+    /// The number of unfinished [fire-and-forget](super::fire_and_forget) tasks.
     pub(super) fired: u32,
     /// The number of their failures that were logged.
     pub(super) logged_failures: u8,
-    pages: Vec<Option<Page>>,
+    pages: Vec<Option<RecordPage>>,
 }
 
 impl Job {
@@ -302,7 +301,7 @@ impl Job {
             name,
             next_index: 0,
             counts,
-            usage: Usage::default(),
+            usage: JobUsage::default(),
             backlog_at: None,
             forgotten,
             labels: BTreeSet::new(),
@@ -334,11 +333,11 @@ impl Job {
             // next.
             let is_next = page_index > 0 && at == 0;
             let records = if is_next { Vec::with_capacity(PAGE_RECORDS) } else { Vec::new() };
-            self.pages.push(Some(Page { skipped: at, records, live: 0 }));
+            self.pages.push(Some(RecordPage { skipped: at, records, live: 0 }));
         }
         self.counts.add(record.state.view(), 1);
         if let Some(page) = self.pages.get_mut(page_index) {
-            let page = page.get_or_insert_with(|| Page { skipped: at, ..Page::default() });
+            let page = page.get_or_insert_with(|| RecordPage { skipped: at, ..RecordPage::default() });
             page.leave_gap(at);
             page.records.push(Some(record));
             page.live += 1;
@@ -351,8 +350,7 @@ impl Job {
         self.next_index = self.next_index.max(index);
     }
 
-    /// Adds a record at an index that has none: at the end, behind a gap, or inside one. The highest index of all must
-    /// not be used.
+    /// Inserts a record at a vacant index: at the end, after a gap, or inside one. `u32::MAX` must not be used.
     pub(super) fn put(&mut self, index: u32, record: SchedulerTask) {
         if index >= self.next_index {
             self.skip_to(index);
@@ -363,10 +361,10 @@ impl Job {
             self.pages.resize_with(page_index + 1, || None);
         }
         let Some(page) = self.pages.get_mut(page_index) else { return };
-        let page = page.get_or_insert_with(|| Page { skipped: at, ..Page::default() });
-        if let Some(place) = page.place(at).filter(|place| place.is_none()) {
+        let page = page.get_or_insert_with(|| RecordPage { skipped: at, ..RecordPage::default() });
+        if let Some(entry) = page.entry(at).filter(|entry| entry.is_none()) {
             self.counts.add(record.state.view(), 1);
-            *place = Some(record);
+            *entry = Some(record);
             page.live += 1;
         }
     }
@@ -404,11 +402,11 @@ impl Job {
     pub(super) fn forget_dependents(&mut self) {
         let indices: Vec<u32> = self.iter().map(|(index, _)| index).collect();
         for index in indices {
-            self.weed_dependents(index);
+            self.compact_dependents(index);
         }
     }
 
-    fn weed_dependents(&mut self, index: u32) {
+    fn compact_dependents(&mut self, index: u32) {
         let Some(record) = self.get_mut(index) else { return };
         let mut dependents = std::mem::take(&mut record.dependents);
         dependents.retain(|dependent| self.get(*dependent).is_some());
@@ -418,14 +416,13 @@ impl Job {
         }
     }
 
-    /// Counts that one dependent of `index` was forgotten. A long list is cleaned when forgotten tasks are the
-    /// majority.
+    /// Records that a dependent of `index` was forgotten. A long list is compacted once most of its entries are stale.
     pub(super) fn drop_dependent(&mut self, index: u32) {
         let Some(record) = self.get_mut(index) else { return };
         record.dependents_live -= 1;
         let live = record.dependents_live as usize;
         if record.dependents.len() > DEPENDENTS_COMPACTED_MIN && record.dependents.len() > 2 * live {
-            self.weed_dependents(index);
+            self.compact_dependents(index);
         }
     }
 
@@ -453,7 +450,7 @@ impl Job {
     }
 }
 
-/// All open jobs. The scheduler gives out ids in order, so its own jobs are indexed by id.
+/// All open jobs. The scheduler issues ids in order, so its own jobs are indexed by id.
 #[derive(Debug, Default)]
 pub(super) struct JobTable {
     /// The id of this scheduler's first job.
@@ -469,12 +466,12 @@ impl JobTable {
         JobTable { first: first.0, ..JobTable::default() }
     }
 
-    fn place(&self, job: JobId) -> usize {
+    fn offset(&self, job: JobId) -> usize {
         job.0.wrapping_sub(self.first) as usize
     }
 
     pub(super) fn open(&mut self, job: Job) -> JobId {
-        // A client may claim to have been given this id. It is not given out again.
+        // A client may claim to have been given this id. It is not issued again.
         while self.adopted.contains_key(&self.next_id()) {
             self.jobs.push(None);
         }
@@ -487,40 +484,40 @@ impl JobTable {
         JobId(self.first.wrapping_add(self.jobs.len() as u32))
     }
 
-    /// The id that the job `count` places after the first one gets.
+    /// The id at offset `count` from the first job.
     pub(super) fn id_after(&self, count: u32) -> JobId {
         JobId(self.first.wrapping_add(count))
     }
 
-    /// The number of ids that were given out, or passed over.
-    pub(super) fn handed_out(&self) -> usize {
+    /// The number of ids that were issued, or skipped.
+    pub(super) fn issued_ids(&self) -> usize {
         self.jobs.len()
     }
 
     /// Opens a job that has an id already. It replaces a job with the same id.
     pub(super) fn open_as(&mut self, id: JobId, job: Job) {
-        let place = self.place(id);
-        match self.jobs.get_mut(place) {
+        let offset = self.offset(id);
+        match self.jobs.get_mut(offset) {
             Some(entry) if !self.adopted.contains_key(&id) => *entry = Some(Box::new(job)),
             _ => drop(self.adopted.insert(id, Box::new(job))),
         }
     }
 
     pub(super) fn close(&mut self, job: JobId) -> Option<Box<Job>> {
-        let place = self.place(job);
-        self.jobs.get_mut(place).and_then(Option::take).or_else(|| self.adopted.remove(&job))
+        let offset = self.offset(job);
+        self.jobs.get_mut(offset).and_then(Option::take).or_else(|| self.adopted.remove(&job))
     }
 
     pub(super) fn job(&self, job: JobId) -> Option<&Job> {
-        match self.jobs.get(self.place(job)) {
+        match self.jobs.get(self.offset(job)) {
             Some(Some(job)) => Some(job),
             _ => self.adopted.get(&job).map(Box::as_ref),
         }
     }
 
     pub(super) fn job_mut(&mut self, job: JobId) -> Option<&mut Job> {
-        let place = self.place(job);
-        match self.jobs.get_mut(place) {
+        let offset = self.offset(job);
+        match self.jobs.get_mut(offset) {
             Some(Some(job)) => Some(job),
             _ => self.adopted.get_mut(&job).map(Box::as_mut),
         }
@@ -546,9 +543,9 @@ impl JobTable {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (JobId, &Job)> {
-        let id = |place: usize| JobId(self.first.wrapping_add(place as u32));
+        let id = |offset: usize| JobId(self.first.wrapping_add(offset as u32));
         let own =
-            self.jobs.iter().enumerate().filter_map(move |(place, job)| job.as_deref().map(|job| (id(place), job)));
+            self.jobs.iter().enumerate().filter_map(move |(offset, job)| job.as_deref().map(|job| (id(offset), job)));
         own.chain(self.adopted.iter().map(|(id, job)| (*id, job.as_ref())))
     }
 }

@@ -1,16 +1,16 @@
-//! The answers to clients' questions about the records, in pages.
+//! Paginated answers to clients' [`Query`] requests.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{JobId, TaskId, WorkerId};
 use crate::query::{NbytesOf, Query, REPORT_MAX, Report, WorkerReport};
 
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::pool::PoolWorker;
 use super::record::{Job, StateData};
 
-impl Board {
-    /// Answers a question. The cost is a pass over the worker's tasks or outputs, or over the job's tasks.
+impl ClusterState {
+    /// Answers a query. The cost is one pass over the worker's tasks or outputs, or over the job's tasks.
     pub(super) fn report(&self, query: &Query) -> Report {
         match *query {
             Query::HasWhat { worker, job, after } => {
@@ -90,8 +90,8 @@ fn report_of(worker: &PoolWorker) -> WorkerReport {
 
 /// The next page of these tasks, in order, and whether another one follows.
 fn page(tasks: impl Iterator<Item = TaskId>, job: Option<JobId>, after: Option<TaskId>) -> (Vec<TaskId>, bool) {
-    let is_meant = |task: &TaskId| job.is_none_or(|job| task.job == job) && Some(*task) > after;
-    let mut tasks: Vec<TaskId> = tasks.filter(is_meant).collect();
+    let is_selected = |task: &TaskId| job.is_none_or(|job| task.job == job) && Some(*task) > after;
+    let mut tasks: Vec<TaskId> = tasks.filter(is_selected).collect();
     let more = tasks.len() > REPORT_MAX;
     if more {
         tasks.select_nth_unstable(REPORT_MAX);
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_answers_come_in_pages_that_follow_each_other() {
+    fn long_results_are_paginated() {
         let count = REPORT_MAX as u32 + 10;
         let all = || (0..count).rev().map(|index| TaskId::new(JobId(0), index));
         let (first, more) = page(all(), None, None);

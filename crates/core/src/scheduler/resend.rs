@@ -1,7 +1,7 @@
-//! Scattered values that no worker has, and that their clients send again.
+//! Recovery of lost scattered values, by asking their client to scatter them again.
 //!
-//! Such a value is pending like a task, and its client takes the place of a worker. The tasks that need it wait. They
-//! fail if the client answers that it does not have the value, or leaves.
+//! Such a value is pending like a task, with its client in the role of the worker. Its dependents wait, and fail if the
+//! client no longer has the value or disconnects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::record::{KIND_SCATTERED, StateData};
 
 /// The clients that send values again, and the values to ask them for.
 #[derive(Debug, Default)]
-pub(super) struct Resending {
+pub(super) struct ResendState {
     pub(super) clients: BTreeSet<ClientId>,
     /// The values that were found missing in this event. Some of them may not be needed at its end.
     due: Vec<TaskId>,
@@ -25,30 +25,30 @@ pub(super) struct Resending {
 impl Scheduler {
     /// The client of a job, if it sends values again.
     fn resender_of(&self, job: JobId) -> Option<ClientId> {
-        let client = self.recovery.client_of(job).or_else(|| self.board.jobs.job(job).map(|job| job.client));
+        let client = self.recovery.client_of(job).or_else(|| self.cluster.jobs.job(job).map(|job| job.client));
         client.filter(|client| self.resending.clients.contains(client))
     }
 
-    /// The worker on which a client has put a value. One that was let go meanwhile would take the value with it, so it
-    /// does not count, and the client sends the value again.
+    /// The worker to which a client scattered a value. `None` if that worker was dismissed in the meantime: the value
+    /// would be lost with it, so the client has to resend it.
     pub(super) fn holder_of_scattered(&self, worker: WorkerId) -> Option<PoolSlot> {
-        self.board.pool.slot(worker).filter(|slot| !self.is_let_go(*slot))
+        self.cluster.pool.slot(worker).filter(|slot| !self.is_dismissed(*slot))
     }
 
-    /// Has a needed output that cannot be computed sent again, or fails it.
+    /// Requests a needed output that cannot be recomputed from its client, or fails it.
     pub(super) fn require_value(&mut self, task: TaskId, effects: &mut Outputs) {
-        let is_scattered = self.board.jobs.get(task).is_some_and(|record| record.kind == KIND_SCATTERED);
+        let is_scattered = self.cluster.jobs.get(task).is_some_and(|record| record.kind == KIND_SCATTERED);
         if is_scattered && self.resender_of(task.job).is_some() {
-            self.board.jobs.set_state(task, StateData::AtClient);
+            self.cluster.jobs.set_state(task, StateData::AtClient);
             self.resending.due.push(task);
         } else {
-            self.fail(task, Arc::new(self.board.data_lost(task)), effects);
+            self.fail(task, Arc::new(self.cluster.data_lost(task)), effects);
         }
     }
 
-    /// Decides again on the missing values of a job whose client has come or gone.
-    pub(super) fn require_values_anew(&mut self, job: JobId, effects: &mut Outputs) {
-        let records = self.board.jobs.job(job).into_iter().flat_map(|job| job.iter());
+    /// Re-evaluates the missing values of a job whose client has connected or disconnected.
+    pub(super) fn recheck_missing_values(&mut self, job: JobId, effects: &mut Outputs) {
+        let records = self.cluster.jobs.job(job).into_iter().flat_map(|job| job.iter());
         let missing = records.filter(|(_, record)| matches!(record.state, StateData::AtClient));
         for index in missing.map(|(index, _)| index).collect::<Vec<u32>>() {
             self.require_value(TaskId::new(job, index), effects);
@@ -56,25 +56,25 @@ impl Scheduler {
     }
 
     /// Asks for the values that are still missing.
-    pub(super) fn ask_for_values(&mut self, effects: &mut Outputs) {
+    pub(super) fn request_missing_values(&mut self, effects: &mut Outputs) {
         let mut due = std::mem::take(&mut self.resending.due);
         due.sort_unstable();
         due.dedup();
         for task in due.into_iter().filter(|task| self.is_at_client(*task)) {
             if let Some(client) = self.resender_of(task.job) {
-                effects.tell_client(client, ToClient::Recomputing { task });
+                effects.send_to_client(client, ToClient::Recomputing { task });
             }
-            self.kept_outputs.tell_watchers(task, &ToClient::Recomputing { task }, effects);
+            self.kept_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
         }
     }
 
     fn is_at_client(&self, task: TaskId) -> bool {
-        self.board.jobs.get(task).is_some_and(|record| matches!(record.state, StateData::AtClient))
+        self.cluster.jobs.get(task).is_some_and(|record| matches!(record.state, StateData::AtClient))
     }
 
-    /// True if these values have been scattered before, so that they answer [`Scheduler::ask_for_values`].
+    /// True if these values have been scattered before, so that they answer [`Scheduler::request_missing_values`].
     pub(super) fn are_resent(&self, client: ClientId, job: JobId, values: &[(u32, u64, Vec<WorkerId>)]) -> bool {
-        let next_index = self.board.jobs.job(job).filter(|job| job.client == client).map_or(0, |job| job.next_index);
+        let next_index = self.cluster.jobs.job(job).filter(|job| job.client == client).map_or(0, |job| job.next_index);
         self.resending.clients.contains(&client) && values.iter().all(|(index, ..)| *index < next_index)
     }
 
@@ -82,7 +82,7 @@ impl Scheduler {
     pub(super) fn on_resent(&mut self, job: JobId, values: Vec<(u32, u64, Vec<WorkerId>)>, effects: &mut Outputs) {
         for (index, nbytes, workers) in values {
             let task = TaskId::new(job, index);
-            if self.board.jobs.get(task).is_some_and(|record| record.kind != KIND_SCATTERED) {
+            if self.cluster.jobs.get(task).is_some_and(|record| record.kind != KIND_SCATTERED) {
                 continue;
             }
             for worker in &workers {
@@ -91,7 +91,7 @@ impl Scheduler {
                 }
             }
             match self.is_at_client(task) {
-                true if workers.is_empty() => self.fail(task, Arc::new(self.board.data_lost(task)), effects),
+                true if workers.is_empty() => self.fail(task, Arc::new(self.cluster.data_lost(task)), effects),
                 // These workers are gone by now.
                 true => self.resending.due.push(task),
                 false => {}

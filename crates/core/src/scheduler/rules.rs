@@ -1,4 +1,4 @@
-//! The rules that depend on the protocol. A record is replayed by the rules under which it was written.
+//! Scheduling rules that depend on the protocol version, so that a recording replays under the rules that produced it.
 
 use crate::wire::PROTOCOL_VERSION;
 
@@ -17,11 +17,11 @@ pub(super) struct Rules {
     pub(super) survives_processes: bool,
     /// True if jobs of equal priority share the threads. Otherwise the earlier submission goes first.
     pub(super) shares_threads: bool,
-    /// True if the limit on known tasks gives way to a client that has too few tasks to use its share.
+    /// True if the task limit is waived for a client that has too few tasks to use its fair share.
     pub(super) admits_by_share: bool,
     /// True if the cancellation of a job keeps the cancellations of its client's other tasks in the backlog.
     pub(super) keeps_cancellations: bool,
-    /// True if the name of one worker is not taken for a prefix of another one's id.
+    /// True if an exact worker name takes precedence over a matching prefix of another worker's id.
     pub(super) prefers_names: bool,
     /// True if retries avoid the workers on which they have failed, and workers that keep failing are quarantined.
     pub(super) retries_elsewhere: bool,

@@ -1,8 +1,8 @@
-//! The records of the task stream.
+//! The task stream: a ring buffer of completed tasks.
 //!
-//! Ended tasks are numbered from 0. The last [`HISTORY_RECORDS`] are always kept, since people open the dashboard after
-//! they have started a job. While a client asks, the last [`RECORDS_MAX`] are. Clients are told how many older records
-//! are gone.
+//! Records are numbered from 0. The last [`HISTORY_RECORDS`] are always kept, since users often open the dashboard
+//! after starting a job. While a client is subscribed, the last [`RECORDS_MAX`] are kept. Clients learn how many older
+//! records were dropped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,18 +13,18 @@ use crate::protocol::Outputs;
 use crate::task_stream::{StreamFailure, StreamPage, StreamWorker, TaskOutcome, TaskRecord};
 use crate::wire::ToClient;
 
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::pool::{PoolSlot, PoolWorker};
 
-/// The number of ended tasks that the scheduler remembers while no client asks.
+/// The number of records that are kept while no client is subscribed.
 pub(super) const HISTORY_RECORDS: usize = 4_096;
-/// The number of ended tasks that the scheduler remembers while a client asks.
+/// The number of task stream records that the scheduler keeps while a client is subscribed.
 pub const RECORDS_MAX: usize = 100_000;
-/// The largest number of records in one page.
+/// The maximum number of records in one page.
 pub const PAGE_RECORDS_MAX: usize = 4_096;
 /// The number of failures whose message is remembered.
 const FAILURES_MAX: usize = 100;
-/// The largest size of such a message, in bytes.
+/// The maximum size of such a message, in bytes.
 const FAILURE_BYTES_MAX: usize = 500;
 /// The number of workers that are remembered. The oldest are forgotten first.
 const WORKERS_MAX: usize = 10_000;
@@ -39,7 +39,7 @@ pub(super) struct StreamRecorder {
 
 #[derive(Debug, Default)]
 struct StreamRing {
-    /// The clients that ask for the stream.
+    /// The subscribed clients.
     clients: BTreeSet<ClientId>,
     /// The number of the first record in `records`.
     first: u64,
@@ -99,35 +99,35 @@ fn worker_of(worker: &PoolWorker) -> StreamWorker {
 }
 
 impl StreamRecorder {
-    /// Answers with a page of records from number `since` on, and keeps more records until this client ends.
+    /// Replies with a page of records from number `since` on, and subscribes the client.
     pub(super) fn on_request(
         &mut self,
         (client, token): (ClientId, u64),
         since: u64,
         term: Term,
-        board: &Board,
+        cluster: &ClusterState,
         effects: &mut Outputs,
     ) {
         let ring = &mut self.ring;
         ring.clients.insert(client);
         let end = ring.end();
-        // A request for records that do not exist yet begins with the next one.
+        // A request for records that do not exist yet starts with the next one.
         let first = since.clamp(ring.first, end);
         let skipped = (first - ring.first) as usize;
         let records: Vec<TaskRecord> = ring.records.iter().skip(skipped).take(PAGE_RECORDS_MAX).copied().collect();
         let numbers = first..first + records.len() as u64;
         let kinds: BTreeSet<_> = records.iter().map(|record| record.kind).collect();
-        let name_of = |kind: KindId| ring.labels.get(&kind).cloned().unwrap_or_else(|| board.kinds.name_of_id(kind));
+        let name_of = |kind: KindId| ring.labels.get(&kind).cloned().unwrap_or_else(|| cluster.kinds.name_of_id(kind));
         let named: BTreeSet<_> = records.iter().map(|record| record.worker).collect();
         let failures = ring.failures.iter().filter(|failure| numbers.contains(&failure.number)).cloned().collect();
         // The page names all connected workers, including those that ran nothing.
-        let present: BTreeSet<WorkerId> = board.pool.iter().map(|(_, worker)| worker.id).collect();
+        let present: BTreeSet<WorkerId> = cluster.pool.iter().map(|(_, worker)| worker.id).collect();
         let gone =
             ring.workers.values().filter(|worker| named.contains(&worker.worker) && !present.contains(&worker.worker));
-        let workers = gone.cloned().chain(board.pool.iter().map(|(_, worker)| worker_of(worker))).collect();
+        let workers = gone.cloned().chain(cluster.pool.iter().map(|(_, worker)| worker_of(worker))).collect();
         let page = StreamPage {
             term,
-            now: board.now,
+            now: cluster.now,
             first,
             end,
             forgotten: first.saturating_sub(since),
@@ -136,10 +136,10 @@ impl StreamRecorder {
             workers,
             failures,
         };
-        effects.tell_client(client, ToClient::TaskStream { token, page: Box::new(page) });
+        effects.send_to_client(client, ToClient::TaskStream { token, page: Box::new(page) });
     }
 
-    /// Ends the stream of one client. After the last one, only the history stays.
+    /// Unsubscribes a client. After the last one, the buffer shrinks to [`HISTORY_RECORDS`].
     pub(super) fn end(&mut self, client: ClientId) {
         let ring = &mut self.ring;
         if ring.clients.remove(&client) && ring.clients.is_empty() {
@@ -158,16 +158,16 @@ impl StreamRecorder {
         run_us: u64,
         nbytes: u64,
         outcome: TaskOutcome,
-        board: &Board,
+        cluster: &ClusterState,
     ) {
         let ring = &mut self.ring;
-        let (Some(worker), Some(record)) = (board.pool.get(slot), board.jobs.get(task)) else { return };
-        let kind = board.kinds.shown_id(record.kind);
-        if let Some(label) = board.kinds.label(record.kind) {
+        let (Some(worker), Some(record)) = (cluster.pool.get(slot), cluster.jobs.get(task)) else { return };
+        let kind = cluster.kinds.display_id(record.kind);
+        if let Some(label) = cluster.kinds.label(record.kind) {
             ring.add_label(kind, label);
         }
         ring.add(
-            TaskRecord { task, kind, worker: worker.id, attempt, ended: board.now, run_us, nbytes, outcome },
+            TaskRecord { task, kind, worker: worker.id, attempt, ended: cluster.now, run_us, nbytes, outcome },
             worker,
         );
     }

@@ -1,6 +1,6 @@
-//! The consequences of a task's change of state.
+//! Task state transitions, and their propagation to dependencies and dependents.
 //!
-//! All functions work on lists and none recurses, since a chain may have ten million tasks.
+//! All functions use work lists instead of recursion, since a chain may have ten million tasks.
 
 use std::sync::Arc;
 
@@ -9,36 +9,36 @@ use crate::ids::TaskId;
 use crate::protocol::Outputs;
 use crate::wire::{Priority, ToClient, ToWorker};
 
-use super::board::Board;
 use super::classes::ClassId;
+use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
 use super::record::{JobTable, ProcessingPhase, QueuedAt, StateData};
 use super::{Scheduler, TaskState};
 
 impl Scheduler {
-    /// Changes a task's state and undoes the effects of the old one: its place in a queue, its assignment, or the
-    /// copies in stores. The caller sees to the effects of the new state.
+    /// Changes a task's state and cleans up after the old one: its queue entry, its assignment, or its replicas. The
+    /// caller sets up the new state.
     pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Outputs) {
-        match self.board.jobs.set_state(task, next) {
-            Some(StateData::Queued { at }) => self.board.leave_queue(task, at),
+        match self.cluster.jobs.set_state(task, next) {
+            Some(StateData::Queued { at }) => self.cluster.leave_queue(task, at),
             Some(StateData::NoWorker) => {
-                let jobs = &self.board.jobs;
-                self.board.parked.forget_one(|task| is_parked(jobs, task));
+                let jobs = &self.cluster.jobs;
+                self.cluster.unrunnable.mark_removed(|task| is_unrunnable(jobs, task));
             }
             Some(StateData::Processing { worker, position, expected_us, phase, .. }) => {
-                self.board.end_processing(task, worker, position, expected_us, phase);
-                self.board.recall_dependents(task, effects);
-                let attempt = self.board.jobs.get(task).map(|record| record.attempt);
-                if let (Some(worker), Some(attempt)) = (self.board.pool.get(worker), attempt) {
-                    effects.tell_worker(worker.id, ToWorker::Cancel { task, attempt });
+                self.cluster.end_processing(task, worker, position, expected_us, phase);
+                self.cluster.recall_dependents(task, effects);
+                let attempt = self.cluster.jobs.get(task).map(|record| record.attempt);
+                if let (Some(worker), Some(attempt)) = (self.cluster.pool.get(worker), attempt) {
+                    effects.send_to_worker(worker.id, ToWorker::Cancel { task, attempt });
                 }
             }
             Some(StateData::Memory { nbytes, holders }) => {
                 for slot in holders {
-                    self.board.free(slot, task, nbytes, effects);
+                    self.cluster.free(slot, task, nbytes, effects);
                 }
-                self.end_moves(task, effects);
-                self.copies.forget(task);
+                self.cancel_transfers(task, effects);
+                self.replication.forget(task);
             }
             Some(StateData::Released | StateData::Waiting { .. } | StateData::AtClient | StateData::Erred { .. })
             | None => {}
@@ -48,29 +48,29 @@ impl Scheduler {
     /// Records that a worker's store holds the output of a task that was being computed.
     pub(super) fn finish(&mut self, task: TaskId, slot: PoolSlot, nbytes: u64) {
         let Some(StateData::Processing { worker, position, expected_us, phase, .. }) =
-            self.board.jobs.set_state(task, StateData::Memory { nbytes, holders: [slot].into_iter().collect() })
+            self.cluster.jobs.set_state(task, StateData::Memory { nbytes, holders: [slot].into_iter().collect() })
         else {
             return;
         };
-        self.board.end_processing(task, worker, position, expected_us, phase);
-        self.board.pool.hold(slot, task, nbytes);
-        self.come_into_memory(task);
+        self.cluster.end_processing(task, worker, position, expected_us, phase);
+        self.cluster.pool.hold(slot, task, nbytes);
+        self.propagate_completion(task);
     }
 
     /// Updates the neighbours of a task whose output is finished: dependents wait for one input less, and inputs may no
     /// longer be needed.
-    pub(super) fn come_into_memory(&mut self, task: TaskId) {
-        let Some(job) = self.board.jobs.job_mut(task.job) else { return };
+    pub(super) fn propagate_completion(&mut self, task: TaskId) {
+        let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         let Some(record) = job.get_mut(task.index) else { return };
-        // The lists are taken out for the loops and put back afterwards. The loops do not look at this record's edges.
+        // The lists are taken out for the loops and put back afterwards. The loops do not examine this record's edges.
         let inputs = std::mem::take(&mut record.inputs);
         let dependents = std::mem::take(&mut record.dependents);
-        let (has_copies, is_fired) = (record.replicas > 1, record.is_fired);
+        let (is_replicated, is_fire_and_forget) = (record.replicas > 1, record.is_fire_and_forget);
         for input in &inputs {
             let Some(input_record) = job.get_mut(*input) else { continue };
             input_record.waiters -= 1;
             if !input_record.is_needed() {
-                self.board.due.unneeded.push(TaskId::new(task.job, *input));
+                self.cluster.pending.unneeded.push(TaskId::new(task.job, *input));
             }
         }
         for dependent in &dependents {
@@ -78,50 +78,50 @@ impl Scheduler {
                 Some(StateData::Waiting { unfinished }) => {
                     *unfinished -= 1;
                     if *unfinished == 0 {
-                        self.board.due.ready.push(TaskId::new(task.job, *dependent));
+                        self.cluster.pending.ready.push(TaskId::new(task.job, *dependent));
                     }
                 }
                 Some(StateData::Processing { worker, expected_us, phase, .. }) => {
                     let ProcessingPhase::Ahead { unfinished } = phase else { continue };
                     *unfinished -= 1;
                     if *unfinished == 0 {
-                        self.board.pool.change_phase(
+                        self.cluster.pool.change_phase(
                             *worker,
                             (*phase, *expected_us),
                             (ProcessingPhase::Sent, *expected_us),
                         );
                         *phase = ProcessingPhase::Sent;
-                        if self.board.pool.has_much_room_ahead(*worker) {
-                            self.board.due.with_room_ahead.push(*worker);
+                        if self.cluster.pool.is_ahead_budget_half_free(*worker) {
+                            self.cluster.pending.with_ahead_capacity.push(*worker);
                         }
                     }
                 }
                 _ => {}
             }
         }
-        let mut is_looked_for = false;
+        let mut should_be_listed = false;
         if let Some(record) = job.get_mut(task.index) {
             record.inputs = inputs;
             record.dependents = dependents;
-            is_looked_for = record.is_looked_for();
+            should_be_listed = record.should_be_listed();
         }
-        self.board.clear_failures(task);
-        if is_fired {
-            self.end_fired(task);
+        self.cluster.clear_failures(task);
+        if is_fire_and_forget {
+            self.finish_fire_and_forget(task);
         }
-        if has_copies {
-            self.look_at_copies(task);
+        if is_replicated {
+            self.queue_replica_check(task);
         }
-        if is_looked_for {
-            self.list_later(task);
+        if should_be_listed {
+            self.schedule_listing(task);
         }
     }
 
-    /// Has a released task computed because it is needed, together with its inputs as far as they are lost.
+    /// Schedules a released task that is needed again, together with its released dependencies.
     pub(super) fn require(&mut self, task: TaskId, effects: &mut Outputs) {
         let mut stack = vec![task];
         while let Some(task) = stack.pop() {
-            let Some(job) = self.board.jobs.job_mut(task.job) else { continue };
+            let Some(job) = self.cluster.jobs.job_mut(task.job) else { continue };
             let Some(record) = job.get_mut(task.index) else { continue };
             if !matches!(record.state, StateData::Released) {
                 continue;
@@ -148,16 +148,16 @@ impl Scheduler {
             if let Some(failure) = failure {
                 self.fail(task, failure, effects);
             } else if unfinished == 0 {
-                self.board.due.ready.push(task);
+                self.cluster.pending.ready.push(task);
             }
         }
     }
 
-    /// Fails a task for good, and with it every task that waits for it.
+    /// Fails a task permanently, and with it every task that waits for it.
     pub(super) fn fail(&mut self, task: TaskId, failure: Arc<TaskFailure>, effects: &mut Outputs) {
         let mut stack = vec![task];
         while let Some(task) = stack.pop() {
-            let Some(job) = self.board.jobs.job(task.job) else { continue };
+            let Some(job) = self.cluster.jobs.job(task.job) else { continue };
             let client = job.client;
             let Some(record) = job.get(task.index) else { continue };
             if matches!(record.state, StateData::Erred { .. }) {
@@ -169,55 +169,59 @@ impl Scheduler {
             stack.extend(waiting.map(|at| TaskId::new(task.job, *at)));
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
             for input in inputs {
-                self.board.drop_waiter(TaskId::new(task.job, input));
+                self.cluster.drop_waiter(TaskId::new(task.job, input));
             }
-            let Some(record) = self.board.jobs.get_mut(task) else { continue };
+            let Some(record) = self.cluster.jobs.get_mut(task) else { continue };
             record.announced = false;
             if record.wanted {
-                effects.tell_client(client, ToClient::Failed { task, failure: (*failure).clone() });
+                effects.send_to_client(client, ToClient::Failed { task, failure: (*failure).clone() });
             }
             if record.kept_names > 0 {
-                self.kept_outputs.tell_watchers(task, &ToClient::Failed { task, failure: (*failure).clone() }, effects);
+                self.kept_outputs.notify_watchers(
+                    task,
+                    &ToClient::Failed { task, failure: (*failure).clone() },
+                    effects,
+                );
             }
-            if record.is_fired {
-                self.fail_fired(task, &failure, effects);
+            if record.is_fire_and_forget {
+                self.fail_fire_and_forget(task, &failure, effects);
             }
-            self.board.due.unneeded.push(task);
+            self.cluster.pending.unneeded.push(task);
         }
     }
 
     /// Handles the loss of outputs whose last holders are gone. Tasks that need them wait again, and the outputs are
-    /// computed again.
-    pub(super) fn recover(&mut self, lost: &[TaskId], effects: &mut Outputs) {
+    /// recomputed.
+    pub(super) fn recompute_lost(&mut self, lost: &[TaskId], effects: &mut Outputs) {
         for task in lost {
-            self.lose(*task, effects);
+            self.mark_lost(*task, effects);
         }
         for task in lost {
-            if self.board.jobs.get(*task).is_some_and(|record| record.is_needed()) {
+            if self.cluster.jobs.get(*task).is_some_and(|record| record.is_needed()) {
                 self.require(*task, effects);
             }
         }
     }
 
-    fn lose(&mut self, task: TaskId, effects: &mut Outputs) {
+    fn mark_lost(&mut self, task: TaskId, effects: &mut Outputs) {
         self.transition(task, StateData::Released, effects);
-        let Some(job) = self.board.jobs.job_mut(task.job) else { return };
+        let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         let client = job.client;
         let Some(record) = job.get_mut(task.index) else { return };
-        // The client of an output that cannot be computed again is told of the failure instead.
+        // If the output cannot be recomputed, its client receives the failure instead.
         if record.announced && record.wanted && record.is_computable() {
-            effects.tell_client(client, ToClient::Recomputing { task });
+            effects.send_to_client(client, ToClient::Recomputing { task });
         }
         record.announced = false;
         let dependents = record.dependents.clone();
         if record.kept_names > 0 && record.is_computable() {
-            self.kept_outputs.tell_watchers(task, &ToClient::Recomputing { task }, effects);
+            self.kept_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
         }
         // The task may be forgotten if nobody needs it and no known task names it.
-        self.board.due.unneeded.push(task);
+        self.cluster.pending.unneeded.push(task);
         for dependent in dependents {
             let dependent = TaskId::new(task.job, dependent);
-            match self.board.jobs.get_mut(dependent).map(|record| &mut record.state) {
+            match self.cluster.jobs.get_mut(dependent).map(|record| &mut record.state) {
                 Some(StateData::Waiting { unfinished }) => *unfinished += 1,
                 Some(StateData::Processing { phase: ProcessingPhase::Ahead { unfinished }, .. }) => {
                     let unfinished = *unfinished + 1;
@@ -231,10 +235,10 @@ impl Scheduler {
         }
     }
 
-    /// Drops outputs that nobody needs, and forgets tasks that nobody knows, beginning with `due.unneeded`.
-    pub(super) fn settle(&mut self, effects: &mut Outputs) {
-        while let Some(task) = self.board.due.unneeded.pop() {
-            let Some(record) = self.board.jobs.get(task) else { continue };
+    /// Releases unneeded outputs and forgets unreferenced tasks, starting from `pending.unneeded`.
+    pub(super) fn release_unneeded(&mut self, effects: &mut Outputs) {
+        while let Some(task) = self.cluster.pending.unneeded.pop() {
+            let Some(record) = self.cluster.jobs.get(task) else { continue };
             if record.is_needed() {
                 continue;
             }
@@ -244,33 +248,33 @@ impl Scheduler {
                 let inputs = if is_pending && !is_forgotten { record.inputs.clone() } else { Default::default() };
                 self.transition(task, StateData::Released, effects);
                 for input in inputs {
-                    self.board.drop_waiter(TaskId::new(task.job, input));
+                    self.cluster.drop_waiter(TaskId::new(task.job, input));
                 }
             }
             if is_forgotten {
-                self.board.forget(task, is_pending);
+                self.cluster.forget(task, is_pending);
             }
         }
     }
 
-    /// Removes a worker from an output's holders without telling it. Returns true if it was the last holder, and `None`
-    /// if it was none.
+    /// Removes a worker from an output's holders without notifying it. Returns whether it was the last holder; `None`
+    /// if it was not a holder.
     pub(super) fn drop_holder(&mut self, task: TaskId, slot: PoolSlot) -> Option<bool> {
-        let record = self.board.jobs.get_mut(task)?;
-        let has_copies = record.replicas > 1;
+        let record = self.cluster.jobs.get_mut(task)?;
+        let is_replicated = record.replicas > 1;
         let StateData::Memory { nbytes, holders } = &mut record.state else { return None };
         let position = holders.iter().position(|holder| *holder == slot)?;
         holders.remove(position);
         let (nbytes, was_last) = (*nbytes, holders.is_empty());
-        self.board.unhold(slot, nbytes);
-        if has_copies {
-            self.look_at_copies(task);
+        self.cluster.remove_held(slot, nbytes);
+        if is_replicated {
+            self.queue_replica_check(task);
         }
         Some(was_last)
     }
 }
 
-impl Board {
+impl ClusterState {
     /// Removes a task from its position in a worker's list.
     pub(super) fn end_processing(
         &mut self,
@@ -280,18 +284,18 @@ impl Board {
         expected_us: u32,
         phase: ProcessingPhase,
     ) {
-        self.give_resources_back(task, worker);
+        self.release_resources(task, worker);
         if let Some(moved) = self.pool.end(worker, position, expected_us, phase, self.now)
             && let Some(record) = self.jobs.get_mut(moved)
             && let StateData::Processing { position: at, .. } = &mut record.state
         {
             *at = position;
         }
-        self.due.with_room.push(worker);
-        self.look_ahead_later(worker);
+        self.pending.with_capacity.push(worker);
+        self.wake_deferred_ahead(worker);
     }
 
-    fn give_resources_back(&mut self, task: TaskId, worker: PoolSlot) {
+    fn release_resources(&mut self, task: TaskId, worker: PoolSlot) {
         if self.classes.is_empty() {
             return;
         }
@@ -299,15 +303,15 @@ impl Board {
         if let Some(class) = self.classes.get(class)
             && let Some(worker) = self.pool.get_mut(worker)
         {
-            worker.give_resources_back(&class.requirements);
+            worker.release_resources(&class.requirements);
         }
     }
 
-    /// Marks a worker once it has much room for tasks ahead of their inputs, if some wait for that.
-    fn look_ahead_later(&mut self, slot: PoolSlot) {
-        let waits = self.pool.get(slot).is_some_and(|worker| !worker.ahead_later.is_empty());
-        if waits && self.pool.has_much_room_ahead(slot) {
-            self.due.with_room_ahead.push(slot);
+    /// Flags a worker that has deferred send-ahead tasks, once half of its send-ahead budget is free.
+    fn wake_deferred_ahead(&mut self, slot: PoolSlot) {
+        let waits = self.pool.get(slot).is_some_and(|worker| !worker.deferred_ahead.is_empty());
+        if waits && self.pool.is_ahead_budget_half_free(slot) {
+            self.pending.with_ahead_capacity.push(slot);
         }
     }
 
@@ -319,7 +323,7 @@ impl Board {
             job.backlog_at = Some(slot);
         }
         if job.counts.get(TaskState::Queued) == 1 {
-            self.add_contender(task);
+            self.add_competing_job(task);
         }
         let rules = self.rules;
         if let Some((queue, _)) = self.queue_mut(at) {
@@ -332,38 +336,38 @@ impl Board {
         if let Some((queue, jobs)) = self.queue_mut(at)
             && let Some(record) = jobs.get(task)
         {
-            queue.forget_one((record.priority, task), |task| is_queued(jobs, at, task));
+            queue.mark_removed((record.priority, task), |task| is_queued(jobs, at, task));
         }
         self.queue_changed(at);
     }
 
     /// Tells a worker to drop its copy of an output. The caller has removed the worker from the record.
     pub(super) fn free(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64, effects: &mut Outputs) {
-        self.unhold(slot, nbytes);
-        self.tell_to_free(slot, task, effects);
+        self.remove_held(slot, nbytes);
+        self.send_free(slot, task, effects);
     }
 
     /// Tells a worker to drop an output that it has, or may have.
-    pub(super) fn tell_to_free(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
+    pub(super) fn send_free(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         if let Some(worker) = self.pool.get_mut(slot) {
             worker.frees_sent = worker.frees_sent.wrapping_add(1);
-            effects.tell_worker(worker.id, ToWorker::Free { task });
+            effects.send_to_worker(worker.id, ToWorker::Free { task });
         }
     }
 
     /// Tells a worker to drop its copy of an output that others hold. A report that it has the copy may be on its way,
     /// and is then ignored.
-    pub(super) fn take_copy_away(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
-        self.tell_to_free(slot, task, effects);
+    pub(super) fn drop_replica(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
+        self.send_free(slot, task, effects);
         if let Some(worker) = self.pool.get_mut(slot) {
-            worker.take_away(task);
+            worker.record_pending_drop(task);
         }
     }
 
-    fn unhold(&mut self, slot: PoolSlot, nbytes: u64) {
-        if self.pool.unhold(slot, nbytes) {
+    fn remove_held(&mut self, slot: PoolSlot, nbytes: u64) {
+        if self.pool.remove_held(slot, nbytes) {
             let jobs = &self.jobs;
-            self.pool.weed_held(slot, |task| match jobs.get(task).map(|record| &record.state) {
+            self.pool.compact_held(slot, |task| match jobs.get(task).map(|record| &record.state) {
                 Some(StateData::Memory { holders, .. }) => holders.contains(&slot),
                 _ => false,
             });
@@ -373,15 +377,15 @@ impl Board {
     /// Makes a task ready that is not being computed. As far as is known, its inputs are finished.
     pub(super) fn make_ready(&mut self, task: TaskId) {
         self.jobs.set_state(task, StateData::Waiting { unfinished: 0 });
-        self.due.ready.push(task);
+        self.pending.ready.push(task);
     }
 
-    /// Counts one waiting task less for this one.
+    /// Decrements a task's waiter count.
     fn drop_waiter(&mut self, task: TaskId) {
         let Some(record) = self.jobs.get_mut(task) else { return };
         record.waiters -= 1;
         if !record.is_needed() {
-            self.due.unneeded.push(task);
+            self.pending.unneeded.push(task);
         }
     }
 
@@ -399,12 +403,12 @@ impl Board {
                 input_record.waiters -= 1;
             }
             if !input_record.is_needed() {
-                self.due.unneeded.push(TaskId::new(task.job, input));
+                self.pending.unneeded.push(TaskId::new(task.job, input));
             }
         }
     }
 
-    /// The failure of an output that nobody holds and that cannot be computed again.
+    /// The failure of an output that nobody holds and that cannot be recomputed.
     pub(super) fn data_lost(&self, task: TaskId) -> TaskFailure {
         let name = self.jobs.get(task).map_or_else(String::new, |record| self.kinds.name(record.kind));
         let lacks_function = self.jobs.get(task).is_some_and(|record| record.lacks_function());
@@ -419,6 +423,6 @@ pub(super) fn is_queued(jobs: &JobTable, at: QueuedAt, task: TaskId) -> bool {
 }
 
 /// True if the task waits for a worker that may run it.
-pub(super) fn is_parked(jobs: &JobTable, task: TaskId) -> bool {
+pub(super) fn is_unrunnable(jobs: &JobTable, task: TaskId) -> bool {
     matches!(jobs.get(task).map(|record| &record.state), Some(StateData::NoWorker))
 }

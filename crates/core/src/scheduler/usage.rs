@@ -1,9 +1,9 @@
-//! The estimate of how many threads a job uses.
+//! Estimates how many threads a job uses, for fair sharing.
 //!
-//! The scheduler does not see tasks begin, and hears of a run time only at the end. So usage has two parts. An assigned
-//! task *claims* its expected run time, up to [`WINDOW_US`]. A finished task adds to the *recent* run time, which decays
-//! exponentially with the same time constant. Together they come to `WINDOW_US` for each thread that the job keeps
-//! busy: by claims if its tasks are long, and by run time if they are short.
+//! The scheduler does not see tasks start, and learns a run time only on completion. Usage therefore has two terms. An
+//! assigned task *claims* its expected run time, up to [`WINDOW_US`]. A finished task adds to the *recent* run time,
+//! which decays exponentially with the same time constant. The sum is `WINDOW_US` per thread that the job keeps busy:
+//! mostly claims if its tasks are long, and mostly recent run time if they are short.
 
 use crate::ids::Time;
 use crate::share::Weight;
@@ -13,7 +13,7 @@ use super::record::ProcessingPhase;
 /// The time between two steps of the decay, in microseconds.
 const STEP_US: u64 = 1 << 16;
 
-/// Each step takes away one in this many parts.
+/// Each step removes `1 / WINDOW_STEPS` of the recent run time.
 const WINDOW_STEPS: u64 = 32;
 
 /// The usage of one busy thread, and the time over which usage is averaged: about two seconds.
@@ -27,8 +27,8 @@ pub(super) fn claim_us(phase: ProcessingPhase, measured_us: Option<u64>) -> u32 
     measured_us.map_or(WINDOW_US, |run_us| run_us.clamp(1, WINDOW_US)) as u32
 }
 
-/// The claim of a task that will first wait at its worker. It claims only for the part of its stay in which it runs.
-/// Otherwise a job whose tasks wait behind long ones would seem to have its share.
+/// The claim of a task that will first wait on its worker, scaled by the fraction of that time in which it runs.
+/// Otherwise a job whose tasks wait for long ones would appear to have its share.
 #[inline]
 pub(super) fn waiting_claim_us(measured_us: Option<u64>, wait_us: impl FnOnce() -> u64) -> u32 {
     let claim_us = claim_us(ProcessingPhase::Sent, measured_us);
@@ -41,7 +41,7 @@ pub(super) fn waiting_claim_us(measured_us: Option<u64>, wait_us: impl FnOnce() 
 
 /// A job's weight and its use of threads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Usage {
+pub(super) struct JobUsage {
     pub(super) weight: Weight,
     /// The sum of the claims of all and only the tasks in state processing.
     pub(super) claimed_us: u64,
@@ -54,10 +54,10 @@ pub(super) struct Usage {
     step: u64,
 }
 
-impl Usage {
-    /// Counts a finished task, as far as the claim for this mean run time has not counted it.
+impl JobUsage {
+    /// Adds a finished task's run time, minus the part that its claim already covered.
     pub(super) fn add_run(&mut self, now: Time, run_us: u64, measured_us: Option<u64>) {
-        let claim_us = claim_us(ProcessingPhase::Begun, measured_us);
+        let claim_us = claim_us(ProcessingPhase::Started, measured_us);
         self.decay(now);
         self.run_us = self.run_us.saturating_add(run_us);
         let unclaimed_us = run_us.saturating_mul(WINDOW_US - u64::from(claim_us)).div_ceil(WINDOW_US);

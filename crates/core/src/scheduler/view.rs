@@ -1,11 +1,11 @@
-//! Read-only views of the scheduler's state, for people and dashboards.
+//! Read-only views of the scheduler's state, for diagnostics and dashboards.
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::wire::WorkerInfo;
 
 use super::Scheduler;
-use super::board::Board;
+use super::cluster_state::ClusterState;
 use super::pool::{PoolSlot, PoolWorker};
 use super::record::StateData;
 
@@ -50,7 +50,7 @@ pub struct WorkerView {
     pub info: WorkerInfo,
     /// The number of tasks that are assigned to the worker.
     pub processing: usize,
-    /// The number of tasks that wait at the scheduler for room on this worker.
+    /// The number of tasks that wait at the scheduler for capacity on this worker.
     pub queued: usize,
     /// The number of outputs that the worker holds.
     pub outputs: usize,
@@ -67,7 +67,7 @@ pub struct JobView {
     pub job: JobId,
     /// The job's client.
     pub client: ClientId,
-    /// The job's name for people.
+    /// The job's display name.
     pub name: String,
     /// The number of tasks that were ever submitted to the job.
     pub submitted: u32,
@@ -78,44 +78,44 @@ pub struct JobView {
 impl Scheduler {
     /// A task's state.
     pub fn state(&self, task: TaskId) -> TaskState {
-        self.board.jobs.get(task).map_or(TaskState::Forgotten, |record| record.state.view())
+        self.cluster.jobs.get(task).map_or(TaskState::Forgotten, |record| record.state.view())
     }
 
     /// The name of a function, or the text of a label; empty if the scheduler does not know it.
     pub fn name_of(&self, kind: KindId) -> String {
-        self.board.kinds.name_of_id(kind)
+        self.cluster.kinds.name_of_id(kind)
     }
 
     /// The workers that hold a task's output, in no particular order; empty if there is no output.
     pub fn who_has(&self, task: TaskId) -> Vec<WorkerId> {
-        match self.board.jobs.get(task).map(|record| &record.state) {
-            Some(StateData::Memory { holders, .. }) => self.board.worker_ids(holders).collect(),
+        match self.cluster.jobs.get(task).map(|record| &record.state) {
+            Some(StateData::Memory { holders, .. }) => self.cluster.worker_ids(holders).collect(),
             _ => Vec::new(),
         }
     }
 
     /// The outputs that a worker holds, in order; empty if there is no such worker. The cost grows with their number.
     pub fn has_what(&self, worker: WorkerId) -> Vec<TaskId> {
-        self.board.has_what(worker)
+        self.cluster.has_what(worker)
     }
 
     /// The size of a task's output in bytes, if it is in some store.
     pub fn nbytes(&self, task: TaskId) -> Option<u64> {
-        self.board.nbytes(task)
+        self.cluster.nbytes(task)
     }
 
     /// The worker that runs a task, and the attempt; `None` if the task is not assigned.
     pub fn processing_on(&self, task: TaskId) -> Option<(WorkerId, Attempt)> {
-        let record = self.board.jobs.get(task)?;
+        let record = self.cluster.jobs.get(task)?;
         match record.state {
-            StateData::Processing { worker, .. } => Some((self.board.pool.get(worker)?.id, record.attempt)),
+            StateData::Processing { worker, .. } => Some((self.cluster.pool.get(worker)?.id, record.attempt)),
             _ => None,
         }
     }
 
     /// The reason why a task has failed; `None` if it has not.
     pub fn failure(&self, task: TaskId) -> Option<&TaskFailure> {
-        match &self.board.jobs.get(task)?.state {
+        match &self.cluster.jobs.get(task)?.state {
             StateData::Erred { failure } => Some(failure),
             _ => None,
         }
@@ -123,12 +123,12 @@ impl Scheduler {
 
     /// The number of tasks in each state, over all jobs.
     pub fn counts(&self) -> StateCounts {
-        self.board.counts()
+        self.cluster.counts()
     }
 
     /// The open jobs, ordered by id.
     pub fn jobs(&self) -> Vec<JobView> {
-        self.board
+        self.cluster
             .jobs
             .iter()
             .map(|(id, job)| JobView {
@@ -143,16 +143,16 @@ impl Scheduler {
 
     /// One worker; `None` if it is not registered.
     pub fn worker(&self, worker: WorkerId) -> Option<WorkerView> {
-        self.board.pool.get(self.board.pool.slot(worker)?).map(view_worker)
+        self.cluster.pool.get(self.cluster.pool.slot(worker)?).map(view_worker)
     }
 
     /// The workers, ordered by id.
     pub fn workers(&self) -> Vec<WorkerView> {
-        self.board.pool.iter().map(|(_, worker)| view_worker(worker)).collect()
+        self.cluster.pool.iter().map(|(_, worker)| view_worker(worker)).collect()
     }
 }
 
-impl Board {
+impl ClusterState {
     pub(super) fn has_what(&self, worker: WorkerId) -> Vec<TaskId> {
         let Some(slot) = self.pool.slot(worker) else { return Vec::new() };
         let Some(entry) = self.pool.get(slot) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Workers that join and leave, and their messages.
+//! Worker handlers: registration, loss, task completions, failures and replica reports.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use crate::task_stream::TaskOutcome;
 use crate::wire::{FromWorker, INLINE_RESULT_BYTES_MAX, ResultAt, ToClient, ToWorker, WorkerInfo, WorkerStatus};
 
 use super::Scheduler;
-use super::board::Board;
 use super::classes::ClassId;
+use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{ProcessingPhase, QueuedAt, StateData};
-use super::transitions::{is_parked, is_queued};
+use super::transitions::{is_queued, is_unrunnable};
 use super::usage::claim_us;
 
 impl Scheduler {
@@ -28,105 +28,105 @@ impl Scheduler {
         protocol: u32,
         effects: &mut Outputs,
     ) {
-        if self.board.pool.slot(worker).is_some() {
+        if self.cluster.pool.slot(worker).is_some() {
             return;
         }
-        // The worker is told of itself too, so that it recognizes its own id among holders.
-        for (_, other) in self.board.pool.iter() {
-            effects.tell_worker(other.id, ToWorker::Worker { worker, node: info.node });
-            effects.tell_worker(worker, ToWorker::Worker { worker: other.id, node: other.info.node });
+        // The worker is also introduced to itself, so that it recognizes its own id among holders.
+        for (_, other) in self.cluster.pool.iter() {
+            effects.send_to_worker(other.id, ToWorker::Worker { worker, node: info.node });
+            effects.send_to_worker(worker, ToWorker::Worker { worker: other.id, node: other.info.node });
         }
-        effects.tell_worker(worker, ToWorker::Worker { worker, node: info.node });
+        effects.send_to_worker(worker, ToWorker::Worker { worker, node: info.node });
         for client in self.clients.keys() {
-            effects.tell_client(*client, ToClient::Worker { worker, info: info.clone() });
+            effects.send_to_client(*client, ToClient::Worker { worker, info: info.clone() });
         }
-        let open_classes = self.board.classes.count_open_to(self.board.pool.len());
-        let slot = self.board.pool.insert(worker, info, protocol, self.board.now);
-        if let Some(worker) = self.board.pool.get(slot) {
-            self.board.classes.add_worker(slot, worker);
+        let open_classes = self.cluster.classes.count_open_to(self.cluster.pool.len());
+        let slot = self.cluster.pool.insert(worker, info, protocol, self.cluster.now);
+        if let Some(worker) = self.cluster.pool.get(slot) {
+            self.cluster.classes.add_worker(slot, worker);
         }
-        if self.board.classes.count_open_to(self.board.pool.len()) < open_classes {
+        if self.cluster.classes.count_open_to(self.cluster.pool.len()) < open_classes {
             // This worker lacks a capability that tasks in the shared queues may need.
-            self.board.drain_shared_queues();
+            self.cluster.drain_shared_queues();
         }
-        self.copies.look_at_starved();
-        self.board.due.with_room.push(slot);
-        let jobs = &self.board.jobs;
-        for task in self.board.parked.drain(|task| is_parked(jobs, task)) {
-            self.board.make_ready(task);
+        self.replication.requeue_starved();
+        self.cluster.pending.with_capacity.push(slot);
+        let jobs = &self.cluster.jobs;
+        for task in self.cluster.unrunnable.drain(|task| is_unrunnable(jobs, task)) {
+            self.cluster.make_ready(task);
         }
     }
 
     pub(super) fn on_worker_lost(&mut self, worker: WorkerId, blames_tasks: bool, effects: &mut Outputs) {
-        let Some(slot) = self.board.pool.slot(worker) else { return };
-        let jobs = &self.board.jobs;
-        let mut queued = match self.board.pool.get_mut(slot) {
+        let Some(slot) = self.cluster.pool.slot(worker) else { return };
+        let jobs = &self.cluster.jobs;
+        let mut queued = match self.cluster.pool.get_mut(slot) {
             Some(entry) => entry.queue.drain(|task| is_queued(jobs, QueuedAt::Worker(slot), task)),
             None => Vec::new(),
         };
-        let Some(gone) = self.board.pool.remove(slot) else { return };
-        if self.board.pool.is_empty() {
-            queued.extend(self.board.roots.drain(|task| is_queued(jobs, QueuedAt::Roots, task)));
+        let Some(gone) = self.cluster.pool.remove(slot) else { return };
+        if self.cluster.pool.is_empty() {
+            queued.extend(self.cluster.roots.drain(|task| is_queued(jobs, QueuedAt::Roots, task)));
         }
-        for (_, other) in self.board.pool.iter() {
-            effects.tell_worker(other.id, ToWorker::WorkerGone { worker });
+        for (_, other) in self.cluster.pool.iter() {
+            effects.send_to_worker(other.id, ToWorker::WorkerGone { worker });
         }
         for client in self.clients.keys() {
-            effects.tell_client(*client, ToClient::WorkerGone { worker });
+            effects.send_to_client(*client, ToClient::WorkerGone { worker });
         }
-        self.board.classes.remove_worker(slot);
-        queued.extend(self.board.drain_orphaned_classes());
+        self.cluster.classes.remove_worker(slot);
+        queued.extend(self.cluster.drain_orphaned_classes());
         for task in queued {
-            self.board.make_ready(task);
+            self.cluster.make_ready(task);
         }
-        let mut given_up = Vec::new();
+        let mut exhausted = Vec::new();
         for task in &gone.processing {
-            let Some(StateData::Processing { phase, .. }) = self.board.jobs.get(*task).map(|record| &record.state)
+            let Some(StateData::Processing { phase, .. }) = self.cluster.jobs.get(*task).map(|record| &record.state)
             else {
                 continue;
             };
-            // A task that was sent ahead had not begun, so it cannot be the cause of the loss. It waits for its inputs,
-            // which this worker had too.
+            // A task that was sent ahead had not started, so it cannot be the cause of the loss. It waits for its
+            // inputs, which this worker had too.
             if let ProcessingPhase::Ahead { unfinished } = *phase {
-                self.board.jobs.set_state(*task, StateData::Waiting { unfinished });
+                self.cluster.jobs.set_state(*task, StateData::Waiting { unfinished });
                 continue;
             }
-            self.board.make_ready(*task);
-            if blames_tasks && let Some(record) = self.board.jobs.get_mut(*task) {
+            self.cluster.make_ready(*task);
+            if blames_tasks && let Some(record) = self.cluster.jobs.get_mut(*task) {
                 record.workers_lost = record.workers_lost.saturating_add(1);
                 if u32::from(record.workers_lost) > self.allowed_failures {
-                    given_up.push(*task);
+                    exhausted.push(*task);
                 }
             }
         }
         self.orphans.drop_at(slot);
-        self.board.drop_pins(slot);
-        self.board.failures.forget_worker(slot, worker);
-        self.end_moves_of(slot, effects);
+        self.cluster.drop_pins(slot);
+        self.cluster.failures.forget_worker(slot, worker);
+        self.cancel_transfers_of(slot, effects);
         let mut lost = Vec::new();
         for task in gone.held() {
             if self.drop_holder(*task, slot) == Some(true) {
                 lost.push(*task);
             }
         }
-        // Tasks that are given up fail first, so that nothing is computed again only for them.
-        for task in given_up {
-            let Some(record) = self.board.jobs.get(task) else { continue };
+        // Fail the tasks that exceeded `allowed_failures` first, so that nothing is recomputed only for them.
+        for task in exhausted {
+            let Some(record) = self.cluster.jobs.get(task) else { continue };
             let failure = TaskFailure {
                 task,
-                name: self.board.kinds.name(record.kind),
+                name: self.cluster.kinds.name(record.kind),
                 node: None,
                 cause: FailureCause::WorkersLost { count: u32::from(record.workers_lost) },
             };
             self.fail(task, Arc::new(failure), effects);
         }
-        self.recover(&lost, effects);
+        self.recompute_lost(&lost, effects);
         self.keep_last_workers(effects);
-        self.board.pool.reuse(slot);
+        self.cluster.pool.reuse(slot);
     }
 
     pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: WorkerMessage, effects: &mut Outputs) {
-        let Some(slot) = self.board.pool.slot(worker) else { return };
+        let Some(slot) = self.cluster.pool.slot(worker) else { return };
         match message {
             WorkerMessage::Released(message) => self.on_released_report(slot, message, effects),
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
@@ -154,7 +154,7 @@ impl Scheduler {
                 self.on_replica(slot, task, attempt, frees_heard, effects);
             }
             FromWorker::StealAnswer { task, attempt, given } => {
-                self.board.on_steal_answer(slot, task, attempt, given, effects);
+                self.cluster.on_steal_answer(slot, task, attempt, given, effects);
             }
             FromWorker::Suspended { task, attempt } => self.on_suspended(slot, task, attempt),
             FromWorker::Resumed { task, attempt } => self.on_resumed(slot, task, attempt),
@@ -162,42 +162,42 @@ impl Scheduler {
             FromWorker::Status(status) => self.on_status(slot, status, effects),
             FromWorker::Leaving => self.on_leaving(slot, effects),
             FromWorker::Stopping { slots } => {
-                self.board.pool.set_stopping(slot, slots);
-                self.board.due.with_room.push(slot);
+                self.cluster.pool.set_stopping(slot, slots);
+                self.cluster.pending.with_capacity.push(slot);
             }
         }
     }
 
     /// Handles a task that waits for tasks which it has submitted. It does not count against the worker's threads.
     fn on_suspended(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt) {
-        if self.board.is_current(slot, task, attempt) {
-            self.board.change_phase(task, ProcessingPhase::Suspended, 0);
-            self.board.due.with_room.push(slot);
+        if self.cluster.is_current(slot, task, attempt) {
+            self.cluster.change_phase(task, ProcessingPhase::Suspended, 0);
+            self.cluster.pending.with_capacity.push(slot);
         } else {
             self.orphans.set_suspended(slot, task, attempt, true);
         }
     }
 
     fn on_resumed(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt) {
-        if !self.board.is_current(slot, task, attempt) {
+        if !self.cluster.is_current(slot, task, attempt) {
             return self.orphans.set_suspended(slot, task, attempt, false);
         }
-        let Some(record) = self.board.jobs.get(task) else { return };
+        let Some(record) = self.cluster.jobs.get(task) else { return };
         if matches!(record.state, StateData::Processing { phase: ProcessingPhase::Suspended, .. }) {
-            let expected_us = self.board.expected_us(record.kind);
-            self.board.change_phase(task, ProcessingPhase::Begun, expected_us);
+            let expected_us = self.cluster.expected_us(record.kind);
+            self.cluster.change_phase(task, ProcessingPhase::Started, expected_us);
         }
     }
 
     /// Stores a worker's report. If the worker has become paused, its queued tasks go elsewhere.
     fn on_status(&mut self, slot: PoolSlot, status: WorkerStatus, effects: &mut Outputs) {
-        if self.board.pool.set_status(slot, status) {
-            self.board.drain_queue_of(slot);
-            self.board.due.with_room.push(slot);
+        if self.cluster.pool.set_status(slot, status) {
+            self.cluster.drain_queue_of(slot);
+            self.cluster.pending.with_capacity.push(slot);
             if status.paused {
-                self.board.ask_back_all(slot, effects);
+                self.cluster.steal_all_from(slot, effects);
             } else {
-                self.copies.look_at_starved();
+                self.replication.requeue_starved();
             }
         }
     }
@@ -213,48 +213,48 @@ impl Scheduler {
         effects: &mut Outputs,
     ) {
         let nbytes = nbytes.min(NBYTES_MAX);
-        if !self.board.is_current(slot, task, attempt) {
-            if !self.orphans.has_ended(slot, task, attempt, Some(nbytes)) {
+        if !self.cluster.is_current(slot, task, attempt) {
+            if !self.orphans.complete_execution(slot, task, attempt, Some(nbytes)) {
                 self.free_unexpected(slot, task, effects);
             }
             return;
         }
-        if run_us == 0 && self.board.is_stale_copy(slot, task) {
-            self.board.take_back(task, effects);
-            return self.board.tell_to_free(slot, task, effects);
+        if run_us == 0 && self.cluster.is_stale_copy(slot, task) {
+            self.cluster.unassign_task(task, effects);
+            return self.cluster.send_free(slot, task, effects);
         }
         if run_us > 0 {
-            self.stream.record((task, attempt), slot, run_us, nbytes, TaskOutcome::Finished, &self.board);
+            self.stream.record((task, attempt), slot, run_us, nbytes, TaskOutcome::Finished, &self.cluster);
         }
-        self.board.note_completion(task, slot, effects);
+        self.cluster.record_completion(task, slot, effects);
         self.finish(task, slot, nbytes);
-        self.move_away_if_retiring(slot, task, effects);
-        let Some(job) = self.board.jobs.job_mut(task.job) else { return };
+        self.evacuate_if_retiring(slot, task, effects);
+        let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         let client = job.client;
         let Some(record) = job.get_mut(task.index) else { return };
-        let measured_us = self.board.kinds.measured_us(record.kind);
-        // A run time of 0 says that the output existed already.
+        let measured_us = self.cluster.kinds.measured_us(record.kind);
+        // A run time of 0 means that the output already existed.
         if run_us > 0 {
-            self.board.kinds.observe(record.kind, run_us);
+            self.cluster.kinds.observe(record.kind, run_us);
         }
         if record.wanted {
             record.announced = true;
             let result = match inline.filter(|bytes| bytes.len() <= INLINE_RESULT_BYTES_MAX) {
                 Some(bytes) => ResultAt::Inline(bytes),
                 None => {
-                    let holders = self.board.pool.get(slot).map(|worker| worker.id).into_iter().collect();
+                    let holders = self.cluster.pool.get(slot).map(|worker| worker.id).into_iter().collect();
                     ResultAt::Try { attempt, holders }
                 }
             };
-            effects.tell_client(client, ToClient::Finished { task, nbytes, result });
+            effects.send_to_client(client, ToClient::Finished { task, nbytes, result });
         }
-        job.usage.add_run(self.board.now, run_us, measured_us);
-        self.tell_watchers_where(task, effects);
+        job.usage.add_run(self.cluster.now, run_us, measured_us);
+        self.notify_watchers_finished(task, effects);
     }
 
-    /// Has a worker drop an output that was not expected from it, unless the output will be counted.
+    /// Frees an unexpected output on a worker, unless the scheduler tracks it or is about to.
     fn free_unexpected(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
-        let is_counted = match self.board.jobs.get(task).map(|record| &record.state) {
+        let is_counted = match self.cluster.jobs.get(task).map(|record| &record.state) {
             // The worker has a new assignment of this task, and will report the output under that attempt.
             Some(StateData::Processing { worker, .. }) => *worker == slot,
             Some(StateData::Memory { holders, .. }) => holders.contains(&slot),
@@ -262,7 +262,7 @@ impl Scheduler {
             None => self.orphans.holds(slot, task),
         };
         if !is_counted {
-            self.board.tell_to_free(slot, task, effects);
+            self.cluster.send_free(slot, task, effects);
         }
     }
 
@@ -275,22 +275,22 @@ impl Scheduler {
         has_process_ended: bool,
         effects: &mut Outputs,
     ) {
-        if !self.board.is_current(slot, task, attempt) {
-            self.orphans.has_ended(slot, task, attempt, None);
+        if !self.cluster.is_current(slot, task, attempt) {
+            self.orphans.complete_execution(slot, task, attempt, None);
             return;
         }
-        self.board.take_back(task, effects);
-        let is_free = self.board.is_free_return(task, slot);
-        let Some(record) = self.board.jobs.get_mut(task) else { return };
-        let is_lost = self.board.rules.survives_processes && has_process_ended && !is_free;
+        self.cluster.unassign_task(task, effects);
+        let is_free = self.cluster.is_free_fallback(task, slot);
+        let Some(record) = self.cluster.jobs.get_mut(task) else { return };
+        let is_lost = self.cluster.rules.survives_processes && has_process_ended && !is_free;
         record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
         let is_excused = is_free || (is_lost && u32::from(record.workers_lost) <= self.allowed_failures);
         let is_retried = is_excused || record.retries_left > 0;
         record.retries_left -= u16::from(is_retried && !is_excused);
         let (kind, workers_lost) = (record.kind, record.workers_lost);
-        self.board.note_failure(task, slot, &failure.cause, is_retried, effects);
+        self.cluster.record_failure(task, slot, &failure.cause, is_retried, effects);
         if is_retried {
-            self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Retried, &self.board);
+            self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Retried, &self.cluster);
             return;
         }
         // The worker knows the cause of the failure, and the scheduler knows the task and its node.
@@ -303,10 +303,10 @@ impl Scheduler {
         }
         failure.cause = failure.cause.shortened();
         if failure.name.is_empty() || is_label(kind) {
-            failure.name = self.board.kinds.name(kind);
+            failure.name = self.cluster.kinds.name(kind);
         }
-        failure.node = self.board.pool.get(slot).map(|worker| worker.info.node);
-        self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Failed, &self.board);
+        failure.node = self.cluster.pool.get(slot).map(|worker| worker.info.node);
+        self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Failed, &self.cluster);
         self.stream.record_failure(&failure);
         self.fail(task, Arc::new(failure), effects);
     }
@@ -319,19 +319,19 @@ impl Scheduler {
         missing: Vec<(TaskId, SmallVec<[WorkerId; 2]>)>,
         effects: &mut Outputs,
     ) {
-        if !self.board.is_current(slot, task, attempt) {
+        if !self.cluster.is_current(slot, task, attempt) {
             return;
         }
-        self.board.take_back(task, effects);
+        self.cluster.unassign_task(task, effects);
         let mut lost = Vec::new();
         for (input, holders) in missing {
             let is_input = input.job == task.job
-                && self.board.jobs.get(task).is_some_and(|record| record.inputs.contains(&input.index));
+                && self.cluster.jobs.get(task).is_some_and(|record| record.inputs.contains(&input.index));
             if is_input && self.drop_holders(input, &holders, effects) {
                 lost.push(input);
             }
         }
-        self.recover(&lost, effects);
+        self.recompute_lost(&lost, effects);
     }
 
     /// Removes workers that did not deliver an output from its holders, and tells them to drop it in case they have it.
@@ -339,50 +339,51 @@ impl Scheduler {
     pub(super) fn drop_holders(&mut self, task: TaskId, holders: &[WorkerId], effects: &mut Outputs) -> bool {
         let mut is_lost = false;
         for worker in holders {
-            let Some(slot) = self.board.pool.slot(*worker) else { continue };
+            let Some(slot) = self.cluster.pool.slot(*worker) else { continue };
             let Some(was_last) = self.drop_holder(task, slot) else { continue };
             is_lost |= was_last;
-            self.board.take_copy_away(slot, task, effects);
+            self.cluster.drop_replica(slot, task, effects);
         }
         is_lost
     }
 
     fn on_replica(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, frees_heard: u32, effects: &mut Outputs) {
-        let is_taken_away = self.board.pool.get_mut(slot).is_some_and(|worker| worker.is_taken_away(task, frees_heard));
-        let is_pinned = self.board.pin_of(task).is_some();
-        let Some(record) = self.board.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
+        let is_drop_pending =
+            self.cluster.pool.get_mut(slot).is_some_and(|worker| worker.is_drop_pending(task, frees_heard));
+        let is_pinned = self.cluster.pin_of(task).is_some();
+        let Some(record) = self.cluster.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
         let is_other = record.attempt != attempt;
         if let StateData::Memory { nbytes, holders } = &mut record.state {
             if !holders.contains(&slot) {
-                // The worker is about to drop the copy, has the output of another attempt, or may not keep it. So it
-                // does not have what it was asked for.
-                if is_taken_away || is_other || is_pinned {
-                    if !is_taken_away {
-                        self.board.tell_to_free(slot, task, effects);
+                // The worker is about to drop the replica, has the output of another attempt, or must not keep it.
+                // Treat the transfer as failed.
+                if is_drop_pending || is_other || is_pinned {
+                    if !is_drop_pending {
+                        self.cluster.send_free(slot, task, effects);
                     }
                     return self.on_not_acquired(slot, task, effects);
                 }
                 holders.push(slot);
                 let nbytes = *nbytes;
-                self.board.pool.hold(slot, task, nbytes);
+                self.cluster.pool.hold(slot, task, nbytes);
             }
-            self.on_moved(slot, task, effects);
-            // The copy may have come to a worker that is about to leave.
-            self.look_at_copies(task);
-            self.list_later(task);
-            self.move_away_if_retiring(slot, task, effects);
+            self.on_transfer_done(slot, task, effects);
+            // The copy may have come to a retiring worker.
+            self.queue_replica_check(task);
+            self.schedule_listing(task);
+            self.evacuate_if_retiring(slot, task, effects);
         } else {
             self.free_unexpected(slot, task, effects);
         }
     }
 }
 
-impl Board {
-    /// Changes the phase of a task that a worker has begun.
+impl ClusterState {
+    /// Changes the phase of a task that a worker has started.
     pub(super) fn change_phase(&mut self, task: TaskId, next: ProcessingPhase, next_us: u32) {
         let Some(record) = self.jobs.get(task) else { return };
         let StateData::Processing { worker, position, expected_us, phase, .. } = record.state else { return };
-        // A task that was sent ahead has not begun, whatever its worker says.
+        // A sent-ahead task cannot have started, whatever its worker reports.
         if matches!(phase, ProcessingPhase::Ahead { .. }) {
             return;
         }
@@ -442,8 +443,8 @@ impl Board {
         })
     }
 
-    /// Makes a task that a worker has given back ready again. If it was sent ahead, it waits for its inputs.
-    pub(super) fn take_back(&mut self, task: TaskId, effects: &mut Outputs) {
+    /// Unassigns a task and makes it ready again. If it was sent ahead, it waits for its inputs.
+    pub(super) fn unassign_task(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(StateData::Processing { worker, position, expected_us, phase, .. }) =
             self.jobs.get(task).map(|record| &record.state)
         else {
@@ -455,7 +456,7 @@ impl Board {
         self.end_processing(task, worker, position, expected_us, phase);
         self.recall_dependents(task, effects);
         if unfinished == 0 {
-            self.due.ready.push(task);
+            self.pending.ready.push(task);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The loss of the scheduler, and the report to the next one.
+//! Scheduler failover: drops unstarted work when the connection is lost, and sends an inventory on reconnecting.
 
 use crate::ids::{Attempt, TaskId};
 use crate::protocol::{WorkerEffect, WorkerEffects};
@@ -16,29 +16,29 @@ impl Worker {
                 *self.stale.entry(*task).or_default() += 1;
             }
         }
-        for (task, search) in self.searches.iter_mut().filter(|(_, search)| !search.is_stale) {
-            search.is_stale = true;
+        for (task, lookup) in self.lookups.iter_mut().filter(|(_, lookup)| !lookup.is_stale) {
+            lookup.is_stale = true;
             *self.stale.entry(*task).or_default() += 1;
         }
-        self.to_seek.clear();
+        self.pending_lookups.clear();
         // Running tasks have their inputs, so all missing inputs belong to tasks that are dropped.
         self.missing.clear();
-        let not_begun = self.assignments.iter().filter(|entry| entry.1.state != AssignedState::Executing);
-        let mut not_begun: Vec<TaskId> = not_begun.map(|entry| *entry.0).collect();
-        not_begun.sort_unstable();
-        for task in not_begun {
+        let unstarted = self.assignments.iter().filter(|entry| entry.1.state != AssignedState::Executing);
+        let mut unstarted: Vec<TaskId> = unstarted.map(|entry| *entry.0).collect();
+        unstarted.sort_unstable();
+        for task in unstarted {
             if let Some(assigned) = self.assignments.remove(&task) {
                 self.release_inputs(&assigned.inputs, effects);
             }
         }
         self.ready = ReadyTasks::default();
-        self.held_back.clear();
+        self.constrained.clear();
         self.peers.clear();
-        self.askable.clear();
+        self.fetchable_peers.clear();
         self.own_id = None;
         self.stopping_reported = 0;
-        self.running.values_mut().for_each(|running| running.asked_back = None);
-        self.take_all_back(effects);
+        self.running.values_mut().for_each(|running| running.steal_request = None);
+        self.recall_unstarted(effects);
     }
 
     pub(super) fn on_registered(&mut self, effects: &mut WorkerEffects) {
@@ -47,24 +47,24 @@ impl Worker {
         }
         self.is_registered = true;
         self.frees_heard = 0;
-        self.expect_lists();
+        self.await_listing_renewal();
         // The scheduler may place the dependents of an output as soon as it has the inventory.
         self.report_pins(effects);
-        effects.extend(self.inventory().into_iter().map(|piece| Effect::ToScheduler(FromWorker::Inventory(piece))));
+        effects.extend(self.inventory().into_iter().map(|chunk| Effect::ToScheduler(FromWorker::Inventory(chunk))));
         self.status.forget_report();
-        self.tell_status(effects);
+        self.report_status(effects);
         if self.wants_to_leave {
             effects.push(Effect::ToScheduler(FromWorker::Leaving));
         }
     }
 
-    /// The worker's outputs and running tasks, in order and in pieces. An output whose task is still assigned is
-    /// reported by that task's completion instead.
+    /// The worker's outputs and running tasks, sorted and chunked. An output whose task is still assigned is reported
+    /// by that task's completion instead.
     fn inventory(&self) -> Vec<Inventory> {
         let outputs = self
             .memory
             .iter()
-            .filter(|(task, output)| !output.is_doomed && !task.is_part() && !self.assignments.contains_key(*task));
+            .filter(|(task, output)| !output.is_released && !task.is_part() && !self.assignments.contains_key(*task));
         let mut outputs: Vec<_> =
             outputs.map(|(task, output)| (*task, output.value.attempt, output.value.nbytes)).collect();
         outputs.sort_unstable();
@@ -77,34 +77,34 @@ impl Worker {
             })
             .collect();
         running.sort_unstable_by_key(|running| running.task);
-        in_pieces(outputs, running)
+        split_inventory(outputs, running)
     }
 }
 
-/// Splits the entries into pieces. There is at least one, and the last one is marked.
-fn in_pieces(outputs: Vec<(TaskId, Attempt, u64)>, running: Vec<StillRunning>) -> Vec<Inventory> {
-    let (mut pieces, mut piece) = (Vec::new(), Inventory::default());
+/// Splits the entries into chunks. There is at least one, and the last one is marked.
+fn split_inventory(outputs: Vec<(TaskId, Attempt, u64)>, running: Vec<StillRunning>) -> Vec<Inventory> {
+    let (mut chunks, mut chunk) = (Vec::new(), Inventory::default());
     for output in outputs {
-        turn_over_if_full(&mut piece, &mut pieces);
-        piece.outputs.push(output);
+        flush_if_full(&mut chunk, &mut chunks);
+        chunk.outputs.push(output);
     }
     for running in running {
-        turn_over_if_full(&mut piece, &mut pieces);
-        piece.running.push(running);
+        flush_if_full(&mut chunk, &mut chunks);
+        chunk.running.push(running);
     }
-    piece.is_last = true;
-    pieces.push(piece);
-    pieces
+    chunk.is_last = true;
+    chunks.push(chunk);
+    chunks
 }
 
-fn turn_over_if_full(piece: &mut Inventory, pieces: &mut Vec<Inventory>) {
-    if piece.outputs.len() + piece.running.len() >= INVENTORY_MAX {
-        pieces.push(std::mem::take(piece));
+fn flush_if_full(chunk: &mut Inventory, chunks: &mut Vec<Inventory>) {
+    if chunk.outputs.len() + chunk.running.len() >= INVENTORY_MAX {
+        chunks.push(std::mem::take(chunk));
     }
 }
 
-/// Removes the messages to the scheduler from the effects behind position `from`, because there is no scheduler.
-pub(super) fn leave_unsaid(effects: &mut WorkerEffects, from: usize) {
+/// Discards the messages to the scheduler from position `from` on, because there is no connection.
+pub(super) fn discard_scheduler_messages(effects: &mut WorkerEffects, from: usize) {
     let mut number = 0;
     effects.0.retain(|effect| {
         number += 1;

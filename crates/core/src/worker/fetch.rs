@@ -1,4 +1,4 @@
-//! The requests to other workers: one batch at a time from each, with the most urgent outputs first.
+//! Dependency fetching, like Dask's `gather_dep`: one batch in flight per peer, highest priority first.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,25 +11,25 @@ use crate::wire::{FromWorker, Priority};
 use super::inputs::{FetchState, ValueInfo};
 use super::{AssignedState, Effect, Worker};
 
-/// The largest number of outputs that one fetch asks for.
+/// The maximum number of outputs that one fetch asks for.
 const FETCH_TASKS_MAX: usize = 1_000;
 
 /// Another worker.
 #[derive(Debug)]
 pub(super) struct PeerWorker {
     node: NodeId,
-    /// The outputs that the worker may be asked for. Some of them may be here, or be on their way from another worker.
+    /// The outputs to request from this peer. Entries may be stale: already here, or in flight from another peer.
     wanted: BinaryHeap<Reverse<(Priority, TaskId)>>,
-    /// The priority under which the worker is in `askable`; `None` if it is not there.
+    /// The peer's priority in `fetchable_peers`; `None` if it is not in that set.
     pub(super) listed: Option<Priority>,
 }
 
-/// A fetch under way.
+/// A fetch in progress.
 #[derive(Debug)]
 pub(super) struct FetchBatch {
     /// The tasks whose outputs were asked for, with their attempts as the scheduler named them.
     pub(super) tasks: Vec<(TaskId, Attempt)>,
-    /// True if the fetch began before the link to the scheduler was lost.
+    /// True if the fetch started before the link to the scheduler was lost.
     pub(super) is_stale: bool,
 }
 
@@ -54,11 +54,11 @@ impl Worker {
         }
     }
 
-    /// Removes a worker that is gone. A fetch from it that is under way will end with an event, like any other.
+    /// Removes a worker that is gone. A fetch from it that is in progress will end with an event, like any other.
     pub(super) fn on_peer_gone(&mut self, worker: WorkerId, effects: &mut WorkerEffects) {
         let Some(peer) = self.peers.remove(&worker) else { return };
         if let Some(priority) = peer.listed {
-            self.askable.remove(&(priority, worker));
+            self.fetchable_peers.remove(&(priority, worker));
         }
         for Reverse((_, task)) in peer.wanted.into_sorted_vec().into_iter().rev() {
             if let Some(missing) = self.missing.get_mut(&task)
@@ -66,7 +66,7 @@ impl Worker {
             {
                 missing.untried.remove(position);
                 missing.tried.push(worker);
-                self.give_up_if_nowhere(task, effects);
+                self.hand_back_if_unavailable(task, effects);
             }
         }
     }
@@ -83,9 +83,9 @@ impl Worker {
             let comes_first = peer.listed.is_none_or(|listed| entry.0 < listed);
             if comes_first && !self.batches.contains_key(holder) {
                 if let Some(listed) = peer.listed.replace(entry.0) {
-                    self.askable.remove(&(listed, *holder));
+                    self.fetchable_peers.remove(&(listed, *holder));
                 }
-                self.askable.insert((entry.0, *holder));
+                self.fetchable_peers.insert((entry.0, *holder));
             }
         }
     }
@@ -95,13 +95,13 @@ impl Worker {
         if let Some(missing) = self.missing.get_mut(&task).filter(|missing| missing.state == FetchState::Blocked) {
             missing.state = FetchState::Fetch;
             self.enqueue(task);
-            self.give_up_if_nowhere(task, effects);
+            self.hand_back_if_unavailable(task, effects);
         }
     }
 
     pub(super) fn start_fetches(&mut self, effects: &mut WorkerEffects) {
         while !self.status.is_paused() && self.fetches_len() < self.config.fetches_max {
-            let Some((_, worker)) = self.askable.pop_first() else { break };
+            let Some((_, worker)) = self.fetchable_peers.pop_first() else { break };
             let Some(peer) = self.peers.get_mut(&worker) else { continue };
             peer.listed = None;
             let node = peer.node;
@@ -112,7 +112,7 @@ impl Worker {
                 effects.push(Effect::Fetch { from: worker, node, tasks: ids });
             }
         }
-        self.start_searches(effects);
+        self.start_lookups(effects);
     }
 
     fn next_batch(&mut self, worker: WorkerId) -> Vec<(TaskId, Attempt)> {
@@ -135,8 +135,7 @@ impl Worker {
         tasks
     }
 
-    /// The most urgent output that this worker may be asked for. Outputs that are not needed from it any more are
-    /// dropped from its queue.
+    /// The highest-priority output to request from this peer. Stale entries are dropped from its queue.
     fn first_wanted(&mut self, worker: WorkerId) -> Option<TaskId> {
         let peer = self.peers.get_mut(&worker)?;
         while let Some(Reverse((_, task))) = peer.wanted.peek() {
@@ -152,16 +151,16 @@ impl Worker {
         None
     }
 
-    /// Makes a worker askable again if there is something to ask it for.
-    fn list(&mut self, worker: WorkerId) {
+    /// Puts a peer back into `fetchable_peers` if there is anything to request from it.
+    fn update_fetchable(&mut self, worker: WorkerId) {
         self.first_wanted(worker);
         let Some(peer) = self.peers.get_mut(&worker) else { return };
         let first = peer.wanted.peek().map(|entry| entry.0.0);
         if let Some(listed) = std::mem::replace(&mut peer.listed, first) {
-            self.askable.remove(&(listed, worker));
+            self.fetchable_peers.remove(&(listed, worker));
         }
         if let Some(first) = first {
-            self.askable.insert((first, worker));
+            self.fetchable_peers.insert((first, worker));
         }
     }
 
@@ -178,10 +177,10 @@ impl Worker {
             match value {
                 _ if batch.is_stale => self.on_stale_fetched(task, value, effects),
                 Some(value) => self.on_arrived(task, value, effects),
-                None => self.on_not_there(task, Some(from), effects),
+                None => self.on_not_found(task, Some(from), effects),
             }
         }
-        self.list(from);
+        self.update_fetchable(from);
     }
 
     /// Handles an output that was fetched for an earlier link, or the failure of that fetch.
@@ -208,7 +207,7 @@ impl Worker {
         }
     }
 
-    /// Handles an output that has come into the store, except for results of assignments.
+    /// Handles an output that was written to the store, other than the result of an assignment.
     pub(super) fn on_written(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         let was_here = self.memory.contains_key(&task);
         let missing = self.missing.get(&task);
@@ -222,32 +221,32 @@ impl Worker {
                 let value = ValueInfo { attempt, ..value };
                 let report = FromWorker::Finished { task, attempt, nbytes: value.nbytes, run_us: 0, inline: None };
                 effects.push(Effect::ToScheduler(report));
-                self.take_in(task, value, false, effects);
+                self.put_in_memory(task, value, false, effects);
             }
-            // The completion will tell the scheduler.
-            Some((_, AssignedState::Executing)) => self.take_in(task, value, !is_needed, effects),
+            // The completion will report it to the scheduler.
+            Some((_, AssignedState::Executing)) => self.put_in_memory(task, value, !is_needed, effects),
             None => {
-                self.take_in(task, value, !is_needed || task.is_part(), effects);
+                self.put_in_memory(task, value, !is_needed || task.is_part(), effects);
                 if is_needed && !was_here && !is_acquired && !task.is_part() {
-                    self.tell_of_copy(task, effects);
+                    self.send_replica_report(task, effects);
                 }
             }
         }
-        // An output that nobody waits for is dropped at once.
-        self.free_if_doomed(task, effects);
+        // An output that nobody waits for is dropped immediately.
+        self.free_if_released(task, effects);
     }
 
     /// Handles an output that was not found. `from` is the worker that was asked; `None` after a search.
-    pub(super) fn on_not_there(&mut self, task: TaskId, from: Option<WorkerId>, effects: &mut WorkerEffects) {
+    pub(super) fn on_not_found(&mut self, task: TaskId, from: Option<WorkerId>, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         missing.state = FetchState::Fetch;
         missing.tried.extend(from);
         if !missing.is_wanted() {
             self.missing.remove(&task);
-            self.free_if_doomed(task, effects);
+            self.free_if_released(task, effects);
             return;
         }
         self.enqueue(task);
-        self.give_up_if_nowhere(task, effects);
+        self.hand_back_if_unavailable(task, effects);
     }
 }

@@ -1,4 +1,4 @@
-//! The outputs in the store, and the missing inputs with the tasks that wait for them.
+//! Dependency tracking: the outputs in the store, and the missing inputs with the tasks that wait for them.
 
 use smallvec::SmallVec;
 
@@ -28,47 +28,46 @@ pub(super) struct StoredOutput {
     /// The number of times that assignments, and cancelled tasks on a thread, name the output as an input.
     pub(super) users: u32,
     /// True if the output is dropped as soon as nothing needs or writes it. That applies to every part.
-    pub(super) is_doomed: bool,
-    /// The registration in which the scheduler last had the output listed in the registry; 0 if it is not listed.
+    pub(super) is_released: bool,
+    /// The registration in which the scheduler last asked to list the output in the registry; 0 if it is not listed.
     pub(super) listed: u32,
 }
 
-/// An output that is not here, and that is needed or being fetched.
+/// An output that is not in the store, and is needed or being fetched.
 #[derive(Debug)]
 pub(super) struct MissingInput {
     pub(super) state: FetchState,
     /// The latest attempt that was named.
     pub(super) attempt: Attempt,
     pub(super) nbytes: u64,
-    /// The lowest priority of the tasks that wait for it.
+    /// The most urgent (lowest) priority of the tasks that wait for it.
     pub(super) priority: Priority,
-    /// The workers that may have the output and were not asked.
+    /// The possible holders that have not been tried.
     pub(super) untried: SmallVec<[WorkerId; 2]>,
-    /// The workers that did not have the output, or that cannot be asked.
+    /// The workers that did not have the output, or are unreachable.
     pub(super) tried: SmallVec<[WorkerId; 2]>,
     /// True if the registry was searched since the scheduler last named a holder.
-    pub(super) is_sought: bool,
+    pub(super) is_looked_up: bool,
     /// The number of times that assignments name the output as an input. It is 0 only while the output is being
     /// fetched, or if the scheduler wants a copy.
     pub(super) users: u32,
-    /// True if the scheduler wants a copy here and waits for the answer.
+    /// True if the scheduler has requested a replica here and waits for the reply.
     pub(super) is_acquired: bool,
-    /// The assignments that wait, with their serial numbers, once for each time that they name the output. Some may
-    /// have been dropped.
+    /// The waiting assignments with their serial numbers, once per reference to the output. Entries may be stale.
     waiting: SmallVec<[(TaskId, u64); 1]>,
 }
 
-/// The progress of getting an output that is not here.
+/// The fetch state of a missing input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchState {
-    /// A stale fetch or execution with the same id is under way.
+    /// A stale fetch or execution with the same id is in progress.
     Blocked,
-    /// The output waits to be fetched, and is in the queues of all untried holders. Some holder is known, or the output
-    /// is assigned here, or it is about to be looked for.
+    /// The output waits to be fetched, and is in the queues of all untried holders. Either a holder is known, or the
+    /// task is assigned here, or a registry lookup is pending.
     Fetch,
-    /// This worker was asked for the output.
+    /// A request to this peer is in flight.
     Flight { from: WorkerId },
-    /// The output is being looked for at nodes that the registry names.
+    /// The output is being fetched from the nodes that the registry lists.
     Sought,
 }
 
@@ -87,8 +86,8 @@ impl MissingInput {
 }
 
 impl Worker {
-    /// Registers an assignment, given with its serial number, as waiting for an input. Without one, the scheduler wants
-    /// a copy here.
+    /// Registers an assignment, given with its serial number, as waiting for an input. With `None`, the scheduler has
+    /// requested a replica.
     pub(super) fn await_input(&mut self, input: &InputAt, waiter: Option<(TaskId, u64)>, priority: Priority) {
         let is_blocked = self.stale.contains_key(&input.task);
         let is_new = !self.missing.contains_key(&input.task);
@@ -99,7 +98,7 @@ impl Worker {
             priority,
             untried: SmallVec::new(),
             tried: SmallVec::new(),
-            is_sought: false,
+            is_looked_up: false,
             users: 0,
             is_acquired: false,
             waiting: SmallVec::new(),
@@ -119,7 +118,7 @@ impl Worker {
             missing.tried.retain(|tried| tried != holder);
             if missing.state != (FetchState::Flight { from: *holder }) && !missing.untried.contains(holder) {
                 missing.untried.push(*holder);
-                missing.is_sought = false;
+                missing.is_looked_up = false;
                 is_changed = true;
             }
         }
@@ -128,16 +127,22 @@ impl Worker {
         }
     }
 
-    /// Records an output that has come into the store. Assignments that waited for it have one missing input less.
-    pub(super) fn take_in(&mut self, task: TaskId, value: ValueInfo, is_doomed: bool, effects: &mut WorkerEffects) {
-        let output = self.memory.entry(task).or_insert(StoredOutput { value, users: 0, is_doomed, listed: 0 });
+    /// Records an output that was written to the store, and notifies the assignments that waited for it.
+    pub(super) fn put_in_memory(
+        &mut self,
+        task: TaskId,
+        value: ValueInfo,
+        is_released: bool,
+        effects: &mut WorkerEffects,
+    ) {
+        let output = self.memory.entry(task).or_insert(StoredOutput { value, users: 0, is_released, listed: 0 });
         output.value = value;
-        output.is_doomed &= is_doomed;
+        output.is_released &= is_released;
         let Some(missing) = self.missing.get_mut(&task) else { return };
         let mut is_acquired = false;
         output.users += std::mem::take(&mut missing.users);
         if std::mem::take(&mut missing.is_acquired) {
-            output.is_doomed = false;
+            output.is_released = false;
             is_acquired = true;
         }
         let waiting = std::mem::take(&mut missing.waiting);
@@ -145,24 +150,24 @@ impl Worker {
             self.missing.remove(&task);
         }
         if is_acquired {
-            self.tell_of_copy(task, effects);
+            self.send_replica_report(task, effects);
         }
         for (waiter, serial) in waiting {
-            self.come_nearer(waiter, Some(serial));
+            self.satisfy_input(waiter, Some(serial));
         }
     }
 
-    /// Tells the scheduler that an output is here.
-    pub(super) fn tell_of_copy(&self, task: TaskId, effects: &mut WorkerEffects) {
+    /// Reports a replica to the scheduler.
+    pub(super) fn send_replica_report(&self, task: TaskId, effects: &mut WorkerEffects) {
         if let Some(output) = self.memory.get(&task) {
             let (attempt, frees_heard) = (output.value.attempt, self.frees_heard);
             effects.push(Effect::ToScheduler(FromWorker::Replica { task, attempt, frees_heard }));
         }
     }
 
-    /// Counts one missing input less for an assignment. The serial number tells it from other assignments of the same
-    /// task.
-    pub(super) fn come_nearer(&mut self, task: TaskId, serial: Option<u64>) {
+    /// Decrements an assignment's count of missing inputs. The serial number distinguishes it from other assignments of
+    /// the same task.
+    pub(super) fn satisfy_input(&mut self, task: TaskId, serial: Option<u64>) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         if serial.is_some_and(|serial| serial != assigned.serial) {
             return;
@@ -180,7 +185,7 @@ impl Worker {
         for input in inputs {
             if let Some(output) = self.memory.get_mut(input) {
                 output.users -= 1;
-                self.free_if_doomed(*input, effects);
+                self.free_if_released(*input, effects);
             } else if let Some(missing) = self.missing.get_mut(input) {
                 missing.users -= 1;
                 if !missing.is_wanted() && !missing.state.is_in_flight() {
@@ -203,15 +208,15 @@ impl Worker {
             || self.missing.get(&task).is_some_and(|missing| missing.state.is_in_flight())
     }
 
-    pub(super) fn free_if_doomed(&mut self, task: TaskId, effects: &mut WorkerEffects) {
-        let is_due = self.memory.get(&task).is_some_and(|output| output.is_doomed && output.users == 0);
+    pub(super) fn free_if_released(&mut self, task: TaskId, effects: &mut WorkerEffects) {
+        let is_due = self.memory.get(&task).is_some_and(|output| output.is_released && output.users == 0);
         if is_due && !self.may_be_written(task) {
             self.memory.remove(&task);
             effects.push(Effect::Free { task });
         }
     }
 
-    /// Ends the scheduler's request for a copy, if there is one, with a refusal.
+    /// Rejects the scheduler's pending replica request, if any.
     pub(super) fn end_acquisition(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         if !std::mem::take(&mut missing.is_acquired) {
@@ -240,14 +245,14 @@ impl Worker {
         }
     }
 
-    /// Gives back the assignments that wait for an output which no worker can be asked for, and which is not computed
-    /// here. If the registry may know a holder, the output is looked for first.
-    pub(super) fn give_up_if_nowhere(&mut self, input: TaskId, effects: &mut WorkerEffects) {
-        if !self.is_nowhere(input) {
+    /// Hands back the assignments that wait for an output which has no holder left and is not computed here. The
+    /// registry is searched first, if it may know a holder.
+    pub(super) fn hand_back_if_unavailable(&mut self, input: TaskId, effects: &mut WorkerEffects) {
+        if !self.is_unavailable(input) {
             return;
         }
-        if self.may_seek && self.missing.get(&input).is_some_and(|missing| !missing.is_sought) {
-            self.to_seek.insert(input);
+        if self.uses_registry && self.missing.get(&input).is_some_and(|missing| !missing.is_looked_up) {
+            self.pending_lookups.insert(input);
             return;
         }
         let Some(mut missing) = self.missing.remove(&input) else { return };

@@ -1,4 +1,4 @@
-//! The limits on running tasks: time, the worker's resources, and its memory.
+//! Limits on running tasks: timeouts, abstract resources, and pausing under memory pressure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use crate::protocol::WorkerEffects;
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{FromWorker, WorkerStatus};
 
-use super::run::{ResultFate, RunningTask};
+use super::execute::{ResultFate, RunningTask};
 use super::{Effect, Worker};
 
 /// The shortest time between two reports of a status that has not changed much, in microseconds.
-const STATUS_PAUSE_US: u64 = 1_000_000;
+const STATUS_INTERVAL_US: u64 = 1_000_000;
 
 /// The time after which a cancelled task loses its slot although it has not ended, in microseconds.
 const STOPPING_US_MAX: u64 = 5_000_000;
@@ -23,9 +23,9 @@ const STOPPING_US_MAX: u64 = 5_000_000;
 pub(super) struct ResourcesInUse(BTreeMap<String, Amount>);
 
 impl ResourcesInUse {
-    /// True if a task with these requirements may run now. If the worker has too little of a resource even when nothing
-    /// uses it, one task gets it alone: the scheduler has decided that the task runs here, and it would wait for ever.
-    fn has_room_for(&self, requirements: &Requirements, resources: &Resources) -> bool {
+    /// True if a task with these requirements may run now. A task that needs more of a resource than the worker has
+    /// gets it exclusively: the scheduler has placed the task here, and it would otherwise wait forever.
+    fn has_resources_for(&self, requirements: &Requirements, resources: &Resources) -> bool {
         requirements.resources.iter().all(|(name, amount)| {
             let taken = self.0.get(name).map_or(0, |taken| taken.0);
             let all = resources.get(name).map_or(0, |all| all.0);
@@ -40,7 +40,7 @@ impl ResourcesInUse {
         }
     }
 
-    fn give_back(&mut self, requirements: &Requirements) {
+    fn release(&mut self, requirements: &Requirements) {
         for (name, amount) in &requirements.resources {
             let Some(taken) = self.0.get_mut(name) else { continue };
             taken.0 = taken.0.saturating_sub(amount.0);
@@ -73,15 +73,16 @@ impl StatusReports {
         self.reported = None;
     }
 
-    /// The status to report now, if there is one. It is reported at once when the worker pauses or goes on, and
-    /// otherwise now and then.
+    /// The status to report now, if any. Pausing and unpausing are reported immediately, other changes periodically.
     fn next(&mut self, now: Time) -> Option<WorkerStatus> {
         let current = self.current?;
         let is_due = match self.reported {
             None => true,
             Some((_, reported)) if reported.paused != current.paused => true,
             // A pause is reported repeatedly, because the scheduler must know of it.
-            Some((at, reported)) => (reported != current || current.paused) && now.micros_since(at) >= STATUS_PAUSE_US,
+            Some((at, reported)) => {
+                (reported != current || current.paused) && now.micros_since(at) >= STATUS_INTERVAL_US
+            }
         };
         if !is_due {
             return None;
@@ -92,36 +93,36 @@ impl StatusReports {
 }
 
 impl Worker {
-    pub(super) fn has_room_for(&self, requirements: &Option<Arc<Requirements>>) -> bool {
+    pub(super) fn has_resources_for(&self, requirements: &Option<Arc<Requirements>>) -> bool {
         requirements
             .as_ref()
-            .is_none_or(|required| self.resources_in_use.has_room_for(required, &self.config.resources))
+            .is_none_or(|required| self.resources_in_use.has_resources_for(required, &self.config.resources))
     }
 
-    pub(super) fn take_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
+    pub(super) fn acquire_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
         if let Some(required) = requirements {
             self.resources_in_use.take(required);
         }
     }
 
     /// Frees the resources of a task. Tasks that were held back may fit now.
-    pub(super) fn give_resources_back(&mut self, requirements: &Option<Arc<Requirements>>) {
+    pub(super) fn release_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
         if let Some(required) = requirements.as_ref().filter(|required| !required.resources.is_empty()) {
-            self.resources_in_use.give_back(required);
-            self.held_back.drain(..).for_each(|entry| self.ready.push(entry));
+            self.resources_in_use.release(required);
+            self.constrained.drain(..).for_each(|entry| self.ready.push(entry));
         }
     }
 
     pub(super) fn on_status(&mut self, status: WorkerStatus, effects: &mut WorkerEffects) {
         let begins_pause = status.paused && !self.status.is_paused();
         self.status.current = Some(status);
-        self.tell_status(effects);
+        self.report_status(effects);
         if begins_pause {
-            self.take_all_back(effects);
+            self.recall_unstarted(effects);
         }
     }
 
-    pub(super) fn tell_status(&mut self, effects: &mut WorkerEffects) {
+    pub(super) fn report_status(&mut self, effects: &mut WorkerEffects) {
         if let Some(status) = self.status.next(self.now) {
             effects.push(Effect::ToScheduler(FromWorker::Status(status)));
         }
@@ -138,16 +139,16 @@ impl Worker {
     }
 
     pub(super) fn on_tick(&mut self, effects: &mut WorkerEffects) {
-        self.tell_status(effects);
+        self.report_status(effects);
         while let Some(&(deadline, task)) = self.deadlines.first()
             && deadline <= self.now
         {
             self.abandon(task, effects);
         }
-        self.tell_stopping(effects);
+        self.report_stopping(effects);
     }
 
-    /// Lets the time limit of a running task count from `now`. A task that was cancelled or given up gets no more time.
+    /// Restarts a running task's timeout from `now`. A cancelled or abandoned task gets no more time.
     pub fn restart_time_limit(&mut self, now: Time, task: TaskId, attempt: Attempt) {
         let is_wanted = |it: &&mut RunningTask| it.attempt == attempt && matches!(it.fate, ResultFate::Reported);
         let Some(running) = self.running.get_mut(&task).filter(is_wanted) else { return };
@@ -157,9 +158,9 @@ impl Worker {
         self.deadlines.insert((*deadline, task));
     }
 
-    /// Sets a deadline for a cancelled task that may not react to being told to stop. A task with a resource keeps it
-    /// until the thread is done, because a resource serves one task at a time.
-    pub(super) fn limit_stopping(&mut self, task: TaskId) {
+    /// Sets a deadline for a cancelled task, in case it ignores the cancellation. A task with a resource keeps it until
+    /// its thread returns, because a resource serves one task at a time.
+    pub(super) fn set_cancel_deadline(&mut self, task: TaskId) {
         let Some(running) = self.running.get_mut(&task) else { return };
         let latest = Time(self.now.0.saturating_add(STOPPING_US_MAX));
         if running.has_resource() || running.deadline.is_some_and(|deadline| deadline <= latest) {
@@ -171,8 +172,8 @@ impl Worker {
         self.deadlines.insert((latest, task));
     }
 
-    /// Reports how many slots cancelled tasks take, if that has changed. Tasks that end at once are not reported.
-    pub(super) fn tell_stopping(&mut self, effects: &mut WorkerEffects) {
+    /// Reports how many slots cancelled tasks occupy, if that has changed. Tasks that stop immediately do not count.
+    pub(super) fn report_stopping(&mut self, effects: &mut WorkerEffects) {
         let is_stopping = |running: &&RunningTask| running.is_dropped() && !running.is_suspended;
         let slots = self.running.values().filter(is_stopping).count() as u32;
         if self.is_registered && slots != self.stopping_reported {
@@ -182,8 +183,8 @@ impl Worker {
     }
 
     /// Frees the id of a cancelled task that is wanted again, so that it can rerun. A task with a resource is not
-    /// abandoned: the next try waits until its thread is done.
-    pub(super) fn free_for_next_try(&mut self, task: TaskId, effects: &mut WorkerEffects) {
+    /// abandoned: the next attempt waits until its thread is done.
+    pub(super) fn prepare_rerun(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.has_resource()) else {
             return self.abandon(task, effects);
         };
@@ -193,8 +194,8 @@ impl Worker {
         }
     }
 
-    /// Gives up a running task whose time is over. Its slot and its resources are free when the threads have answered
-    /// with the end of the execution.
+    /// Abandons a running task whose deadline has passed. Its slot and resources are freed when the executor reports
+    /// the end of the execution.
     fn abandon(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task) else { return };
         if let Some(deadline) = running.deadline.take() {
@@ -212,11 +213,11 @@ impl Worker {
                 let attempt = assigned.attempt;
                 effects.push(Effect::ToScheduler(FromWorker::Failed { task, attempt, failure }));
                 self.withdrawn.push(task);
-                self.report_copy(task, effects);
+                self.report_or_free_replica(task, effects);
                 assigned.inputs
             }
         };
-        // Until the threads have answered, nothing with the same id runs.
+        // Nothing with the same id may run until the executor has replied.
         *self.stale.entry(task).or_default() += 1;
         self.release_inputs(&inputs, effects);
     }

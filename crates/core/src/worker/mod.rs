@@ -1,67 +1,66 @@
-//! The worker machine. It decides what is fetched from which worker, and which assigned task runs next.
+//! The worker state machine. It decides what is fetched from which peer, and which assigned task runs next.
 //!
-//! The machine never sees a value, never fetches and never runs anything. Its caller performs the effects in order, and
-//! returns an event for each fetch and each execution.
+//! The machine never sees a value and performs no I/O. Its caller performs the effects in order, and returns an event
+//! for each fetch and each execution.
 //!
 //! ```text
-//!  an assignment:  waiting --> ready --> executing --> finished or failed (and gone)
+//!  an assignment:  waiting --> ready --> executing --> finished or failed (and removed)
 //!                     |          |           |
-//!                     |          |           +--- cancelled: its thread is told, and what comes of it is dropped;
-//!                     |          |           |    out of time: it is abandoned; not begun after all: as if it were ready
-//!                     +----------+--- cancelled, stolen, or an input is nowhere to be had: gone
+//!                     |          |           +--- cancelled: its thread is signalled, and its result is dropped;
+//!                     |          |           |    timed out: it is abandoned; not started yet: it is ready again
+//!                     +----------+--- cancelled, stolen, or an input has no holder: removed
 //!
 //!  an input:       fetch --> flight --> memory --> (freed)
 //!                    ^         |
-//!                    +---------+ not to be had there: the next holder; nobody left: whoever the registry names
+//!                    +---------+ not found: try the next holder, then the nodes in the registry
 //! ```
 //!
-//! **Sent ahead.** A task may wait for an input that is assigned to this worker too. It waits for that input as for any
-//! other, even if no other worker can be asked for it. If the assignment of the input goes without an output, the tasks
-//! that wait for it are given back, unless another worker can be asked.
+//! **Send-ahead.** A task may depend on an input that is also assigned to this worker. It waits for that input as for
+//! any other, even if no peer holds it. If the input's assignment ends without an output, its dependents are handed
+//! back to the scheduler, unless a peer can supply the input.
 //!
-//! **Copies.** The scheduler knows all outputs in this worker's store. The worker reports each one when it comes
-//! (`Finished` for a computed one, `Replica` for a fetched one), and all of them when it registers. An output is
-//! dropped when the scheduler says so, but not while an assignment here needs it, nor while a fetch or an execution may
-//! still write it. If an output arrives for an assignment that has gone meanwhile, it is dropped without a report. A
-//! copy that the scheduler has asked for ([`ToWorker::Acquire`]) stays and is reported in any case.
+//! **Replicas.** The scheduler knows every output in this worker's store. The worker reports each one on arrival
+//! (`Finished` if computed, `Replica` if fetched), and all of them when it registers. An output is dropped when the
+//! scheduler frees it, but not while a local assignment needs it, nor while a fetch or execution may still write it. An
+//! output that arrives after its assignment was removed is dropped without a report. A replica that the scheduler
+//! requested ([`ToWorker::Acquire`]) is always kept and reported.
 //!
-//! **Parts.** A task may take one part of an input. Then only that part is fetched, under a key of its own, unless the
-//! whole output is here, is assigned here, or is said to be here. The scheduler never hears of parts. A fetched part is
-//! no copy of the output, and is dropped with the last assignment that needs it. A missing part is reported as the
-//! whole output.
+//! **Parts.** A task may read one part (a shuffle partition) of an input. Only that part is then fetched, under its own
+//! key, unless the whole output is here, is assigned here, or has this worker among its holders. Parts are invisible to
+//! the scheduler. A fetched part is not a replica, and is dropped with the last assignment that needs it. A missing
+//! part is reported as the whole output.
 //!
-//! **Slots.** A task takes a slot from the time when it is handed out until it has ended, except while it is suspended.
-//! A cancelled task keeps its slot and its resources until its thread, which is told to stop, is done with it. The
-//! worker reports how many slots that takes ([`FromWorker::Stopping`]). A task that ran out of time keeps neither slot
-//! nor resources, because its thread may never be done. A cancelled task without resources loses its slot after some
-//! seconds. Nobody uses the result of a task that was told to stop: if the task is wanted again, it runs again.
+//! **Slots.** A task occupies a slot from its dispatch to the executor until it ends, except while it is suspended. A
+//! cancelled task keeps its slot and resources until its thread returns, and the worker reports the number of such
+//! slots ([`FromWorker::Stopping`]). Without resources, it loses its slot after a few seconds. A task that timed out
+//! keeps neither, because its thread may never return. The result of a cancelled task is never used: if the task is
+//! needed again, it runs again.
 //!
-//! **Without a scheduler.** If the link to the scheduler is lost, outputs stay and running tasks go on. Everything else
-//! that the scheduler asked for is dropped, because the next scheduler, or the same one over a new link, knows nothing
-//! of it. The fetches under way are stale. What they bring is dropped, unless it has replaced an output that stays, and
-//! until they end nothing with the same id is fetched or run. The worker reports nothing until it is registered again.
-//! Then it first sends an inventory ([`FromWorker::Inventory`]) of its outputs and running tasks, with their attempts.
-//! Tasks that finished meanwhile count as outputs. Tasks that failed or ran out of time are not named, and the
-//! scheduler will assign them again. The running tasks become assignments of the new scheduler.
+//! **Failover.** If the connection to the scheduler is lost, outputs stay and running tasks continue. All other
+//! requests are dropped, because the next scheduler, or the same one after a reconnect, does not know them. Fetches in
+//! flight become stale: their data is dropped, unless it replaced an output that stays, and nothing with the same id is
+//! fetched or run until they end. The worker reports nothing until it has registered again. It then first sends an
+//! inventory ([`FromWorker::Inventory`]) of its outputs and running tasks, with their attempts. Tasks that finished in
+//! the meantime count as outputs. Tasks that failed or timed out are omitted, and the scheduler assigns them again.
+//! Running tasks become assignments of the new scheduler.
 //!
-//! - `orders`: the scheduler's messages; `inputs`: the store and the missing inputs; `fetch`: the requests to other
-//!   workers; `seek`: the registry, both for other nodes and for inputs that the named holders do not have; `run`: the
-//!   running tasks; `limits`: time, resources and memory; `failover`: the loss of the scheduler, and the report to the
-//!   next one; `pins`: outputs that stand for state on this worker; `ready`: the order of ready tasks.
-//! - `give_back`: tasks that the worker returns unasked.
-//! - `invariants`: the conditions that hold between events.
+//! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
+//! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
+//!   `pins`: outputs that are bound to this worker.
+//! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory.
+//! - `invariants`: the checks that hold between events.
 
+mod execute;
 mod failover;
 mod fetch;
-mod give_back;
+mod hand_back;
 mod inputs;
 mod invariants;
 mod limits;
-mod orders;
 mod pins;
 mod ready;
-mod run;
-mod seek;
+mod registry_lookup;
+mod scheduler_messages;
 
 #[cfg(test)]
 mod tests;
@@ -80,15 +79,15 @@ use crate::registry::Holding;
 use crate::spec::{PartOf, Requirements, Resources};
 use crate::wire::{FromWorker, PinKind, Priority, ToWorker, WorkerStatus};
 
-use self::failover::leave_unsaid;
+pub use self::execute::HANDED_OUT_PER_THREAD_MAX;
+use self::execute::{DispatchBudget, RunningTask};
+use self::failover::discard_scheduler_messages;
 use self::fetch::{FetchBatch, PeerWorker};
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
 use self::limits::{ResourcesInUse, StatusReports};
 pub use self::pins::PinChange;
 use self::ready::{ReadyEntry, ReadyTasks};
-pub use self::run::HANDED_OUT_PER_THREAD_MAX;
-use self::run::{HandOutBudget, RunningTask};
-use self::seek::Search;
+use self::registry_lookup::RegistryLookup;
 
 /// An event that the worker reacts to.
 #[derive(Clone, Debug)]
@@ -135,7 +134,8 @@ pub enum Event {
         /// The value's size in bytes.
         nbytes: u64,
     },
-    /// The link to the scheduler is lost. Tasks that have not begun are dropped, outputs stay, and running tasks go on.
+    /// The link to the scheduler is lost. Tasks that have not started are dropped, outputs stay, and running tasks
+    /// continue.
     SchedulerLost,
     /// A link to a scheduler is open. Sent before any message that comes over it.
     Registered,
@@ -161,13 +161,13 @@ pub enum Event {
         task: TaskId,
         /// The attempt.
         attempt: Attempt,
-        /// The execution, if it had not begun and never will; `None` if it had begun, and will end with
+        /// The execution, if it had not started and never will; `None` if it had started, and will end with
         /// [`Event::Executed`].
         execution: Option<Execution>,
     },
-    /// A report on this node's memory. A paused worker begins nothing.
+    /// A report on this node's memory. A paused worker starts nothing.
     Status(WorkerStatus),
-    /// The node was asked to leave. The scheduler is told, and moves this worker's data first.
+    /// The node was asked to leave. The worker notifies the scheduler, which moves its data first.
     LeaveWanted,
 }
 
@@ -221,16 +221,16 @@ pub enum Effect {
         /// The task whose output it is.
         task: TaskId,
     },
-    /// Takes back a task that has not begun. Answered by [`Event::TakenBack`] in any case.
+    /// Takes back a task that has not started. Answered by [`Event::TakenBack`] in any case.
     TakeBack {
         /// The task.
         task: TaskId,
         /// The attempt.
         attempt: Attempt,
     },
-    /// Stops a task that nobody wants: takes it back if it has not begun, otherwise tells its thread to stop and drops
-    /// the result. Answered by [`Event::TakenBack`] at once, and by [`Event::Executed`] with a failure when the thread
-    /// is done. If the task has just ended and its output may be in the store, [`Event::Executed`] reports that output
+    /// Cancels a task: takes it back if it has not started, otherwise signals its thread to stop and drops the result.
+    /// Answered immediately by [`Event::TakenBack`], and by [`Event::Executed`] with a failure when the thread returns.
+    /// If the task has just finished and its output may be in the store, [`Event::Executed`] reports that output
     /// instead.
     Cancel {
         /// The task.
@@ -238,9 +238,9 @@ pub enum Effect {
         /// The attempt.
         attempt: Attempt,
     },
-    /// Gives up a task that ran out of time. Its thread no longer counts, whatever it still does, and its result is
-    /// dropped. Answered by [`Event::Executed`] with a failure at once. If the task has just ended and its output may
-    /// be in the store, the event reports that output instead.
+    /// Abandons a task that timed out. Its thread no longer counts, whatever it still does, and its result is dropped.
+    /// Answered immediately by [`Event::Executed`] with a failure. If the task has just finished and its output may be
+    /// in the store, the event reports that output instead.
     Abandon {
         /// The task.
         task: TaskId,
@@ -298,11 +298,11 @@ pub struct Execution {
 pub struct Config {
     /// The worker's node.
     pub node: NodeId,
-    /// The number of tasks that run at once, at least 1.
+    /// The number of tasks that run concurrently, at least 1.
     pub nthreads: u32,
-    /// The largest number of fetches at a time, over all peers.
+    /// The maximum number of fetches at a time, over all peers.
     pub fetches_max: usize,
-    /// The largest number of bytes that one fetch asks for. A single larger output is fetched too.
+    /// The maximum number of bytes that one fetch asks for. A single larger output is fetched too.
     pub fetch_bytes_max: u64,
     /// The worker's abstract resources.
     pub resources: Resources,
@@ -312,10 +312,10 @@ pub struct Config {
 #[derive(Debug)]
 struct AssignedTask {
     attempt: Attempt,
-    /// A number that tells this assignment from earlier ones of the same task.
+    /// Distinguishes this assignment from earlier ones of the same task.
     serial: u64,
     kind: KindId,
-    /// The encoded arguments, until the task begins.
+    /// The encoded arguments, until the task starts.
     payload: Bytes,
     inputs: SmallVec<[TaskId; 3]>,
     priority: Priority,
@@ -332,13 +332,13 @@ enum AssignedState {
     /// This many inputs are missing. A stale fetch or execution with the task's own id counts as one. It is 0 only
     /// within an event.
     Waiting { missing: u32 },
-    /// The task may run. All and only such tasks have a valid entry in `ready` or `held_back`.
+    /// The task may run. All and only such tasks have a valid entry in `ready` or `constrained`.
     Ready,
-    /// The task was handed out to the threads.
+    /// The task was dispatched to the executor.
     Executing,
 }
 
-/// The worker machine, described in the module's text.
+/// The worker state machine. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Worker {
     config: Config,
@@ -346,26 +346,26 @@ pub struct Worker {
     own_id: Option<WorkerId>,
     /// The other workers.
     peers: BTreeMap<WorkerId, PeerWorker>,
-    /// The fetches under way, at most one from each worker.
+    /// The fetches in progress, at most one from each worker.
     batches: BTreeMap<WorkerId, FetchBatch>,
-    /// The peers that a fetch could ask now, each with the priority of its most urgent output.
-    askable: BTreeSet<(Priority, WorkerId)>,
-    /// True if the registry is asked for inputs that the named holders do not have.
-    may_seek: bool,
-    /// The inputs that will be looked for next. Some may have been found, or may not be needed any more.
-    to_seek: BTreeSet<TaskId>,
-    /// The searches under way.
-    searches: BTreeMap<TaskId, Search>,
+    /// The peers with something to fetch and no fetch in flight, each with the priority of its most urgent output.
+    fetchable_peers: BTreeSet<(Priority, WorkerId)>,
+    /// True if the registry is searched for inputs that the known holders do not have.
+    uses_registry: bool,
+    /// The inputs that wait for a registry lookup. Entries may be stale.
+    pending_lookups: BTreeSet<TaskId>,
+    /// The searches in progress.
+    lookups: BTreeMap<TaskId, RegistryLookup>,
     assignments: FixedMap<TaskId, AssignedTask>,
     /// The outputs and parts of outputs in the store.
     memory: FixedMap<TaskId, StoredOutput>,
-    /// The outputs that stand for state here, each with the attempt that has made it.
+    /// The pinned outputs, each with the attempt that created its state.
     pins: BTreeMap<TaskId, (Attempt, PinKind)>,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
     ready: ReadyTasks,
     /// The ready tasks that wait for a resource which a running task uses.
-    held_back: Vec<ReadyEntry>,
+    constrained: Vec<ReadyEntry>,
     /// The tasks on the threads, including cancelled ones.
     running: FixedMap<TaskId, RunningTask>,
     /// The number of running tasks that are suspended and have no slot.
@@ -376,17 +376,17 @@ pub struct Worker {
     resources_in_use: ResourcesInUse,
     /// For each task the number of stale fetches, searches and abandoned executions that have not ended.
     stale: FixedMap<TaskId, u32>,
-    /// The assignments that went without an output in this event. The tasks that wait for them must be looked at.
+    /// The assignments that ended without an output in this event. Their dependents must be rechecked.
     withdrawn: Vec<TaskId>,
     serial: u64,
-    /// The amount of work that is handed out beyond the free threads.
-    hand_out_budget: HandOutBudget,
-    /// No task that waits for a thread has a larger [`Priority::user`], unless it was asked back.
-    handed_out_user_max: i32,
-    /// True if the tasks that wait for a thread were asked back for another job, and none was handed out since.
-    has_made_way: bool,
+    /// The amount of work that is dispatched beyond the free threads.
+    dispatch_budget: DispatchBudget,
+    /// No task that waits for a thread has a larger [`Priority::user`], unless it is being recalled.
+    dispatched_user_max: i32,
+    /// True if the tasks that wait for a thread were recalled for another job, and none was dispatched since.
+    has_recalled_for_job: bool,
     status: StatusReports,
-    /// The number of slots that cancelled tasks take, as the scheduler was told last.
+    /// The number of slots that cancelled tasks occupy, as last reported to the scheduler.
     stopping_reported: u32,
     /// True if there is a link to a scheduler. Otherwise nothing is received or sent, and all assignments are
     /// executing.
@@ -399,7 +399,7 @@ pub struct Worker {
     unlist_at: Option<Time>,
     /// True if the node was asked to leave. That cannot be undone.
     wants_to_leave: bool,
-    /// True if the worker begins no further task.
+    /// True if the worker starts no further task.
     is_draining: bool,
     /// The time of the last event.
     now: Time,
@@ -414,16 +414,16 @@ impl Worker {
             own_id: None,
             peers: BTreeMap::new(),
             batches: BTreeMap::new(),
-            askable: BTreeSet::new(),
-            may_seek: false,
-            to_seek: BTreeSet::new(),
-            searches: BTreeMap::new(),
+            fetchable_peers: BTreeSet::new(),
+            uses_registry: false,
+            pending_lookups: BTreeSet::new(),
+            lookups: BTreeMap::new(),
             assignments: FixedMap::default(),
             memory: FixedMap::default(),
             pins: BTreeMap::new(),
             missing: FixedMap::default(),
             ready: ReadyTasks::default(),
-            held_back: Vec::new(),
+            constrained: Vec::new(),
             running: FixedMap::default(),
             suspended: 0,
             deadlines: BTreeSet::new(),
@@ -431,9 +431,9 @@ impl Worker {
             stale: FixedMap::default(),
             withdrawn: Vec::new(),
             serial: 0,
-            hand_out_budget: HandOutBudget::default(),
-            handed_out_user_max: i32::MIN,
-            has_made_way: false,
+            dispatch_budget: DispatchBudget::default(),
+            dispatched_user_max: i32::MIN,
+            has_recalled_for_job: false,
             status: StatusReports::default(),
             stopping_reported: 0,
             is_registered: false,
@@ -446,12 +446,12 @@ impl Worker {
         }
     }
 
-    /// Makes the worker hand out tasks for about `micros` microseconds of each thread's time before the thread is free,
-    /// because waking a thread costs more than a small task. A task that was handed out and has not begun is taken back
-    /// if it is cancelled or stolen, or if one with a higher user priority is ready. A task with a time limit is handed
-    /// out only to a free thread, so that its time is its own. Without this call, that applies to every task.
+    /// Makes the worker queue about `micros` microseconds of work per thread in the executor, because waking a thread
+    /// costs more than a small task. A queued task is taken back if it is cancelled or stolen, or if a task with a
+    /// higher user priority becomes ready. A task with a timeout is dispatched only to a free thread, so that queueing
+    /// does not count against it. Without this call, that applies to every task.
     pub fn run_ahead(mut self, micros: u64) -> Worker {
-        self.hand_out_budget.micros = micros;
+        self.dispatch_budget.micros = micros;
         self
     }
 
@@ -483,11 +483,11 @@ impl Worker {
     fn on_event(&mut self, event: Event, effects: &mut WorkerEffects) {
         let effects_before = effects.0.len();
         match event {
-            // Only a fault of the caller can send a message without a link.
+            // Only a bug in the caller can deliver a message without a connection.
             Event::FromScheduler(_) if !self.is_registered => {}
-            Event::FromScheduler(message) => self.on_order(message, effects),
+            Event::FromScheduler(message) => self.on_scheduler_message(message, effects),
             Event::Fetched { from, outcome } => self.on_fetched(from, outcome, effects),
-            Event::Sought { task, nbytes } => self.on_sought(task, nbytes, effects),
+            Event::Sought { task, nbytes } => self.on_lookup_done(task, nbytes, effects),
             Event::NoRoom { task, message } => self.on_no_room(task, &message, effects),
             Event::Executed { task, attempt, run_us, outcome } => {
                 self.on_executed(task, attempt, run_us, outcome, effects);
@@ -497,7 +497,7 @@ impl Worker {
             Event::Registered => self.on_registered(effects),
             Event::Tick => {
                 self.on_tick(effects);
-                self.unlist_old(effects);
+                self.unlist_expired(effects);
             }
             Event::Suspended { task, attempt } => self.on_suspended(task, attempt, effects),
             Event::Resumed { task, attempt } => self.on_resumed(task, attempt, effects),
@@ -508,18 +508,18 @@ impl Worker {
                 effects.push(Effect::ToScheduler(FromWorker::Leaving));
             }
         }
-        self.give_back_if_draining(effects);
-        // Giving back one task may withdraw others. This is a loop and no recursion, because chains may be long.
+        self.hand_back_if_draining(effects);
+        // Handing back one task may withdraw others. Iterate rather than recurse, because chains may be long.
         while let Some(task) = self.withdrawn.pop() {
-            self.give_up_if_nowhere(task, effects);
+            self.hand_back_if_unavailable(task, effects);
         }
         self.start_fetches(effects);
         self.start_executions(effects);
         if self.stopping_reported > 0 {
-            self.tell_stopping(effects);
+            self.report_stopping(effects);
         }
         if !self.is_registered {
-            leave_unsaid(effects, effects_before);
+            discard_scheduler_messages(effects, effects_before);
         }
         #[cfg(debug_assertions)]
         if self.assignments.len() + self.memory.len() + self.missing.len() < 200 {
@@ -544,12 +544,12 @@ impl Worker {
 
     /// The running mean of the tasks' run times, in microseconds; `None` before the first task has ended.
     pub fn mean_us(&self) -> Option<u64> {
-        self.hand_out_budget.mean_us()
+        self.dispatch_budget.mean_us()
     }
 
-    /// The number of fetches and searches under way.
+    /// The number of fetches and searches in progress.
     pub fn fetches_len(&self) -> usize {
-        self.batches.len() + self.searches.len()
+        self.batches.len() + self.lookups.len()
     }
 
     /// The whole outputs in the store, in order, with their sizes in bytes.
@@ -583,7 +583,7 @@ impl Worker {
     /// so is lost.
     fn on_stored(&mut self, task: TaskId, nbytes: u64, effects: &mut WorkerEffects) {
         if self.accepts(task) {
-            self.take_in(task, ValueInfo { attempt: SCATTERED, nbytes }, false, effects);
+            self.put_in_memory(task, ValueInfo { attempt: SCATTERED, nbytes }, false, effects);
         }
     }
 
@@ -595,8 +595,8 @@ impl Worker {
             return;
         }
         self.stale.remove(&task);
-        self.come_nearer(task, None);
+        self.satisfy_input(task, None);
         self.unblock(task, effects);
-        self.free_if_doomed(task, effects);
+        self.free_if_released(task, effects);
     }
 }

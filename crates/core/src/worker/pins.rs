@@ -1,4 +1,4 @@
-//! Outputs that stand for state on this worker. Each scheduler is told of them.
+//! Pinned outputs: handles to state that lives on this worker. They are reported to each new scheduler.
 
 use crate::ids::{Attempt, TaskId};
 use crate::protocol::{WorkerEffects, WorkerEvent, WorkerMessage};
@@ -6,12 +6,12 @@ use crate::wire::PinKind;
 
 use super::{Effect, Worker};
 
-/// The beginning or the end of the state for which an output stands.
+/// The creation or loss of the state that a pinned output refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PinChange {
-    /// The task, which still runs when its pin begins.
+    /// The task, which still runs when its pin starts.
     pub task: TaskId,
-    /// The attempt that has made the state.
+    /// The attempt that created the state.
     pub attempt: Attempt,
     /// `None` if the state is gone.
     pub kind: Option<PinKind>,
@@ -33,8 +33,8 @@ impl Worker {
             None => {
                 self.pins.remove(&task);
                 if let Some(output) = self.memory.get_mut(&task) {
-                    output.is_doomed = true;
-                    self.free_if_doomed(task, effects);
+                    output.is_released = true;
+                    self.free_if_released(task, effects);
                 }
                 WorkerMessage::Pin { task, kind: None }
             }

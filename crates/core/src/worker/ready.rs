@@ -1,7 +1,7 @@
-//! The order of a worker's ready tasks.
+//! The worker's ready queue.
 //!
-//! The highest user priority comes first. Among equal ones jobs take turns. A job that arrives goes before the waiting
-//! ones, each of which lets that happen once.
+//! The highest user priority comes first. Within a priority, jobs are served round-robin. A new job goes ahead of the
+//! waiting jobs, each of which can be overtaken once.
 //!
 //! Weights do not matter here: the scheduler applies them by the number of tasks that it sends.
 
@@ -11,7 +11,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use crate::ids::{JobId, TaskId};
 use crate::wire::Priority;
 
-/// A task with its priority and the serial number of its assignment, which may have gone.
+/// A task with its priority and the serial number of its assignment, which may be stale.
 pub(super) type ReadyEntry = (Priority, TaskId, u64);
 
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ impl ReadyTasks {
         self.next_job().is_some()
     }
 
-    /// The index in `waiting` of the job whose turn it is; `None` if the last job goes on.
+    /// The index in `waiting` of the job whose turn it is; `None` if the last job continues.
     #[inline]
     fn next_job(&self) -> Option<usize> {
         if self.waiting.is_empty() {

@@ -39,7 +39,7 @@ fn pair(env: &mut Env) -> (LinkId, LinkId) {
 }
 
 #[test]
-fn who_waits_for_an_event_goes_on_when_it_is_set_and_at_once_while_it_is() {
+fn event_wait_blocks_until_the_event_is_set() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     env.ask(a, 1, read(Read::WaitSet("go".into())));
@@ -55,7 +55,7 @@ fn who_waits_for_an_event_goes_on_when_it_is_set_and_at_once_while_it_is() {
 }
 
 #[test]
-fn a_queue_gives_what_was_put_in_its_order_to_those_who_wait_in_theirs() {
+fn queue_serves_values_and_waiters_in_fifo_order() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     env.ask(a, 1, get("q"));
@@ -71,7 +71,7 @@ fn a_queue_gives_what_was_put_in_its_order_to_those_who_wait_in_theirs() {
 }
 
 #[test]
-fn a_full_queue_lets_who_puts_wait_until_somebody_gets() {
+fn put_blocks_while_the_queue_is_full() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     assert_eq!(env.get(a, 1, put("q", 1, "x")), Ok(Outcome::Done));
@@ -93,23 +93,23 @@ fn a_full_queue_lets_who_puts_wait_until_somebody_gets() {
 }
 
 #[test]
-fn one_who_waits_no_more_is_passed_over() {
+fn expired_waiter_is_skipped() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     env.ask(a, 1, get("q"));
-    env.ask_for(a, 2, Some(5_000), get("q"));
+    env.ask_with_timeout(a, 2, Some(5_000), get("q"));
     env.ask(b, 1, get("q"));
-    env.say(a, FromSession::Cancel { number: 1 });
+    env.send(a, FromSession::Cancel { number: 1 });
     assert_eq!(env.answer(a, 1), Some(Ok(Outcome::Cancelled)));
-    env.pass(6, &[a, b]);
+    env.advance_time(6, &[a, b]);
     assert_eq!(env.answer(a, 2), Some(Ok(Outcome::TimedOut)));
-    env.say(a, FromSession::Cancel { number: 2 });
+    env.send(a, FromSession::Cancel { number: 2 });
     env.ask(a, 3, put("q", 0, "x"));
     assert_eq!((env.answer(a, 3), env.answer(b, 1)), (Some(Ok(Outcome::Done)), Some(value("x"))));
 }
 
 #[test]
-fn a_variable_is_waited_for_until_it_is_set_and_is_the_last_value() {
+fn variable_get_blocks_until_set_and_returns_the_latest_value() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     env.ask(a, 1, read(Read::Variable("v".into())));
@@ -127,7 +127,7 @@ fn a_variable_is_waited_for_until_it_is_set_and_is_the_last_value() {
 }
 
 #[test]
-fn a_barrier_lets_all_through_when_the_last_has_come_and_begins_anew() {
+fn barrier_opens_for_the_last_party_and_resets() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     let mut generations = Vec::new();
@@ -144,22 +144,22 @@ fn a_barrier_lets_all_through_when_the_last_has_come_and_begins_anew() {
     }
     assert!(generations[0] < generations[1]);
     // A request whose wait is over does not count.
-    env.ask_for(a, 5, Some(1_000), arrive("b", 2));
-    env.pass(2, &[a, b]);
+    env.ask_with_timeout(a, 5, Some(1_000), arrive("b", 2));
+    env.advance_time(2, &[a, b]);
     assert_eq!(env.answer(a, 5), Some(Ok(Outcome::TimedOut)));
     env.ask(b, 30, arrive("b", 2));
     assert_eq!(env.answer(b, 30), None);
 }
 
 #[test]
-fn a_barrier_for_one_holds_nobody_up() {
+fn barrier_of_one_party_never_blocks() {
     let mut env = Env::new();
     let a = env.session(1);
     assert!(matches!(env.get(a, 1, arrive("b", 1)), Ok(Outcome::Passed { index: 0, .. })));
 }
 
 #[test]
-fn metadata_is_a_tree_in_which_the_last_one_set_counts() {
+fn metadata_is_a_tree_and_the_last_write_wins() {
     let mut env = Env::new();
     let a = env.session(1);
     assert_eq!(env.get(a, 1, set_metadata("a.b", &[("a.b.x", "1"), ("a.b.y.z", "2")])), Ok(Outcome::Done));
@@ -184,12 +184,12 @@ fn metadata_is_a_tree_in_which_the_last_one_set_counts() {
 }
 
 #[test]
-fn a_topic_gives_its_events_in_order_and_those_to_come() {
+fn topic_returns_past_and_future_events_in_order() {
     let mut env = Env::new();
     let (a, b) = pair(&mut env);
     assert_eq!(env.get(a, 1, events("t", 0)), Ok(Outcome::TimedOut));
     env.ask(a, 2, events("t", 0));
-    env.pass(1, &[a, b]);
+    env.advance_time(1, &[a, b]);
     assert_eq!(env.get(b, 1, log("t", "1")), Ok(Outcome::Count(1)));
     let first = Logged { number: 1, at_unix_ms: UNIX_MS + 1_000, value: "1".to_owned() };
     assert_eq!(env.answer(a, 2), Some(Ok(Outcome::Events(vec![first]))));

@@ -1,4 +1,4 @@
-//! Tests that everything outside its bounds is refused with an error.
+//! Tests that requests which exceed a limit are rejected with an error.
 
 use super::env::{Env, acquire, get, lock, node, put, read, value};
 use crate::coordination::{
@@ -37,7 +37,7 @@ fn names_values_and_numbers_have_bounds() {
 }
 
 #[test]
-fn when_values_find_no_room_locks_still_do_and_getting_makes_room() {
+fn locks_work_when_value_storage_is_full_and_get_frees_space() {
     let mut env = Env::new();
     let a = env.session(1);
     let mut number = 0;
@@ -54,19 +54,19 @@ fn when_values_find_no_room_locks_still_do_and_getting_makes_room() {
     let [ToSession::Answer { seq: Some(seen), .. }] = messages.as_slice() else { panic!("{messages:?}") };
     // The answer counts until the session has seen it.
     assert_eq!(env.get(a, 102, put_bytes("q", VALUE_BYTES_MAX)), Err(Refused::OutOfRoom));
-    env.say(a, FromSession::Ping { number: 1, seen: *seen });
+    env.send(a, FromSession::Ping { number: 1, seen: *seen });
     env.messages(a);
     assert_eq!(env.get(a, 103, put_bytes("q", VALUE_BYTES_MAX)), Ok(Outcome::Done));
 }
 
 #[test]
-fn a_topic_forgets_its_oldest_events_and_topics_are_counted() {
+fn topics_and_their_events_are_limited() {
     let mut env = Env::new();
     let a = env.session(1);
     let mut number = 0;
     let mut do_it = |env: &mut Env, ask| {
         number += 1;
-        env.say(a, FromSession::Request { number, seen: number, wait_ms: Some(0), ask });
+        env.send(a, FromSession::Request { number, seen: number, wait_ms: Some(0), ask });
         env.answer(a, number).unwrap()
     };
     for event in 1..=TOPIC_EVENTS_MAX as u64 + 3 {
@@ -91,7 +91,7 @@ fn a_topic_forgets_its_oldest_events_and_topics_are_counted() {
 }
 
 #[test]
-fn sessions_are_counted() {
+fn sessions_are_limited() {
     let mut env = Env::new();
     env.agrees = false;
     for session in 0..SESSIONS_MAX as u128 {
@@ -105,7 +105,7 @@ fn sessions_are_counted() {
 }
 
 #[test]
-fn a_session_that_never_sees_an_answer_may_ask_for_nothing_more() {
+fn session_that_never_acknowledges_is_refused_further_requests() {
     let mut env = Env::new();
     let a = env.session(1);
     let mut refused = None;

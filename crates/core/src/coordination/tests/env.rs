@@ -1,4 +1,4 @@
-//! A coordinator whose sessions, links and quorum are played by the test.
+//! Test harness: a coordinator with simulated sessions, links and quorum.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::coordination::{
 };
 use crate::ids::{NodeId, Time};
 
-/// The time since 1970 at which these tests begin, in milliseconds.
+/// The time since the Unix epoch at which these tests start, in milliseconds.
 pub(super) const UNIX_MS: u64 = 1_700_000_000_000;
 
 pub(super) struct Env {
@@ -21,17 +21,17 @@ pub(super) struct Env {
     pub(super) agreed: Coordination,
     /// The steps that the quorum is asked to agree on.
     pub(super) proposed: Option<Vec<Step>>,
-    /// True if the quorum agrees at once.
+    /// True if the quorum agrees immediately.
     pub(super) agrees: bool,
     pub(super) now: Time,
-    /// The messages to each link that the test has not looked at.
+    /// The messages to each link that the test has not examined.
     pub(super) said: BTreeMap<LinkId, Vec<ToSession>>,
     pub(super) closed: Vec<LinkId>,
     next_link: u64,
 }
 
 /// Encodes and decodes a value, as links and the log do.
-fn sent<T: Serialize + DeserializeOwned>(value: T) -> T {
+fn round_trip<T: Serialize + DeserializeOwned>(value: T) -> T {
     postcard::from_bytes(&postcard::to_stdvec(&value).unwrap()).unwrap()
 }
 
@@ -88,7 +88,7 @@ impl Env {
 
     /// Creates a coordinator that continues from an agreed state.
     pub(super) fn of(agreed: Coordination, now: Time) -> Env {
-        let agreed = sent(agreed);
+        let agreed = round_trip(agreed);
         Env {
             coordinator: Coordinator::new(now, UNIX_MS, agreed.clone()),
             agreed,
@@ -109,13 +109,13 @@ impl Env {
 
     pub(super) fn event(&mut self, event: Event) {
         self.handle(event);
-        while self.agrees && self.agree() {}
+        while self.agrees && self.commit() {}
     }
 
     /// Lets the quorum agree on the proposed steps. Returns false if there were none.
-    pub(super) fn agree(&mut self) -> bool {
+    pub(super) fn commit(&mut self) -> bool {
         let Some(steps) = self.proposed.take() else { return false };
-        self.agreed.apply(&sent(steps));
+        self.agreed.apply(&round_trip(steps));
         self.handle(Event::Logged);
         true
     }
@@ -124,7 +124,7 @@ impl Env {
         let mut effects = Effects::default();
         self.coordinator.handle(self.now, event, &mut effects);
         for (link, message) in effects.to_sessions {
-            self.said.entry(link).or_default().push(sent(message));
+            self.said.entry(link).or_default().push(round_trip(message));
         }
         self.closed.extend(effects.close);
         if let Some(steps) = effects.to_log {
@@ -153,17 +153,17 @@ impl Env {
         self.said.remove(&link).unwrap_or_default()
     }
 
-    pub(super) fn say(&mut self, link: LinkId, message: FromSession) {
-        self.event(Event::Said { link, message: sent(message) });
+    pub(super) fn send(&mut self, link: LinkId, message: FromSession) {
+        self.event(Event::Said { link, message: round_trip(message) });
     }
 
     /// Sends a request that may wait without limit.
     pub(super) fn ask(&mut self, link: LinkId, number: u64, ask: Ask) {
-        self.ask_for(link, number, None, ask);
+        self.ask_with_timeout(link, number, None, ask);
     }
 
-    pub(super) fn ask_for(&mut self, link: LinkId, number: u64, wait_ms: Option<u64>, ask: Ask) {
-        self.say(link, FromSession::Request { number, seen: 0, wait_ms, ask });
+    pub(super) fn ask_with_timeout(&mut self, link: LinkId, number: u64, wait_ms: Option<u64>, ask: Ask) {
+        self.send(link, FromSession::Request { number, seen: 0, wait_ms, ask });
     }
 
     /// The answer to this request, which must be the only message to the link.
@@ -176,19 +176,19 @@ impl Env {
         }
     }
 
-    /// Sends a request that must be answered at once, and returns the answer.
+    /// Sends a request that must be answered immediately, and returns the answer.
     #[track_caller]
     pub(super) fn get(&mut self, link: LinkId, number: u64, ask: Ask) -> Result<Outcome, Refused> {
-        self.ask_for(link, number, Some(0), ask);
+        self.ask_with_timeout(link, number, Some(0), ask);
         self.answer(link, number).expect("an answer at once")
     }
 
-    /// Lets time pass while these links send a message every second.
-    pub(super) fn pass(&mut self, seconds: u64, heard: &[LinkId]) {
+    /// Advances the clock while these links send a heartbeat every second.
+    pub(super) fn advance_time(&mut self, seconds: u64, alive: &[LinkId]) {
         for _ in 0..seconds {
             self.now.0 += 1_000_000;
-            for link in heard {
-                self.say(*link, FromSession::Ping { number: 0, seen: 0 });
+            for link in alive {
+                self.send(*link, FromSession::Ping { number: 0, seen: 0 });
                 let mut messages = self.messages(*link);
                 messages.retain(|message| *message != ToSession::Pong { number: 0 });
                 if !messages.is_empty() {

@@ -14,11 +14,11 @@ const LIMIT: u32 = 2;
 
 /// The next action.
 #[derive(Clone, Debug)]
-enum Move {
+enum FuzzAction {
     Ask {
         by: u128,
         wait_ms: Option<u64>,
-        what: What,
+        kind: RequestKind,
     },
     /// Cancels one of the session's requests.
     Cancel {
@@ -41,7 +41,7 @@ enum Move {
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum RequestKind {
     Acquire,
     /// Releases the last lease that the session was granted.
     Release,
@@ -57,42 +57,42 @@ enum What {
     Len,
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn kind() -> impl Strategy<Value = RequestKind> {
     prop_oneof![
-        4 => Just(What::Acquire),
-        3 => Just(What::Release),
-        2 => Just(What::Lock),
-        4 => (0..3u64).prop_map(|maxsize| What::Put { maxsize }),
-        4 => Just(What::Get),
-        1 => Just(What::Set),
-        1 => Just(What::Clear),
-        1 => Just(What::WaitSet),
-        2 => Just(What::Arrive),
-        1 => Just(What::Len),
+        4 => Just(RequestKind::Acquire),
+        3 => Just(RequestKind::Release),
+        2 => Just(RequestKind::Lock),
+        4 => (0..3u64).prop_map(|maxsize| RequestKind::Put { maxsize }),
+        4 => Just(RequestKind::Get),
+        1 => Just(RequestKind::Set),
+        1 => Just(RequestKind::Clear),
+        1 => Just(RequestKind::WaitSet),
+        2 => Just(RequestKind::Arrive),
+        1 => Just(RequestKind::Len),
     ]
 }
 
-fn moves() -> impl Strategy<Value = Vec<Move>> {
+fn actions() -> impl Strategy<Value = Vec<FuzzAction>> {
     let by = || 1..=SESSIONS;
     let wait = prop_oneof![2 => Just(None), 1 => Just(Some(0)), 1 => (1..40_000u64).prop_map(Some)];
     vec(
         prop_oneof![
-            12 => (by(), wait, what()).prop_map(|(by, wait_ms, what)| Move::Ask { by, wait_ms, what }),
-            2 => (by(), 0..4u64).prop_map(|(by, back)| Move::Cancel { by, back }),
-            2 => by().prop_map(|by| Move::Reconnect { by }),
-            1 => by().prop_map(|by| Move::LinkLost { by }),
-            1 => Just(Move::FailOver),
-            6 => Just(Move::Agree),
-            2 => (0..40_000_000u64).prop_map(Move::Later),
-            2 => by().prop_map(|by| Move::Ping { by }),
+            12 => (by(), wait, kind()).prop_map(|(by, wait_ms, kind)| FuzzAction::Ask { by, wait_ms, kind }),
+            2 => (by(), 0..4u64).prop_map(|(by, back)| FuzzAction::Cancel { by, back }),
+            2 => by().prop_map(|by| FuzzAction::Reconnect { by }),
+            1 => by().prop_map(|by| FuzzAction::LinkLost { by }),
+            1 => Just(FuzzAction::FailOver),
+            6 => Just(FuzzAction::Agree),
+            2 => (0..40_000_000u64).prop_map(FuzzAction::Later),
+            2 => by().prop_map(|by| FuzzAction::Ping { by }),
         ],
         0..120,
     )
 }
 
-/// An honest client.
+/// A client that follows the protocol.
 #[derive(Default)]
-struct Session {
+struct SessionModel {
     link: Option<LinkId>,
     has_opened: bool,
     next: u64,
@@ -104,7 +104,7 @@ struct Session {
     is_out: bool,
 }
 
-impl Session {
+impl SessionModel {
     fn seen(&self) -> u64 {
         (1..).take_while(|seq| self.seen.contains(seq)).last().unwrap_or(0)
     }
@@ -119,9 +119,9 @@ fn value_of(ask: &Ask) -> Option<Bytes> {
 }
 
 #[derive(Default)]
-struct World {
-    sessions: BTreeMap<u128, Session>,
-    /// All tokens of each name, in the order in which the sessions were told of them.
+struct FuzzModel {
+    sessions: BTreeMap<u128, SessionModel>,
+    /// All tokens of each name, in the order in which the sessions received them.
     tokens: BTreeMap<LeaseName, BTreeSet<u64>>,
     values_put: u64,
     /// The values that requests put, then those that were certainly put.
@@ -130,8 +130,8 @@ struct World {
     got: BTreeSet<Bytes>,
 }
 
-impl World {
-    fn hear(&mut self, env: &mut Env) {
+impl FuzzModel {
+    fn receive_replies(&mut self, env: &mut Env) {
         for (id, session) in &mut self.sessions {
             let Some(link) = session.link else { continue };
             for message in env.messages(link) {
@@ -180,57 +180,57 @@ impl World {
         session.link = Some(link);
         for (number, ask) in session.open.clone() {
             let seen = session.seen();
-            env.say(link, FromSession::Request { number, seen, wait_ms: None, ask });
+            env.send(link, FromSession::Request { number, seen, wait_ms: None, ask });
         }
     }
 
-    fn ask(&mut self, env: &mut Env, by: u128, wait_ms: Option<u64>, what: &What) {
+    fn ask(&mut self, env: &mut Env, by: u128, wait_ms: Option<u64>, kind: &RequestKind) {
         let session = self.sessions.entry(by).or_default();
         let (Some(link), false) = (session.link, session.is_out) else { return };
         let semaphore = LeaseName { kind: LeaseKind::Semaphore, name: "s".to_owned() };
-        let ask = match what {
-            What::Acquire => Ask::Change(Change::Acquire { of: semaphore, limit: LIMIT, lease_ms: 20_000 }),
-            What::Lock => Ask::Change(Change::Acquire { of: lock("l"), limit: 1, lease_ms: 5_000 }),
-            What::Release => match session.leases.pop() {
+        let ask = match kind {
+            RequestKind::Acquire => Ask::Change(Change::Acquire { of: semaphore, limit: LIMIT, lease_ms: 20_000 }),
+            RequestKind::Lock => Ask::Change(Change::Acquire { of: lock("l"), limit: 1, lease_ms: 5_000 }),
+            RequestKind::Release => match session.leases.pop() {
                 Some((of, token)) => Ask::Change(Change::Release { of, token }),
                 None => return,
             },
-            What::Put { maxsize } => {
+            RequestKind::Put { maxsize } => {
                 self.values_put += 1;
                 let value = Bytes::from(self.values_put.to_string());
                 self.put.insert(value.clone());
                 Ask::Change(Change::Put { queue: "q".to_owned(), maxsize: *maxsize, value })
             }
-            What::Get => Ask::Change(Change::Get { queue: "q".to_owned() }),
-            What::Set => Ask::Change(Change::SetEvent("e".to_owned())),
-            What::Clear => Ask::Change(Change::ClearEvent("e".to_owned())),
-            What::WaitSet => Ask::Read(Read::WaitSet("e".to_owned())),
-            What::Arrive => Ask::Arrive { barrier: "b".to_owned(), parties: 2 },
-            What::Len => Ask::Read(Read::Len("q".to_owned())),
+            RequestKind::Get => Ask::Change(Change::Get { queue: "q".to_owned() }),
+            RequestKind::Set => Ask::Change(Change::SetEvent("e".to_owned())),
+            RequestKind::Clear => Ask::Change(Change::ClearEvent("e".to_owned())),
+            RequestKind::WaitSet => Ask::Read(Read::WaitSet("e".to_owned())),
+            RequestKind::Arrive => Ask::Arrive { barrier: "b".to_owned(), parties: 2 },
+            RequestKind::Len => Ask::Read(Read::Len("q".to_owned())),
         };
         session.next += 1;
         session.open.insert(session.next, ask.clone());
         let (number, seen) = (session.next, session.seen());
-        env.say(link, FromSession::Request { number, seen, wait_ms, ask });
+        env.send(link, FromSession::Request { number, seen, wait_ms, ask });
     }
 
-    fn make(&mut self, env: &mut Env, next: &Move) {
+    fn apply_action(&mut self, env: &mut Env, next: &FuzzAction) {
         match next {
-            Move::Ask { by, wait_ms, what } => self.ask(env, *by, *wait_ms, what),
-            Move::Cancel { by, back } => {
+            FuzzAction::Ask { by, wait_ms, kind } => self.ask(env, *by, *wait_ms, kind),
+            FuzzAction::Cancel { by, back } => {
                 let session = &self.sessions[by];
                 if let (Some(link), Some(number)) = (session.link, session.next.checked_sub(*back)) {
-                    env.say(link, FromSession::Cancel { number });
+                    env.send(link, FromSession::Cancel { number });
                 }
             }
-            Move::Reconnect { by } => self.connect(env, *by),
-            Move::LinkLost { by } => {
+            FuzzAction::Reconnect { by } => self.connect(env, *by),
+            FuzzAction::LinkLost { by } => {
                 if let Some(link) = self.sessions.entry(*by).or_default().link.take() {
                     env.event(Event::LinkClosed(link));
                     env.messages(link);
                 }
             }
-            Move::FailOver => {
+            FuzzAction::FailOver => {
                 // The quorum may or may not have agreed on the proposed steps.
                 let agrees = env.agrees;
                 env.fail_over();
@@ -238,19 +238,19 @@ impl World {
                 self.sessions.values_mut().for_each(|session| session.link = None);
                 (1..=SESSIONS).for_each(|by| self.connect(env, by));
             }
-            Move::Agree => drop(env.agree()),
-            Move::Later(micros) => {
+            FuzzAction::Agree => drop(env.commit()),
+            FuzzAction::Later(micros) => {
                 env.now.0 += micros;
                 env.event(Event::Tick);
             }
-            Move::Ping { by } => {
+            FuzzAction::Ping { by } => {
                 let session = &self.sessions[by];
                 if let Some(link) = session.link {
-                    env.say(link, FromSession::Ping { number: 0, seen: session.seen() });
+                    env.send(link, FromSession::Ping { number: 0, seen: session.seen() });
                 }
             }
         }
-        self.hear(env);
+        self.receive_replies(env);
     }
 }
 
@@ -261,31 +261,31 @@ proptest! {
     /// first request in each list has a reason to wait, and bytes are counted. This test checks that no answer, token
     /// or value comes twice, and that nothing is lost at the end.
     #[test]
-    fn nothing_is_lost_or_doubled_whatever_happens(moves in moves(), agrees: bool) {
+    fn nothing_is_lost_or_duplicated_under_random_events(moves in actions(), agrees: bool) {
         let mut env = Env::new();
-        let mut world = World::default();
+        let mut world = FuzzModel::default();
         (1..=SESSIONS).for_each(|by| world.connect(&mut env, by));
-        world.hear(&mut env);
+        world.receive_replies(&mut env);
         env.agrees = agrees;
         for next in &moves {
-            world.make(&mut env, next);
+            world.apply_action(&mut env, next);
         }
         // All sessions come back and take all values that were put.
         env.agrees = true;
-        while env.agree() {}
+        while env.commit() {}
         (1..=SESSIONS).for_each(|by| world.connect(&mut env, by));
-        world.hear(&mut env);
+        world.receive_replies(&mut env);
         let reader = env.session(99);
         let mut left = BTreeSet::new();
         for number in 1.. {
-            env.ask_for(reader, number, Some(0), Ask::Change(Change::Get { queue: "q".to_owned() }));
+            env.ask_with_timeout(reader, number, Some(0), Ask::Change(Change::Get { queue: "q".to_owned() }));
             match env.answer(reader, number) {
                 Some(Ok(Outcome::Value(value))) => assert!(left.insert(value), "a value twice"),
                 _ => break,
             }
-            world.hear(&mut env);
+            world.receive_replies(&mut env);
         }
-        world.hear(&mut env);
+        world.receive_replies(&mut env);
         prop_assert!(left.is_disjoint(&world.got), "a value twice");
         let there: BTreeSet<Bytes> = left.union(&world.got).cloned().collect();
         let may_be_put: BTreeSet<Bytes> = world.sessions.values().flat_map(|session| session.open.values()).filter_map(value_of).collect();

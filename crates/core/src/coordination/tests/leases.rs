@@ -15,7 +15,7 @@ fn leases(env: &mut Env, link: LinkId, number: u64, of: LeaseName) -> u64 {
 }
 
 #[test]
-fn a_lock_goes_to_those_who_wait_in_their_order_each_time_with_a_greater_token() {
+fn lock_is_granted_in_fifo_order_with_increasing_tokens() {
     let mut env = Env::new();
     let links: Vec<LinkId> = (1..=3).map(|session| env.session(session)).collect();
     for link in &links {
@@ -34,7 +34,7 @@ fn a_lock_goes_to_those_who_wait_in_their_order_each_time_with_a_greater_token()
 }
 
 #[test]
-fn a_lease_is_ended_by_its_holder_only() {
+fn only_the_holder_can_release_a_lease() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
@@ -45,7 +45,7 @@ fn a_lease_is_ended_by_its_holder_only() {
 }
 
 #[test]
-fn a_semaphore_has_as_many_leases_as_all_say_and_who_says_another_number_is_told() {
+fn semaphore_enforces_its_limit_and_rejects_a_different_one() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     for number in 1..=2 {
@@ -61,17 +61,17 @@ fn a_semaphore_has_as_many_leases_as_all_say_and_who_says_another_number_is_told
 }
 
 #[test]
-fn who_is_not_heard_for_so_long_loses_the_lease_and_the_next_gets_a_greater_token() {
+fn silent_session_loses_its_lease_and_the_next_gets_a_greater_token() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
     let first = token(env.answer(a, 1));
     env.ask(b, 1, acquire("l"));
-    env.pass(100, &[a, b]);
+    env.advance_time(100, &[a, b]);
     assert_eq!(env.answer(b, 1), None);
-    env.pass(30, &[b]);
+    env.advance_time(30, &[b]);
     assert_eq!(env.answer(b, 1), None);
-    env.pass(1, &[b]);
+    env.advance_time(1, &[b]);
     assert!(token(env.answer(b, 1)) > first);
     assert_eq!(env.messages(a), [ToSession::Lost { token: first }]);
     // The first holder comes back too late.
@@ -79,13 +79,13 @@ fn who_is_not_heard_for_so_long_loses_the_lease_and_the_next_gets_a_greater_toke
 }
 
 #[test]
-fn a_grant_that_was_never_heard_of_and_has_expired_is_not_told_later() {
+fn expired_unacknowledged_grant_is_not_replayed() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
     let unheard = token(env.answer(a, 1));
     env.event(Event::LinkClosed(a));
-    env.pass(31, &[b]);
+    env.advance_time(31, &[b]);
     env.ask(b, 1, acquire("l"));
     assert!(token(env.answer(b, 1)) > unheard);
     let a = env.join(1, false);
@@ -95,14 +95,14 @@ fn a_grant_that_was_never_heard_of_and_has_expired_is_not_told_later() {
 }
 
 #[test]
-fn who_leaves_gives_everything_back_at_once_whether_it_says_so_or_its_node_does() {
+fn leases_are_released_when_the_session_or_its_node_leaves() {
     let mut env = Env::new();
     let links: Vec<LinkId> = (1..=3).map(|session| env.session(session)).collect();
     for link in &links {
         env.ask(*link, 1, acquire("l"));
     }
     token(env.answer(links[0], 1));
-    env.say(links[0], FromSession::Leave);
+    env.send(links[0], FromSession::Leave);
     token(env.answer(links[1], 1));
     env.event(Event::NodeLeft(node(2)));
     token(env.answer(links[2], 1));
@@ -110,7 +110,7 @@ fn who_leaves_gives_everything_back_at_once_whether_it_says_so_or_its_node_does(
 }
 
 #[test]
-fn who_loses_its_link_keeps_its_lease_but_not_its_place_in_the_line() {
+fn lost_link_keeps_the_lease_but_not_the_queue_position() {
     let mut env = Env::new();
     let [a, b, c] = [env.session(1), env.session(2), env.session(3)];
     for link in [a, b, c] {
@@ -119,7 +119,7 @@ fn who_loses_its_link_keeps_its_lease_but_not_its_place_in_the_line() {
     let held = token(env.answer(a, 1));
     env.event(Event::LinkClosed(a));
     env.event(Event::LinkClosed(b));
-    env.pass(20, &[c]);
+    env.advance_time(20, &[c]);
     assert_eq!(env.answer(c, 1), None);
     let a = env.join(1, false);
     assert_eq!(env.messages(a), [ToSession::Opened]);
@@ -128,29 +128,29 @@ fn who_loses_its_link_keeps_its_lease_but_not_its_place_in_the_line() {
 }
 
 #[test]
-fn the_next_scheduler_gives_every_holder_a_full_lease_and_goes_on_with_the_tokens() {
+fn failover_renews_leases_and_continues_the_tokens() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
     let first = token(env.answer(a, 1));
     env.ask(b, 1, acquire("l"));
-    env.pass(25, &[]);
+    env.advance_time(25, &[]);
     env.fail_over();
     let b = env.join(2, false);
     env.messages(b);
     env.ask(b, 1, acquire("l"));
-    env.pass(30, &[b]);
+    env.advance_time(30, &[b]);
     assert_eq!(env.answer(b, 1), None);
-    env.pass(1, &[b]);
+    env.advance_time(1, &[b]);
     assert!(token(env.answer(b, 1)) > first);
 }
 
 #[test]
-fn a_session_that_was_away_for_too_long_is_told_so_and_a_new_one_is_let_in() {
+fn expired_session_is_rejected_and_a_new_one_is_accepted() {
     let mut env = Env::new();
     let a = env.session(1);
     env.event(Event::LinkClosed(a));
-    env.pass(601, &[]);
+    env.advance_time(601, &[]);
     let again = env.join(1, false);
     assert_eq!(env.messages(again), [ToSession::NotOpened(Refused::Expired)]);
     assert_eq!(env.closed, [again]);
@@ -158,7 +158,7 @@ fn a_session_that_was_away_for_too_long_is_told_so_and_a_new_one_is_let_in() {
 }
 
 #[test]
-fn tokens_of_a_cluster_that_is_founded_anew_are_greater_than_those_of_the_one_before() {
+fn tokens_increase_across_cluster_foundings() {
     let founded = |term| {
         let mut ledger = Ledger::default();
         ledger.apply(Entry::Founded(term));
@@ -171,7 +171,7 @@ fn tokens_of_a_cluster_that_is_founded_anew_are_greater_than_those_of_the_one_be
 }
 
 #[test]
-fn a_lease_lasts_as_long_as_its_holder_has_said() {
+fn lease_lasts_for_the_requested_duration() {
     let mut env = Env::new();
     let a = env.session(1);
     let short = |number: u64| Ask::Change(Change::Acquire { of: lock(&number.to_string()), limit: 1, lease_ms: 5_000 });
@@ -179,7 +179,7 @@ fn a_lease_lasts_as_long_as_its_holder_has_said() {
     let brief = token(env.answer(a, 1));
     env.ask(a, 2, acquire("long"));
     token(env.answer(a, 2));
-    env.pass(6, &[]);
+    env.advance_time(6, &[]);
     assert_eq!(env.messages(a), [ToSession::Lost { token: brief }]);
     let b = env.session(2);
     assert_eq!((leases(&mut env, b, 1, lock("1")), leases(&mut env, b, 2, lock("long"))), (0, 1));

@@ -1,10 +1,10 @@
-//! Tests of answers that wait for a quorum, of repeated requests, and of remembered results.
+//! Tests of replies that wait for a commit, and of the deduplication of resent requests.
 
 use super::env::{Env, acquire, get, lock, put, read, release, token, value};
 use crate::coordination::{Ask, Change, Event, FromSession, Outcome, Read, ToSession};
 
 #[test]
-fn nothing_is_answered_before_the_quorum_has_agreed_and_what_waits_goes_together() {
+fn replies_wait_for_the_commit_and_steps_are_batched() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.agrees = false;
@@ -16,18 +16,18 @@ fn nothing_is_answered_before_the_quorum_has_agreed_and_what_waits_goes_together
     // A read waits too, because the values may never be agreed on.
     env.ask(b, 1, read(Read::Len("q".into())));
     assert!(env.said.is_empty());
-    env.say(b, FromSession::Ping { number: 9, seen: 0 });
+    env.send(b, FromSession::Ping { number: 9, seen: 0 });
     assert_eq!(env.messages(b), [ToSession::Pong { number: 9 }]);
-    env.agree();
+    env.commit();
     assert_eq!(env.answer(a, 1), Some(Ok(Outcome::Done)));
     assert_eq!((env.proposed.as_ref().map(Vec::len), env.answer(b, 1)), (Some(3), None));
-    env.agree();
+    env.commit();
     assert_eq!((env.messages(a).len(), env.answer(b, 1)), (3, Some(Ok(Outcome::Count(4)))));
     assert!(env.proposed.is_none());
 }
 
 #[test]
-fn a_request_that_is_said_twice_is_done_once_also_by_the_next_scheduler() {
+fn resent_request_is_applied_once_even_after_a_failover() {
     let mut env = Env::new();
     let a = env.session(1);
     env.ask(a, 1, put("q", 0, "x"));
@@ -48,7 +48,7 @@ fn a_request_that_is_said_twice_is_done_once_also_by_the_next_scheduler() {
 }
 
 #[test]
-fn what_waits_is_said_again_over_another_link_and_waits_once() {
+fn blocked_request_resent_on_a_new_link_waits_once() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, get("q"));
@@ -65,7 +65,7 @@ fn what_waits_is_said_again_over_another_link_and_waits_once() {
 }
 
 #[test]
-fn a_link_that_is_opened_beside_the_old_one_takes_its_place() {
+fn new_link_replaces_the_old_one() {
     let mut env = Env::new();
     let old = env.session(1);
     env.ask(old, 1, get("q"));
@@ -78,7 +78,7 @@ fn a_link_that_is_opened_beside_the_old_one_takes_its_place() {
 }
 
 #[test]
-fn a_session_that_never_heard_that_it_is_open_may_say_so_again() {
+fn unacknowledged_open_can_be_repeated() {
     let mut env = Env::new();
     env.session(1);
     env.fail_over();
@@ -86,7 +86,7 @@ fn a_session_that_never_heard_that_it_is_open_may_say_so_again() {
 }
 
 #[test]
-fn what_a_session_has_seen_is_forgotten() {
+fn acknowledged_results_are_discarded() {
     let mut env = Env::new();
     let a = env.session(1);
     env.ask(a, 1, acquire("l"));
@@ -94,7 +94,7 @@ fn what_a_session_has_seen_is_forgotten() {
     let [ToSession::Answer { seq: Some(1), outcome: Ok(Outcome::Granted(held)), .. }] = messages.as_slice() else {
         panic!("{messages:?}")
     };
-    env.say(a, FromSession::Request { number: 2, seen: 1, wait_ms: None, ask: release("l", *held) });
+    env.send(a, FromSession::Request { number: 2, seen: 1, wait_ms: None, ask: release("l", *held) });
     assert_eq!(env.answer(a, 2), Some(Ok(Outcome::Flag(true))));
     // The first result is forgotten, so the same number stands for another request.
     env.ask(a, 1, acquire("l"));
@@ -103,7 +103,7 @@ fn what_a_session_has_seen_is_forgotten() {
 }
 
 #[test]
-fn large_answers_that_were_seen_are_forgotten_without_another_request() {
+fn large_acknowledged_results_are_discarded_without_another_request() {
     let mut env = Env::new();
     let a = env.session(1);
     let large = Ask::Change(Change::Put { queue: "q".into(), maxsize: 0, value: vec![7; 100_000].into() });
@@ -111,7 +111,7 @@ fn large_answers_that_were_seen_are_forgotten_without_another_request() {
     env.ask(a, 2, get("q"));
     env.messages(a);
     let before = postcard::to_stdvec(&env.agreed).unwrap().len();
-    env.say(a, FromSession::Ping { number: 1, seen: 2 });
+    env.send(a, FromSession::Ping { number: 1, seen: 2 });
     assert!(postcard::to_stdvec(&env.agreed).unwrap().len() + 100_000 <= before);
     assert_eq!(env.agreed, *env.coordinator.state());
 }

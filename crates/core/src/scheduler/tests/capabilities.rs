@@ -16,7 +16,7 @@ fn python(index: u32, inputs: &[u32]) -> TaskSpec {
 /// A cluster whose only worker has the capability.
 fn with_python() -> Env {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| env.join_with(1, &["python3.11=0"]));
+    env.discarding_effects(|env| env.join_with(1, &["python3.11=0"]));
     env
 }
 
@@ -35,7 +35,7 @@ fn a_capability_that_all_workers_have_changes_no_decision() {
 #[test]
 fn a_worker_that_joins_without_the_capability_gets_only_other_tasks() {
     let mut env = with_python();
-    env.quietly(|env| env.submit((0..6).map(|index| python(index, &[])).chain([spec(6, &[])]).collect()));
+    env.discarding_effects(|env| env.submit((0..6).map(|index| python(index, &[])).chain([spec(6, &[])]).collect()));
     env.join_with(2, &["python3.10=0"]);
     env.tick_after(10_000_000);
     let computed: Vec<String> = env.take().into_iter().filter(|line| line.contains("compute")).collect();

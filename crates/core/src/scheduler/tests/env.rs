@@ -1,4 +1,4 @@
-//! A scheduler whose peers are played by the test. Effects are short lines of text.
+//! Test harness: a scheduler with simulated workers and clients. Effects are rendered as short strings.
 //!
 //! Messages to workers come first, then those to clients, each in the scheduler's order. `w1 < compute 2#1 (0@1,2)`
 //! tells worker 1 to compute task 2 under attempt 1 with the input 0, which workers 1 and 2 hold. Tasks without a job
@@ -36,9 +36,9 @@ pub(super) struct Env {
 
 /// The report of a worker that holds a copy of an output and has received all messages.
 pub(super) fn replica(scheduler: &Scheduler, worker: WorkerId, task: TaskId) -> FromWorker {
-    let attempt = scheduler.board.jobs.get(task).map_or(Attempt(0), |record| record.attempt);
-    let slot = scheduler.board.pool.slot(worker).unwrap();
-    FromWorker::Replica { task, attempt, frees_heard: scheduler.board.pool.get(slot).unwrap().frees_sent }
+    let attempt = scheduler.cluster.jobs.get(task).map_or(Attempt(0), |record| record.attempt);
+    let slot = scheduler.cluster.pool.slot(worker).unwrap();
+    FromWorker::Replica { task, attempt, frees_heard: scheduler.cluster.pool.get(slot).unwrap().frees_sent }
 }
 
 pub(super) fn task(index: u32) -> TaskId {
@@ -57,7 +57,7 @@ pub(super) fn spec(index: u32, inputs: &[u32]) -> TaskSpec {
 }
 
 /// A task whose result nobody holds.
-pub(super) fn inner(index: u32, inputs: &[u32]) -> TaskSpec {
+pub(super) fn intermediate(index: u32, inputs: &[u32]) -> TaskSpec {
     let mut spec = spec(index, inputs);
     spec.options.wanted = false;
     spec
@@ -102,13 +102,13 @@ impl Env {
         Env { scheduler, ..env }
     }
 
-    /// Creates client 0 with job 0, and workers with these numbers of threads, whose ids begin at 1. Nothing is sent
+    /// Creates client 0 with job 0, and workers with these numbers of threads, whose ids start at 1. Nothing is sent
     /// ahead or stolen.
     pub(super) fn new(nthreads: &[u32]) -> Env {
         Env::empty().populated(nthreads)
     }
 
-    /// Creates client 0, job 0 and workers with the default configuration, as far as `change` does not alter it.
+    /// Creates client 0, job 0 and workers, with the default configuration as modified by `change`.
     pub(super) fn with(nthreads: &[u32], change: impl FnOnce(&mut Config)) -> Env {
         Env::empty_with(change).populated(nthreads)
     }
@@ -172,7 +172,7 @@ impl Env {
         self.event(Event::WorkerJoined { worker: WorkerId(worker), info });
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub(super) fn tick_after(&mut self, micros: u64) {
         self.now_us += micros;
         self.event(Event::Tick);
@@ -217,7 +217,7 @@ impl Env {
         self.worker(worker, FromWorker::Failed { task, attempt, failure: failure(index) });
     }
 
-    /// Reports that the process of a task has ended under it.
+    /// Reports that a task's process has died.
     pub(super) fn end_process(&mut self, worker: u32, index: u32, attempt: u32) {
         let failure = TaskFailure { cause: FailureCause::process_ended("it was killed".into()), ..failure(index) };
         self.worker(worker, FromWorker::Failed { task: task(index), attempt: Attempt(attempt), failure });
@@ -240,7 +240,7 @@ impl Env {
         self.scheduler.state(task(index))
     }
 
-    /// Reports a worker's inventory in one piece: task, attempt and size of each output, then task, attempt and
+    /// Reports a worker's inventory in one chunk: task, attempt and size of each output, then task, attempt and
     /// suspension of each running task.
     pub(super) fn inventory(&mut self, worker: u32, outputs: &[(u32, u32, u64)], running: &[(u32, u32, bool)]) {
         let outputs = outputs.iter().map(|(index, attempt, nbytes)| (task(*index), Attempt(*attempt), *nbytes));
@@ -261,11 +261,11 @@ impl Env {
 
     /// Restores the whole job 0 of a client.
     pub(super) fn restore(&mut self, client: u32, tasks: Vec<TaskSpec>, end: u32) {
-        self.restore_piece(client, tasks, &[], &[], Some(end));
+        self.restore_chunk(client, tasks, &[], &[], Some(end));
     }
 
-    /// Restores one piece of job 0, with values and failures.
-    pub(super) fn restore_piece(
+    /// Restores one chunk of job 0, with values and failures.
+    pub(super) fn restore_chunk(
         &mut self,
         client: u32,
         tasks: Vec<TaskSpec>,
@@ -320,8 +320,8 @@ impl Env {
         assert_eq!(self.take(), lines);
     }
 
-    /// Does something whose effects another test asserts.
-    pub(super) fn quietly(&mut self, act: impl FnOnce(&mut Env)) {
+    /// Runs a setup step and discards its effects, which another test asserts.
+    pub(super) fn discarding_effects(&mut self, act: impl FnOnce(&mut Env)) {
         act(self);
         self.effects = Effects::default();
     }

@@ -1,4 +1,6 @@
-use super::env::{ALLOWED_FAILURES, Env, inner, spec, task};
+//! Tests of failed tasks, lost workers and lost outputs.
+
+use super::env::{ALLOWED_FAILURES, Env, intermediate, spec, task};
 use crate::failure::FailureCause;
 use crate::ids::{JobId, NodeId, WorkerId};
 use crate::scheduler::{Event, TaskState};
@@ -7,7 +9,7 @@ use crate::wire::{FromClient, FromWorker};
 const BROKE: &str = "on node 010101010101 failed: it broke";
 
 #[test]
-fn a_failed_task_is_tried_again_as_often_as_was_asked() {
+fn failed_task_is_retried_as_often_as_requested() {
     let mut env = Env::new(&[1]);
     let mut task = spec(0, &[]);
     task.options.retries = 1;
@@ -23,10 +25,16 @@ fn a_failed_task_is_tried_again_as_often_as_was_asked() {
 }
 
 #[test]
-fn a_failure_reaches_everything_that_waits_for_it_once() {
+fn failure_reaches_each_dependent_once() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[]), inner(2, &[0, 1]), spec(3, &[2, 2]), spec(4, &[3, 0])])
+    env.discarding_effects(|env| {
+        env.submit(vec![
+            intermediate(0, &[]),
+            spec(1, &[]),
+            intermediate(2, &[0, 1]),
+            spec(3, &[2, 2]),
+            spec(4, &[3, 0]),
+        ])
     });
     env.finish(1, 1, 1);
     env.expect(&["c0 < finished 1: 10 bytes at 1"]);
@@ -45,9 +53,9 @@ fn a_failure_reaches_everything_that_waits_for_it_once() {
 }
 
 #[test]
-fn a_failure_cancels_what_only_its_dependents_needed() {
+fn failure_cancels_inputs_that_only_its_dependents_needed() {
     let mut env = Env::new(&[2]);
-    env.quietly(|env| env.submit(vec![inner(0, &[]), inner(1, &[]), spec(2, &[0, 1])]));
+    env.discarding_effects(|env| env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1])]));
     env.fail(1, 0, 1);
     env.expect(&["w1 < cancel 1#1", &format!("c0 < failed 2: task work (0.0) {BROKE}")]);
 }
@@ -66,11 +74,11 @@ fn the_tasks_of_a_lost_worker_run_elsewhere() {
 }
 
 #[test]
-fn a_task_that_workers_die_of_is_given_up() {
+fn task_that_kills_workers_is_marked_as_erred() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.submit(vec![inner(0, &[]), spec(1, &[0])]));
+    env.discarding_effects(|env| env.submit(vec![intermediate(0, &[]), spec(1, &[0])]));
     for worker in 1..=ALLOWED_FAILURES {
-        env.quietly(|env| {
+        env.discarding_effects(|env| {
             env.lose(worker);
             env.join(worker + 1, 1);
         });
@@ -82,9 +90,9 @@ fn a_task_that_workers_die_of_is_given_up() {
 }
 
 #[test]
-fn a_task_outlasts_any_number_of_workers_that_are_lost_without_blame() {
+fn blameless_worker_losses_do_not_count_against_a_task() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         for worker in 1..=9 {
             env.event(Event::FromWorker { worker: WorkerId(worker), message: FromWorker::LOST_WITHOUT_BLAME });
@@ -97,9 +105,9 @@ fn a_task_outlasts_any_number_of_workers_that_are_lost_without_blame() {
 }
 
 #[test]
-fn a_lost_output_that_is_held_is_computed_again() {
+fn lost_wanted_output_is_recomputed() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
     });
@@ -110,10 +118,10 @@ fn a_lost_output_that_is_held_is_computed_again() {
 }
 
 #[test]
-fn what_led_to_a_lost_output_is_computed_again_too() {
+fn dependencies_of_a_lost_output_are_recomputed() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), inner(1, &[0]), spec(2, &[1])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[0]), spec(2, &[1])]);
         env.finish(1, 0, 1);
         env.finish(1, 1, 1);
         env.finish(1, 2, 1);
@@ -131,9 +139,9 @@ fn what_led_to_a_lost_output_is_computed_again_too() {
 }
 
 #[test]
-fn an_output_with_another_copy_is_not_computed_again() {
+fn output_with_another_replica_is_not_recomputed() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.replica(2, 0);
@@ -147,8 +155,8 @@ fn an_output_with_another_copy_is_not_computed_again() {
 #[test]
 fn a_task_whose_input_is_lost_waits_for_it_again() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), inner(1, &[]), spec(2, &[0, 1])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1])]);
         env.finish_with(1, 0, 1, 1_000, 1);
         env.finish_with(2, 1, 1, 10, 1);
     });
@@ -160,10 +168,10 @@ fn a_task_whose_input_is_lost_waits_for_it_again() {
 }
 
 #[test]
-fn what_several_lost_outputs_need_is_computed_once() {
+fn shared_dependency_of_lost_outputs_is_recomputed_once() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[0]), spec(2, &[0])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), spec(1, &[0]), spec(2, &[0])]);
         env.finish(1, 0, 1);
         env.finish(1, 1, 1);
         let (worker, _) = env.scheduler.processing_on(task(2)).unwrap();
@@ -172,20 +180,20 @@ fn what_several_lost_outputs_need_is_computed_once() {
     let lost = env.scheduler.who_has(task(1))[0].0;
     let other = 3 - lost;
     if env.scheduler.who_has(task(2))[0].0 != lost {
-        env.quietly(|env| env.lose(other));
-        env.quietly(|env| env.join(9, 1));
+        env.discarding_effects(|env| env.lose(other));
+        env.discarding_effects(|env| env.join(9, 1));
     }
-    env.quietly(|env| env.lose(lost));
+    env.discarding_effects(|env| env.lose(lost));
     let assigned = [0, 1, 2].map(|index| env.scheduler.processing_on(task(index)).is_some());
     assert_eq!(assigned, [true, false, false]);
 }
 
 #[test]
-fn a_lost_scattered_value_fails_with_what_needs_it() {
+fn lost_scattered_value_fails_its_dependents() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.client(0, FromClient::Scattered { job: JobId(0), values: vec![(0, 10, vec![WorkerId(2)])] });
-        env.submit(vec![inner(1, &[]), spec(2, &[0, 1])]);
+        env.submit(vec![intermediate(1, &[]), spec(2, &[0, 1])]);
     });
     env.lose(2);
     let text = "task scattered value (0.0) lost its input 0.0: every node that held it is gone";
@@ -204,10 +212,10 @@ fn a_lost_scattered_value_fails_with_what_needs_it() {
 }
 
 #[test]
-fn a_missing_input_is_computed_again_and_the_task_after_it() {
+fn missing_input_is_recomputed_before_its_dependent() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), inner(1, &[]), spec(2, &[0, 1])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1])]);
         env.finish_with(1, 0, 1, 1_000, 1);
         env.finish_with(2, 1, 1, 10, 1);
     });
@@ -218,10 +226,10 @@ fn a_missing_input_is_computed_again_and_the_task_after_it() {
 }
 
 #[test]
-fn a_missing_input_that_others_hold_is_fetched_from_them() {
+fn missing_input_is_fetched_from_other_holders() {
     let mut env = Env::new(&[1, 1, 1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), inner(1, &[]), spec(2, &[0, 1])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1])]);
         env.finish_with(1, 0, 1, 1_000, 1);
         env.finish_with(2, 1, 1, 10, 1);
         env.replica(3, 1);
@@ -231,9 +239,9 @@ fn a_missing_input_that_others_hold_is_fetched_from_them() {
 }
 
 #[test]
-fn a_worker_is_believed_only_about_the_inputs_of_its_own_task() {
+fn missing_report_counts_only_for_inputs_of_the_assigned_task() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.finish(1, 0, 1);
     });
@@ -243,9 +251,9 @@ fn a_worker_is_believed_only_about_the_inputs_of_its_own_task() {
 }
 
 #[test]
-fn a_client_that_cannot_fetch_is_sent_elsewhere_or_told_to_wait() {
+fn failed_client_fetch_is_redirected_or_recomputed() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.replica(2, 0);
@@ -259,25 +267,25 @@ fn a_client_that_cannot_fetch_is_sent_elsewhere_or_told_to_wait() {
 }
 
 #[test]
-fn queued_tasks_of_a_lost_worker_are_placed_anew() {
+fn queued_tasks_of_a_lost_worker_are_placed_again() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.client(0, FromClient::Scattered { job: JobId(0), values: vec![(0, 10, vec![WorkerId(1), WorkerId(2)])] });
         env.submit((1..12).map(|index| spec(index, &[0])).collect());
     });
     assert!(env.scheduler.worker(WorkerId(1)).unwrap().queued > 0);
-    env.quietly(|env| env.lose(1));
+    env.discarding_effects(|env| env.lose(1));
     let view = env.scheduler.worker(WorkerId(2)).unwrap();
     assert_eq!((view.processing, view.queued), (2, 9));
 }
 
 #[test]
-fn a_long_chain_of_lost_outputs_is_computed_again_without_a_deep_stack() {
+fn long_lost_chain_is_recomputed_without_recursion() {
     let last = 50_000;
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        let mut chain = vec![inner(0, &[])];
-        chain.extend((1..last).map(|index| inner(index, &[index - 1])));
+    env.discarding_effects(|env| {
+        let mut chain = vec![intermediate(0, &[])];
+        chain.extend((1..last).map(|index| intermediate(index, &[index - 1])));
         chain.push(spec(last, &[last - 1]));
         env.scheduler.handle(
             crate::ids::Time(0),
@@ -307,9 +315,9 @@ fn a_long_chain_of_lost_outputs_is_computed_again_without_a_deep_stack() {
 }
 
 #[test]
-fn a_task_whose_process_has_ended_runs_again_as_after_a_lost_worker() {
+fn process_death_reruns_the_task_like_a_lost_worker() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.submit(vec![spec(0, &[])]));
+    env.discarding_effects(|env| env.submit(vec![spec(0, &[])]));
     for attempt in 1..=ALLOWED_FAILURES {
         env.end_process(1, 0, attempt);
         env.expect(&[&format!("w1 < compute 0#{}", attempt + 1)]);
@@ -320,7 +328,7 @@ fn a_task_whose_process_has_ended_runs_again_as_after_a_lost_worker() {
 }
 
 #[test]
-fn an_ended_process_fails_its_task_in_a_record_of_protocol_7() {
+fn process_death_fails_the_task_in_protocol_7() {
     let mut env = Env::new(&[1]);
     env.event(crate::scheduler::Event::OfProtocol(7));
     env.submit(vec![spec(0, &[])]);

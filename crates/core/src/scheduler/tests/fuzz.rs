@@ -1,3 +1,5 @@
+//! Property tests: the invariants hold under arbitrary events.
+
 use std::sync::Arc;
 
 use proptest::collection::vec;
@@ -14,7 +16,7 @@ use crate::scheduler::{Config, Event, TaskState};
 use crate::spec::{Amount, Requirements, TaskSpec};
 use crate::wire::{FromClient, FromWorker, Inventory, KeptName, PinKind, StillRunning, WorkerInfo, WorkerStatus};
 
-/// The label of some tasks. A client has it if it says so.
+/// The label of some tasks. Only some clients register it.
 fn label() -> Label {
     Label { function: KindId(1), text: "label".to_owned() }
 }
@@ -118,8 +120,8 @@ fn any_name() -> impl Strategy<Value = KeptName> {
     ]
 }
 
-/// Messages by which a client restores a job or has outputs kept.
-fn of_recovery() -> impl Strategy<Value = FromClient> {
+/// Messages that restore a job or keep outputs.
+fn recovery_message() -> impl Strategy<Value = FromClient> {
     let job = || prop_oneof![9 => Just(JobId(0)), 1 => any::<u32>().prop_map(JobId)];
     let values = vec((0..14u32, any::<u64>()), 0..3);
     let failed = vec((0..14u32).prop_map(|index| (index, failure(index))), 0..3);
@@ -146,7 +148,7 @@ fn any_kept() -> impl Strategy<Value = KeptEntry> {
     )
 }
 
-fn of_ledger() -> impl Strategy<Value = Event> {
+fn ledger_event() -> impl Strategy<Value = Event> {
     let entry = || {
         prop_oneof![
             3 => any_kept().prop_map(|kept| Entry::Keep(Arc::new(kept))),
@@ -236,10 +238,10 @@ fn event() -> impl Strategy<Value = Event> {
         1 => any_worker().prop_map(|worker| Event::WorkerLost { worker }),
         8 => (any_worker(), from_worker()).prop_map(|(worker, message)| Event::FromWorker { worker, message }),
         6 => (client, from_client()).prop_map(|(client, message)| Event::FromClient { client, message }),
-        3 => (0..3u32, of_recovery()).prop_map(|(client, message)| {
+        3 => (0..3u32, recovery_message()).prop_map(|(client, message)| {
             Event::FromClient { client: ClientId(client), message }
         }),
-        1 => of_ledger(),
+        1 => ledger_event(),
         1 => (0..3u32).prop_map(|client| Event::ClientJoined { client: ClientId(client) }),
         1 => (1..3u32).prop_map(|client| Event::ClientLost { client: ClientId(client) }),
     ]
@@ -268,9 +270,9 @@ fn input() -> impl Strategy<Value = Input> {
 
 /// Ends the attempt of one of the assigned tasks. Returns false if there is none.
 fn end_attempt(env: &mut Env, choice: usize, fails: bool) -> bool {
-    let tasks: Vec<TaskId> = env.scheduler.board.pool.iter().flat_map(|(_, it)| it.processing.clone()).collect();
+    let tasks: Vec<TaskId> = env.scheduler.cluster.pool.iter().flat_map(|(_, it)| it.processing.clone()).collect();
     let is_ready =
-        |task: &&TaskId| !matches!(env.scheduler.board.phase_of(**task), Some(ProcessingPhase::Ahead { .. }));
+        |task: &&TaskId| !matches!(env.scheduler.cluster.phase_of(**task), Some(ProcessingPhase::Ahead { .. }));
     let ready: Vec<&TaskId> = tasks.iter().filter(is_ready).collect();
     let Some(task) = ready.get(choice % ready.len().max(1)) else { return false };
     let (worker, attempt) = env.scheduler.processing_on(**task).unwrap();
@@ -296,7 +298,7 @@ fn close(env: &mut Env) {
     // Only jobs with fire-and-forget tasks are left.
     env.event(Event::ClientJoined { client: ClientId(3) });
     for view in env.scheduler.jobs() {
-        assert!(env.scheduler.board.jobs.job(view.job).unwrap().fired > 0);
+        assert!(env.scheduler.cluster.jobs.job(view.job).unwrap().fired > 0);
         env.client(3, FromClient::cancel_any_job(0, view.job));
     }
 }
@@ -304,9 +306,13 @@ fn close(env: &mut Env) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// The test begins with a graph and continues with arbitrary events. `Env` checks the invariants after every event.
+    /// The test starts with a graph and continues with arbitrary events. `Env` checks the invariants after every event.
     #[test]
-    fn whatever_peers_say_the_records_agree(events in vec(input(), 0..60), tasks_max in 0..20u64, step_us in 0..50_000u64) {
+    fn invariants_hold_under_arbitrary_messages(
+        events in vec(input(), 0..60),
+        tasks_max in 0..20u64,
+        step_us in 0..50_000u64,
+    ) {
         let mut env = Env::with(&[1, 2], |config| config.tasks_max = tasks_max);
         env.client(0, FromClient::Labels { labels: vec![label()] });
         let kept = |index, inputs: &[u32], wanted| {
@@ -328,12 +334,12 @@ proptest! {
         }
         close(&mut env);
         prop_assert_eq!(env.scheduler.counts().total(), 0);
-        prop_assert_eq!(env.scheduler.board.kinds.holders().count(), 0);
+        prop_assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
     }
 
     /// Attempts fail at random while workers come, go and pause. Every task has to end, and nothing may be left.
     #[test]
-    fn fired_tasks_end_whichever_attempts_fail(
+    fn fire_and_forget_tasks_terminate_under_random_failures(
         tasks in vec((vec(0..30u32, 0..2), requirements(), 0..6u16), 1..30),
         steps in vec((0..20u8, any::<usize>()), 0..150),
     ) {
@@ -372,12 +378,12 @@ proptest! {
             }
         }
         prop_assert_eq!(env.scheduler.counts().get(TaskState::Queued), 0);
-        prop_assert!(env.scheduler.jobs().is_empty() && env.scheduler.board.classes.is_empty());
+        prop_assert!(env.scheduler.jobs().is_empty() && env.scheduler.cluster.classes.is_empty());
     }
 
     /// Arbitrary reports come to a new scheduler, in any order.
     #[test]
-    fn whatever_comes_back_the_records_agree(
+    fn invariants_hold_under_arbitrary_recovery_reports(
         early in vec(input(), 0..30),
         late in vec(input(), 0..30),
         tasks_max in 0..20u64,
@@ -401,6 +407,6 @@ proptest! {
         }
         close(&mut env);
         prop_assert_eq!(env.scheduler.counts().total(), 0);
-        prop_assert_eq!(env.scheduler.board.kinds.holders().count(), 0);
+        prop_assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of labels, by which tasks of one function are told apart.
+//! Tests of task labels.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ fn with_labels(nthreads: &[u32]) -> Env {
     let mut env = Env::new(nthreads);
     introduce(&mut env, 0, &["load", "clean"]);
     let tasks = vec![labelled(0, &[], "load"), labelled(1, &[0], "clean"), labelled(2, &[], "load"), spec(3, &[])];
-    env.quietly(|env| env.submit(tasks));
+    env.discarding_effects(|env| env.submit(tasks));
     env
 }
 
 /// The names in the progress of job 0, each with its number of tasks.
 fn progress(env: &Env) -> Vec<(String, u64)> {
-    let Report::Progress(functions) = env.scheduler.board.report(&Query::Progress { job: Some(JobId(0)) }) else {
+    let Report::Progress(functions) = env.scheduler.cluster.report(&Query::Progress { job: Some(JobId(0)) }) else {
         panic!("not the progress");
     };
     let tasks = |states: &[(_, u64)]| states.iter().map(|(_, count)| count).sum::<u64>();
@@ -60,7 +60,7 @@ fn forgotten_tasks_stay_counted_by_label() {
 }
 
 #[test]
-fn labels_of_two_functions_with_one_text_are_counted_together() {
+fn equal_labels_of_two_functions_are_counted_together() {
     let mut env = Env::new(&[]);
     let other = Label { function: KindId(2), text: "load".to_owned() };
     env.client(0, FromClient::Labels { labels: vec![label("load"), other.clone()] });
@@ -69,7 +69,7 @@ fn labels_of_two_functions_with_one_text_are_counted_together() {
 }
 
 #[test]
-fn a_worker_is_told_the_function() {
+fn assignment_carries_the_function_id() {
     let mut env = Env::new(&[1]);
     introduce(&mut env, 0, &["load"]);
     env.submit(vec![labelled(0, &[], "load")]);
@@ -80,7 +80,7 @@ fn a_worker_is_told_the_function() {
 
 #[test]
 fn the_nodes_of_a_grouped_graph_are_labels() {
-    let Report::Graph(graph) = with_labels(&[]).scheduler.board.report(&Query::Graph { job: JobId(0), tasks_max: 1 })
+    let Report::Graph(graph) = with_labels(&[]).scheduler.cluster.report(&Query::Graph { job: JobId(0), tasks_max: 1 })
     else {
         panic!("not a graph");
     };
@@ -102,7 +102,7 @@ fn a_failure_names_the_label() {
 }
 
 #[test]
-fn the_task_stream_tells_a_label_after_the_end_of_its_job() {
+fn task_stream_keeps_a_label_after_its_job_closes() {
     let mut env = Env::new(&[1]);
     env.stream(0);
     env.event(Event::ClientJoined { client: ClientId(1) });
@@ -118,16 +118,16 @@ fn the_task_stream_tells_a_label_after_the_end_of_its_job() {
 }
 
 #[test]
-fn a_task_is_expected_to_take_as_long_as_others_of_its_label() {
+fn run_time_is_estimated_per_label() {
     let mut env = with_labels(&[4]);
     env.finish_with(1, 2, 1, 10, 3_000);
     env.finish_with(1, 3, 1, 10, 900_000);
-    let kinds = &env.scheduler.board.kinds;
-    assert_eq!(env.scheduler.board.expected_us(kinds.find(label("load").kind()).unwrap()), 3_000);
+    let kinds = &env.scheduler.cluster.kinds;
+    assert_eq!(env.scheduler.cluster.expected_us(kinds.find(label("load").kind()).unwrap()), 3_000);
 }
 
 #[test]
-fn a_new_label_is_not_taken_for_as_short_as_others_of_its_function() {
+fn new_label_does_not_inherit_the_run_time_of_its_function() {
     let sent_at_once = |protocol| {
         let mut env = Env::new(&[1]);
         env.event(Event::OfProtocol(protocol));
@@ -142,7 +142,7 @@ fn a_new_label_is_not_taken_for_as_short_as_others_of_its_function() {
 }
 
 #[test]
-fn a_task_whose_label_nobody_has_introduced_is_refused() {
+fn unregistered_label_is_rejected() {
     let mut env = Env::new(&[]);
     env.submit(vec![labelled(0, &[], "load")]);
     assert!(env.take()[0].contains("rejected"));
@@ -153,35 +153,35 @@ fn a_client_has_a_limited_number_of_labels() {
     let mut env = Env::new(&[]);
     let labels = (0..=LABELS_MAX).map(|number| label(&number.to_string())).collect();
     env.client(0, FromClient::Labels { labels });
-    assert_eq!(env.scheduler.board.kinds.holders().count(), LABELS_MAX);
+    assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), LABELS_MAX);
 }
 
 #[test]
-fn a_text_of_several_lines_is_no_label() {
+fn multi_line_label_is_rejected() {
     let mut env = Env::new(&[]);
     introduce(&mut env, 0, &["one\ntwo", ""]);
-    assert_eq!(env.scheduler.board.kinds.holders().count(), 0);
+    assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
 }
 
 #[test]
 fn a_label_ends_with_its_client_and_jobs() {
     let mut env = with_labels(&[]);
     env.event(Event::ClientLost { client: ClientId(0) });
-    assert_eq!(env.scheduler.board.kinds.holders().count(), 0);
+    assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
 }
 
 #[test]
-fn the_number_of_a_label_is_used_again() {
+fn label_numbers_are_reused() {
     let mut env = with_labels(&[]);
     env.event(Event::ClientLost { client: ClientId(0) });
     env.event(Event::ClientJoined { client: ClientId(1) });
     introduce(&mut env, 1, &["sort"]);
-    let kinds = &env.scheduler.board.kinds;
-    assert_eq!(kinds.holders().map(|(kind, _)| kinds.name(kind)).collect::<Vec<_>>(), ["sort"]);
+    let kinds = &env.scheduler.cluster.kinds;
+    assert_eq!(kinds.ref_counts().map(|(kind, _)| kinds.name(kind)).collect::<Vec<_>>(), ["sort"]);
 }
 
 #[test]
-fn a_client_brings_its_labels_to_the_next_scheduler() {
+fn client_registers_its_labels_again_after_a_failover() {
     let mut env = Env::recovering(Term(1), |_| {});
     env.resume(0);
     introduce(&mut env, 0, &["load"]);
@@ -191,7 +191,7 @@ fn a_client_brings_its_labels_to_the_next_scheduler() {
 }
 
 /// The ledger after a client has detached the job with these labels.
-fn detached() -> Ledger {
+fn detach_job() -> Ledger {
     let mut env = with_labels(&[]);
     env.client(0, FromClient::Keep { token: 5, name: KeptName::Job(JobId(0)), job: JobId(0), wanted: vec![1, 3] });
     let mut ledger = Ledger::default();
@@ -209,13 +209,13 @@ fn detached() -> Ledger {
 
 #[test]
 fn the_ledger_keeps_tasks_with_their_functions() {
-    let kinds = detached().kept.into_values().flat_map(|kept| kept.tasks.clone()).map(|spec| spec.kind);
+    let kinds = detach_job().kept.into_values().flat_map(|kept| kept.tasks.clone()).map(|spec| spec.kind);
     assert_eq!(kinds.collect::<Vec<_>>(), [KindId(1); 3]);
 }
 
 #[test]
 fn the_labels_of_a_detached_job_survive_the_scheduler() {
-    let ledger = detached();
+    let ledger = detach_job();
     let mut env = Env::recovering(Term(1), |_| {});
     ledger.kept.into_values().for_each(|kept| env.event(Event::Restored(kept)));
     ledger.labels.into_values().for_each(|labels| env.event(Event::RestoredLabels(labels)));
@@ -224,8 +224,8 @@ fn the_labels_of_a_detached_job_survive_the_scheduler() {
 }
 
 #[test]
-fn labels_that_do_not_fit_are_passed_over() {
-    let ledger = detached();
+fn invalid_kept_labels_are_ignored() {
+    let ledger = detach_job();
     let mut env = Env::recovering(Term(1), |_| {});
     ledger.kept.into_values().for_each(|kept| env.event(Event::Restored(kept)));
     for mut labels in ledger.labels.into_values() {

@@ -1,13 +1,15 @@
-use super::env::{Env, inner, spec, task};
+//! Tests of releasing outputs and forgetting tasks.
+
+use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId};
 use crate::scheduler::{Event, TaskState};
 use crate::wire::FromClient;
 
 #[test]
-fn an_input_goes_when_its_last_dependent_has_finished() {
+fn input_is_freed_after_its_last_dependent() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[0]), spec(2, &[0])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), spec(1, &[0]), spec(2, &[0])]);
         env.finish(1, 0, 1);
     });
     env.finish(1, 1, 1);
@@ -26,7 +28,7 @@ fn an_input_goes_when_its_last_dependent_has_finished() {
 #[test]
 fn every_holder_is_told_to_free() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.replica(2, 0);
@@ -37,17 +39,17 @@ fn every_holder_is_told_to_free() {
 }
 
 #[test]
-fn a_copy_of_what_is_gone_is_freed() {
+fn replica_of_a_freed_output_is_freed() {
     let mut env = Env::new(&[1]);
     env.replica(1, 5);
     env.expect(&["w1 < free 5"]);
 }
 
 #[test]
-fn releasing_the_last_result_cancels_all_that_led_to_it() {
+fn releasing_the_last_result_cancels_its_dependencies() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), inner(1, &[]), inner(2, &[]), spec(3, &[0, 1, 2])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), intermediate(2, &[]), spec(3, &[0, 1, 2])]);
         env.finish(1, 0, 1);
     });
     assert_eq!(env.state(2), TaskState::Processing);
@@ -59,9 +61,11 @@ fn releasing_the_last_result_cancels_all_that_led_to_it() {
 }
 
 #[test]
-fn what_another_result_needs_goes_on() {
+fn dependencies_of_another_result_keep_running() {
     let mut env = Env::new(&[4]);
-    env.quietly(|env| env.submit(vec![inner(0, &[]), inner(1, &[]), spec(2, &[0, 1]), spec(3, &[1])]));
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1]), spec(3, &[1])])
+    });
     env.release(&[2]);
     env.expect(&["w1 < cancel 0#1"]);
     env.finish(1, 1, 1);
@@ -69,9 +73,9 @@ fn what_another_result_needs_goes_on() {
 }
 
 #[test]
-fn a_released_task_that_another_needs_is_kept_until_then() {
+fn released_task_is_kept_while_a_dependent_needs_it() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.submit(vec![spec(0, &[]), spec(1, &[0])]));
+    env.discarding_effects(|env| env.submit(vec![spec(0, &[]), spec(1, &[0])]));
     env.release(&[0]);
     env.expect(&[]);
     env.finish(1, 0, 1);
@@ -82,8 +86,8 @@ fn a_released_task_that_another_needs_is_kept_until_then() {
 fn a_cancelled_task_may_be_needed_again() {
     let mut env = Env::new(&[1]);
     // Task 0 is known because task 1 names it, which the client holds. Its other dependent is released.
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[0])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), spec(1, &[0])]);
         env.finish(1, 0, 1);
         env.finish(1, 1, 1);
         env.submit(vec![spec(2, &[0])]);
@@ -93,7 +97,7 @@ fn a_cancelled_task_may_be_needed_again() {
     assert_eq!(env.state(0), TaskState::Released);
     env.submit(vec![spec(3, &[0])]);
     env.expect(&["w1 < compute 0#3", "c0 < accepted"]);
-    // The cancelled attempt had ended before the worker heard of it. The same worker computes the task again.
+    // The cancelled attempt ended before the worker received the cancellation. The same worker recomputes the task.
     env.finish(1, 0, 2);
     env.expect(&[]);
     env.finish(1, 0, 3);
@@ -101,9 +105,9 @@ fn a_cancelled_task_may_be_needed_again() {
 }
 
 #[test]
-fn late_and_doubled_completions_change_nothing() {
+fn late_and_duplicate_completions_change_nothing() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
     });
@@ -123,9 +127,9 @@ fn late_and_doubled_completions_change_nothing() {
 }
 
 #[test]
-fn a_lost_client_leaves_nothing_and_others_lose_nothing() {
+fn lost_client_is_cleaned_up_without_affecting_others() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.event(Event::ClientJoined { client: ClientId(1) });
         env.client(1, FromClient::OpenJob { name: "other".into(), token: 0 });
         env.submit((0..10).map(|index| spec(index, &[])).collect());
@@ -143,17 +147,17 @@ fn a_lost_client_leaves_nothing_and_others_lose_nothing() {
 }
 
 #[test]
-fn a_jobs_memory_goes_with_its_tasks() {
+fn job_memory_is_freed_with_its_tasks() {
     let mut env = Env::new(&[1]);
     let mut next = 0;
     for _ in 0..20 {
-        env.quietly(|env| {
+        env.discarding_effects(|env| {
             env.submit((next..next + 1_000).map(|index| spec(index, &[])).collect());
             env.release(&(next..next + 1_000).collect::<Vec<_>>());
         });
         next += 1_000;
     }
-    let (_, job) = env.scheduler.board.jobs.iter().next().unwrap();
+    let (_, job) = env.scheduler.cluster.jobs.iter().next().unwrap();
     assert_eq!((job.len(), job.next_index, job.iter().count()), (0, 20_000, 0));
     env.submit(vec![spec(20_000, &[])]);
     env.expect(&["w1 < compute 20000#1", "c0 < accepted"]);
@@ -164,7 +168,7 @@ fn a_long_chain_is_dropped_without_a_deep_stack() {
     let mut env = Env::new(&[]);
     let last = 100_000;
     let mut chain: Vec<_> =
-        (0..last).map(|index| inner(index, &index.checked_sub(1).map_or(vec![], |i| vec![i]))).collect();
+        (0..last).map(|index| intermediate(index, &index.checked_sub(1).map_or(vec![], |i| vec![i]))).collect();
     chain.push(spec(last, &[last - 1]));
     env.submit(chain);
     env.expect(&["c0 < accepted"]);

@@ -1,21 +1,21 @@
 //! Tests of the outputs that workers list in the registry.
 
-use super::env::{Env, inner, spec, task};
+use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, Term};
 use crate::ledger::Entry;
 use crate::scheduler::Event;
-use crate::scheduler::listing::{LASTS_US, WORTH_BYTES_MIN};
+use crate::scheduler::listing::{LISTING_AGE_MIN_US, LISTING_BYTES_MIN};
 use crate::wire::{FromClient, KeptName, ToWorker};
 
 const TICK: u64 = 50_000;
-const LARGE: u64 = WORTH_BYTES_MIN;
+const LARGE: u64 = LISTING_BYTES_MIN;
 
 fn keep(env: &mut Env, name: &str, wanted: &[u32]) {
     let name = KeptName::DataSet(name.to_owned());
     env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: wanted.to_vec() });
 }
 
-/// Has the ledger record all proposed entries.
+/// Commits all proposed ledger entries.
 fn log(env: &mut Env) -> Vec<Entry> {
     let entries = env.take_to_log();
     entries.iter().for_each(|entry| env.event(Event::Logged(entry.clone())));
@@ -23,9 +23,9 @@ fn log(env: &mut Env) -> Vec<Entry> {
 }
 
 #[test]
-fn holders_are_told_at_once_of_what_is_kept_with_its_names_and_places() {
+fn kept_outputs_are_listed_immediately_with_their_partitions() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[]), spec(2, &[])]);
         env.finish(1, 0, 1);
         env.finish(2, 1, 1);
@@ -37,10 +37,10 @@ fn holders_are_told_at_once_of_what_is_kept_with_its_names_and_places() {
     env.expect(&["w2 < list 1 (0 of data set a) (2 of data set a) (0 of data set b)"]);
     env.tick_after(TICK);
     env.expect(&[]);
-    env.quietly(|env| env.finish(1, 2, 1));
+    env.discarding_effects(|env| env.finish(1, 2, 1));
     env.tick_after(TICK);
     env.expect(&["w1 < list 2 (1 of data set a)"]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.client(0, FromClient::Forget { token: 6, name: KeptName::DataSet("a".to_owned()) });
         log(env);
     });
@@ -49,9 +49,9 @@ fn holders_are_told_at_once_of_what_is_kept_with_its_names_and_places() {
 }
 
 #[test]
-fn a_copy_that_is_made_later_is_listed_with_the_first() {
+fn later_replica_is_listed_too() {
     let mut env = Env::new(&[1, 1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.client(0, FromClient::Replicate { token: 1, tasks: vec![task(0)], copies: 2 });
@@ -62,11 +62,14 @@ fn a_copy_that_is_made_later_is_listed_with_the_first() {
 }
 
 #[test]
-fn what_has_no_name_is_listed_if_it_lasts_and_is_worth_a_fetch() {
+fn unnamed_output_is_listed_if_long_lived_and_large() {
     let mut env = Env::new(&[4]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(
-            (0..5).map(|index| spec(index, &[])).chain([inner(5, &[]), inner(6, &[]), spec(7, &[5, 6])]).collect(),
+            (0..5)
+                .map(|index| spec(index, &[]))
+                .chain([intermediate(5, &[]), intermediate(6, &[]), spec(7, &[5, 6])])
+                .collect(),
         );
         env.finish_with(1, 0, 1, 16 * 1024, 1);
         env.finish_with(1, 1, 1, 16 * 1024 + 1, 1);
@@ -75,37 +78,37 @@ fn what_has_no_name_is_listed_if_it_lasts_and_is_worth_a_fetch() {
         // Only tasks need these outputs.
         env.finish_with(1, 5, 1, LARGE - 1, 1);
         env.finish_with(1, 6, 1, LARGE, 1);
-        env.tick_after(LASTS_US - 1);
+        env.tick_after(LISTING_AGE_MIN_US - 1);
         env.release(&[2]);
     });
     env.tick_after(1);
     env.expect(&["w1 < list 1, 3, 6"]);
-    env.tick_after(2 * LASTS_US);
+    env.tick_after(2 * LISTING_AGE_MIN_US);
     env.expect(&[]);
 }
 
 #[test]
-fn nothing_is_said_of_a_running_jobs_small_outputs() {
+fn small_intermediate_outputs_are_not_listed() {
     let mut env = Env::new(&[1]);
     for index in 0..200 {
-        env.quietly(|env| env.submit(vec![inner(2 * index, &[]), spec(2 * index + 1, &[2 * index])]));
+        env.discarding_effects(|env| env.submit(vec![intermediate(2 * index, &[]), spec(2 * index + 1, &[2 * index])]));
         env.finish_with(1, 2 * index, 1, 100_000, 1);
         env.finish_with(1, 2 * index + 1, 1, 100, 1);
         env.release(&[2 * index + 1]);
-        env.tick_after(LASTS_US / 10);
+        env.tick_after(LISTING_AGE_MIN_US / 10);
         assert!(!env.take_to_workers().iter().any(|message| matches!(message, ToWorker::List { .. })));
     }
 }
 
 #[test]
-fn the_next_scheduler_lists_anew_what_the_ledger_keeps() {
+fn kept_outputs_are_listed_again_after_a_failover() {
     let mut before = Env::new(&[1]);
-    before.quietly(|env| env.submit(vec![spec(0, &[]), spec(1, &[])]));
+    before.discarding_effects(|env| env.submit(vec![spec(0, &[]), spec(1, &[])]));
     keep(&mut before, "a", &[1, 0]);
     let entries = log(&mut before);
     let [Entry::Keep(kept)] = entries.as_slice() else { panic!("{entries:?}") };
     let mut env = Env::recovering(Term(2), |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.event(Event::Restored(kept.clone()));
         env.join(1, 1);
         env.join(2, 1);

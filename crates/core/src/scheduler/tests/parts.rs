@@ -1,4 +1,4 @@
-//! Tests of tasks that take their inputs in part.
+//! Tests of tasks that read one partition of their inputs, as in a shuffle.
 
 use std::num::NonZeroU32;
 
@@ -10,19 +10,19 @@ fn part(index: u32, of: u32, from: u32) -> Option<PartOf> {
     Some(PartOf { index, of: NonZeroU32::new(of).unwrap(), from })
 }
 
-fn taking(part: Option<PartOf>, mut spec: TaskSpec) -> TaskSpec {
+fn with_part(part: Option<PartOf>, mut spec: TaskSpec) -> TaskSpec {
     spec.options.part = part;
     spec
 }
 
 #[test]
-fn a_worker_is_told_which_part_and_about_how_large_it_is() {
+fn assignment_carries_the_part_and_its_estimated_size() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.scatter(0, 81, &[1]);
         env.scatter(1, 81, &[1]);
     });
-    env.submit(vec![taking(part(2, 8, 1), spec(2, &[0, 1]))]);
+    env.submit(vec![with_part(part(2, 8, 1), spec(2, &[0, 1]))]);
     let said = env.take_to_workers();
     let Some(ToWorker::Compute(assignment)) = said.first() else { panic!("{said:?}") };
     let sizes: Vec<_> = assignment.inputs.iter().map(|input| (input.task, input.nbytes)).collect();
@@ -30,14 +30,14 @@ fn a_worker_is_told_which_part_and_about_how_large_it_is() {
 }
 
 #[test]
-fn a_task_goes_where_the_most_bytes_of_what_it_takes_are() {
+fn placement_counts_only_the_bytes_of_the_part() {
     for (part, at) in [(None, 1), (part(0, 8, 0), 1), (part(0, 8, 1), 2)] {
         let mut env = Env::new(&[1, 1]);
-        env.quietly(|env| {
+        env.discarding_effects(|env| {
             env.scatter(0, 4_000_000, &[1]);
             env.scatter(1, 1_000_000, &[2]);
         });
-        env.submit(vec![taking(part, spec(2, &[1, 0]))]);
+        env.submit(vec![with_part(part, spec(2, &[1, 0]))]);
         env.expect(&[&format!("w{at} < compute 2#1 (1@2 0@1)"), "c0 < accepted"]);
     }
 }
@@ -45,9 +45,9 @@ fn a_task_goes_where_the_most_bytes_of_what_it_takes_are() {
 #[test]
 fn a_part_that_does_not_exist_is_refused() {
     let mut env = Env::new(&[1]);
-    env.submit(vec![spec(0, &[]), taking(part(8, 8, 0), spec(1, &[0]))]);
+    env.submit(vec![spec(0, &[]), with_part(part(8, 8, 0), spec(1, &[0]))]);
     env.expect(&["c0 < rejected: task 0.1 cannot be accepted: part 8 of 8 does not exist: parts are numbered from 0"]);
-    env.submit(vec![spec(0, &[]), taking(part(7, 8, 2), spec(1, &[0]))]);
+    env.submit(vec![spec(0, &[]), with_part(part(7, 8, 2), spec(1, &[0]))]);
     env.expect(&[
         "c0 < rejected: task 0.1 cannot be accepted: parts are taken from input 2 on, and there are 1: name an \
                   input of the task",
@@ -56,7 +56,7 @@ fn a_part_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn a_part_of_an_output_is_no_task() {
+fn part_id_is_not_accepted_as_a_task() {
     let mut env = Env::new(&[1]);
     env.submit(vec![TaskSpec { task: task(0).part(0), ..spec(0, &[]) }]);
     assert!(env.take()[0].starts_with("c0 < rejected"));

@@ -1,4 +1,4 @@
-//! Tests of outputs that stand for state on their worker.
+//! Tests of pinned outputs.
 
 use super::env::{Env, spec, task};
 use crate::scheduler::TaskState;
@@ -7,7 +7,7 @@ use crate::wire::{FromWorker, PinKind};
 /// Two workers, of which the first has the pinned output of task 0.
 fn with_pin(kind: PinKind) -> Env {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.worker(1, FromWorker::pin(task(0), Some(kind)));
         env.finish(1, 0, 1);
@@ -30,7 +30,7 @@ fn all_dependents_run_at_a_local_pin_and_none_is_stolen() {
 }
 
 #[test]
-fn a_handle_goes_to_other_workers_which_do_not_keep_it() {
+fn handle_is_fetched_by_other_workers_but_not_kept() {
     let mut env = with_pin(PinKind::Handle);
     env.submit((1..=30).map(|index| spec(index, &[0])).collect());
     assert!(!take_with(&mut env, "w2 < compute").is_empty());
@@ -39,7 +39,7 @@ fn a_handle_goes_to_other_workers_which_do_not_keep_it() {
 }
 
 #[test]
-fn an_output_whose_state_is_gone_is_computed_again() {
+fn unpinned_output_is_recomputed() {
     let mut env = with_pin(PinKind::Local);
     env.worker(2, FromWorker::pin(task(0), None));
     env.expect(&[]);
@@ -57,9 +57,9 @@ fn a_worker_leaves_without_moving_its_pinned_output() {
 }
 
 #[test]
-fn an_old_copy_does_not_take_the_place_of_a_run() {
+fn stale_replica_does_not_replace_a_rerun() {
     let mut env = with_pin(PinKind::Handle);
-    env.quietly(|env| env.lose(1));
+    env.discarding_effects(|env| env.lose(1));
     env.finish_with(2, 0, 2, 10, 0);
     env.expect(&["w2 < free 0", "w2 < compute 0#3"]);
     env.finish(2, 0, 3);

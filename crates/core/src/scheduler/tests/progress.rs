@@ -1,4 +1,4 @@
-//! Tests of the answers about the functions and the graphs of jobs.
+//! Tests of progress and graph queries.
 
 use super::env::{Env, spec, task};
 use crate::ids::JobId;
@@ -8,12 +8,12 @@ use crate::task_state::TaskState;
 /// Two tasks that no worker may run, and one that needs the first of them.
 fn without_workers() -> Env {
     let mut env = Env::new(&[]);
-    env.quietly(|env| env.submit(vec![spec(0, &[]), spec(1, &[]), spec(2, &[0])]));
+    env.discarding_effects(|env| env.submit(vec![spec(0, &[]), spec(1, &[]), spec(2, &[0])]));
     env
 }
 
 fn ask(env: &Env, query: Query) -> Report {
-    env.scheduler.board.report(&query)
+    env.scheduler.cluster.report(&query)
 }
 
 #[test]
@@ -24,9 +24,9 @@ fn the_tasks_of_a_function_are_counted_by_state() {
 }
 
 #[test]
-fn tasks_that_nobody_needs_any_more_stay_counted() {
+fn forgotten_tasks_stay_counted() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.release(&[0]);
@@ -36,7 +36,7 @@ fn tasks_that_nobody_needs_any_more_stay_counted() {
 }
 
 #[test]
-fn no_more_tasks_in_a_state_are_told_than_were_asked_for() {
+fn state_query_respects_its_limit() {
     let query = Query::InState { state: TaskState::NoWorker, job: None, limit: 1 };
     let expected = Report::Tasks { tasks: vec![(task(0), "work".to_owned())], more: true };
     assert_eq!(ask(&without_workers(), query), expected);

@@ -1,3 +1,5 @@
+//! Property test of the ready queue.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -13,7 +15,7 @@ fn entry(order: u32) -> (Priority, TaskId) {
 proptest! {
     /// Compares random additions and removals with an ordered set.
     #[test]
-    fn the_first_of_those_that_are_still_queued_comes_out(steps in prop::collection::vec((0..3u8, 0..200u32), 1..600)) {
+    fn pop_returns_the_first_task_that_is_still_queued(steps in prop::collection::vec((0..3u8, 0..200u32), 1..600)) {
         let mut queue = ReadyQueue::default();
         let mut model: BTreeSet<(Priority, TaskId)> = BTreeSet::new();
         for (what, order) in steps {
@@ -24,7 +26,7 @@ proptest! {
                     queue.push(entry.0, entry.1);
                 }
                 1 if model.remove(&entry) => {
-                    queue.forget_one(|task| model.iter().any(|entry| entry.1 == task));
+                    queue.mark_removed(|task| model.iter().any(|entry| entry.1 == task));
                 }
                 2 => {
                     let first = model.iter().next().copied();

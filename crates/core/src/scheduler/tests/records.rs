@@ -1,4 +1,4 @@
-//! Tests of the pages of a job's records, which are compared with an ordinary map.
+//! Tests of the paged storage of task records, against a plain map as the model.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ fn record(mark: u32) -> SchedulerTask {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum FuzzStep {
     Push,
     PushMany(u32),
     Put(u32),
@@ -26,7 +26,7 @@ enum Step {
     RemoveAll(u32, u32),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = FuzzStep> {
     let page = PAGE_RECORDS as u32;
     let index = move || {
         prop_oneof![
@@ -36,12 +36,12 @@ fn step() -> impl Strategy<Value = Step> {
         ]
     };
     prop_oneof![
-        4 => Just(Step::Push),
-        2 => (1..2 * page).prop_map(Step::PushMany),
-        6 => index().prop_map(Step::Put),
-        2 => index().prop_map(Step::SkipTo),
-        3 => index().prop_map(Step::Remove),
-        3 => (index(), 1..2 * page).prop_map(|(first, count)| Step::RemoveAll(first, count)),
+        4 => Just(FuzzStep::Push),
+        2 => (1..2 * page).prop_map(FuzzStep::PushMany),
+        6 => index().prop_map(FuzzStep::Put),
+        2 => index().prop_map(FuzzStep::SkipTo),
+        3 => index().prop_map(FuzzStep::Remove),
+        3 => (index(), 1..2 * page).prop_map(|(first, count)| FuzzStep::RemoveAll(first, count)),
     ]
 }
 
@@ -49,7 +49,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_job_with_gaps_holds_what_was_put_where_it_was_put(steps in vec(step(), 0..40)) {
+    fn sparse_job_matches_a_map(steps in vec(step(), 0..40)) {
         let mut job = Job::new(ClientId(0), "job".into());
         let mut model: BTreeMap<u32, u32> = BTreeMap::new();
         let mut next = 0;
@@ -57,30 +57,30 @@ proptest! {
         for step in steps {
             mark += 1;
             match step {
-                Step::Push => {
+                FuzzStep::Push => {
                     model.insert(next, mark);
                     job.push(record(mark));
                     next += 1;
                 }
-                Step::PushMany(count) => for _ in 0..count {
+                FuzzStep::PushMany(count) => for _ in 0..count {
                     model.insert(next, mark);
                     job.push(record(mark));
                     next += 1;
                 },
-                Step::Put(index) => {
+                FuzzStep::Put(index) => {
                     model.entry(index).or_insert(mark);
                     job.put(index, record(mark));
                     next = next.max(index + 1);
                 }
-                Step::SkipTo(index) => {
+                FuzzStep::SkipTo(index) => {
                     job.skip_to(index);
                     next = next.max(index);
                 }
-                Step::Remove(index) => {
+                FuzzStep::Remove(index) => {
                     let removed = job.remove(index).map(|record| record.waiters);
                     prop_assert_eq!(removed, model.remove(&index));
                 }
-                Step::RemoveAll(first, count) => for index in first..first + count {
+                FuzzStep::RemoveAll(first, count) => for index in first..first + count {
                     prop_assert_eq!(job.remove(index).is_some(), model.remove(&index).is_some());
                 },
             }

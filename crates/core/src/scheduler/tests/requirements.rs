@@ -8,7 +8,7 @@ use crate::scheduler::{Event, TaskState};
 use crate::spec::{Amount, NAME_BYTES_MAX, Requirements, TaskSpec};
 use crate::wire::{FromWorker, WorkerInfo, WorkerStatus};
 
-fn needing(index: u32, inputs: &[u32], resource: &str, amount: u64) -> TaskSpec {
+fn with_resource(index: u32, inputs: &[u32], resource: &str, amount: u64) -> TaskSpec {
     let resources = [(resource.to_owned(), Amount::whole(amount))].into();
     with(spec(index, inputs), Requirements { resources, ..Requirements::default() })
 }
@@ -24,13 +24,13 @@ fn with(mut spec: TaskSpec, requirements: Requirements) -> TaskSpec {
 }
 
 #[test]
-fn a_resource_is_never_given_out_twice() {
+fn resource_is_never_overcommitted() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=2"]);
         env.join_with(2, &[]);
     });
-    env.submit((0..3).map(|index| needing(index, &[], "gpu", 1)).collect());
+    env.submit((0..3).map(|index| with_resource(index, &[], "gpu", 1)).collect());
     env.expect(&["w1 < compute 0#1", "w1 < compute 1#1", "c0 < accepted"]);
     assert_eq!(env.state(2), TaskState::Queued);
     env.finish(1, 1, 1);
@@ -40,8 +40,8 @@ fn a_resource_is_never_given_out_twice() {
 #[test]
 fn a_task_that_no_worker_can_run_waits_for_one_that_can() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| env.join_with(1, &["gpu=1"]));
-    env.submit(vec![needing(0, &[], "gpu", 2), spec(1, &[])]);
+    env.discarding_effects(|env| env.join_with(1, &["gpu=1"]));
+    env.submit(vec![with_resource(0, &[], "gpu", 2), spec(1, &[])]);
     env.expect(&["w1 < compute 1#1", "c0 < accepted"]);
     assert_eq!(env.state(0), TaskState::NoWorker);
     env.join_with(2, &["gpu=1", "disk=1"]);
@@ -57,7 +57,7 @@ fn a_task_that_no_worker_can_run_waits_for_one_that_can() {
 fn a_task_goes_only_to_the_workers_that_it_names() {
     for name in ["worker 2", "host 2", "02020202", &"02".repeat(32)] {
         let mut env = Env::with(&[], |_| {});
-        env.quietly(|env| (1..4).for_each(|worker| env.join_with(worker, &[])));
+        env.discarding_effects(|env| (1..4).for_each(|worker| env.join_with(worker, &[])));
         env.submit((0..4).map(|index| restricted(index, &[name], false)).collect());
         let lines = env.take();
         assert!(lines.iter().all(|line| line.starts_with("w2 <") || line == "c0 < accepted"), "{name}: {lines:?}");
@@ -71,19 +71,19 @@ fn a_task_goes_only_to_the_workers_that_it_names() {
 fn the_name_of_a_worker_is_not_a_prefix_of_another_ones_id() {
     let mut env = Env::new(&[1]);
     let info = WorkerInfo { node: NodeId([0xff; 32]), name: "0".to_owned(), nthreads: 1, ..WorkerInfo::default() };
-    env.quietly(|env| env.event(Event::WorkerJoined { worker: WorkerId(2), info }));
+    env.discarding_effects(|env| env.event(Event::WorkerJoined { worker: WorkerId(2), info }));
     env.submit((0..4).map(|index| restricted(index, &["0"], false)).collect());
     let lines = env.take();
     assert!(lines.contains(&"w2 < compute 0#1".to_owned()) && !lines.iter().any(|line| line.starts_with("w1 <")));
 }
 
 #[test]
-fn other_workers_are_allowed_only_while_none_of_the_named_is_there() {
+fn other_workers_are_allowed_only_while_no_named_one_is_connected() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| env.join_with(1, &[]));
+    env.discarding_effects(|env| env.join_with(1, &[]));
     env.submit(vec![restricted(0, &["worker 2"], true)]);
     env.expect(&["w1 < compute 0#1", "c0 < accepted"]);
-    env.quietly(|env| env.join_with(2, &[]));
+    env.discarding_effects(|env| env.join_with(2, &[]));
     env.submit(vec![restricted(1, &["worker 2"], true)]);
     env.expect(&["w2 < compute 1#1", "c0 < accepted"]);
     env.lose(2);
@@ -91,36 +91,36 @@ fn other_workers_are_allowed_only_while_none_of_the_named_is_there() {
 }
 
 #[test]
-fn what_is_restricted_holds_nobody_else_up() {
+fn restricted_tasks_do_not_block_others() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=1"]);
-        env.submit((0..20).map(|index| needing(index, &[], "gpu", 1)).collect());
+        env.submit((0..20).map(|index| with_resource(index, &[], "gpu", 1)).collect());
     });
     env.submit(vec![spec(20, &[])]);
     env.expect(&["w1 < compute 20#1", "c0 < accepted"]);
 }
 
 #[test]
-fn of_the_workers_that_qualify_the_one_with_the_inputs_is_taken() {
+fn eligible_worker_with_the_inputs_is_preferred() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=1"]);
         env.join_with(2, &["gpu=1"]);
         env.join_with(3, &[]);
         env.scatter(0, 1_000, &[2]);
         env.scatter(1, 1_000_000, &[3]);
     });
-    env.submit(vec![needing(2, &[0, 1], "gpu", 1)]);
+    env.submit(vec![with_resource(2, &[0, 1], "gpu", 1)]);
     env.expect(&["w2 < compute 2#1 (0@2 1@3)", "c0 < accepted"]);
 }
 
 #[test]
 fn the_resources_of_a_cancelled_or_failed_task_are_free_again() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=1"]);
-        env.submit((0..3).map(|index| needing(index, &[], "gpu", 1)).collect());
+        env.submit((0..3).map(|index| with_resource(index, &[], "gpu", 1)).collect());
     });
     env.release(&[0]);
     env.expect(&["w1 < cancel 0#1", "w1 < compute 1#1"]);
@@ -129,12 +129,12 @@ fn the_resources_of_a_cancelled_or_failed_task_are_free_again() {
 }
 
 #[test]
-fn a_higher_priority_goes_first_among_the_restricted() {
+fn higher_priority_goes_first_among_restricted_tasks() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=1"]);
-        env.submit(vec![needing(0, &[], "gpu", 1), needing(1, &[], "gpu", 1)]);
-        let mut urgent = needing(2, &[], "gpu", 1);
+        env.submit(vec![with_resource(0, &[], "gpu", 1), with_resource(1, &[], "gpu", 1)]);
+        let mut urgent = with_resource(2, &[], "gpu", 1);
         urgent.options.priority = 5;
         env.submit(vec![urgent]);
     });
@@ -143,13 +143,13 @@ fn a_higher_priority_goes_first_among_the_restricted() {
 }
 
 #[test]
-fn a_paused_worker_gets_nothing_however_few_qualify() {
+fn paused_worker_gets_nothing_even_if_few_are_eligible() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.join_with(1, &["gpu=1"]);
         env.worker(1, FromWorker::Status(WorkerStatus { paused: true, ..WorkerStatus::default() }));
     });
-    env.submit(vec![needing(0, &[], "gpu", 1)]);
+    env.submit(vec![with_resource(0, &[], "gpu", 1)]);
     env.expect(&["c0 < accepted"]);
     assert_eq!(env.state(0), TaskState::Queued);
     env.worker(1, FromWorker::Status(WorkerStatus::default()));
@@ -181,9 +181,9 @@ fn a_timeout_goes_to_the_worker() {
 }
 
 #[test]
-fn a_worker_that_is_expected_to_be_done_sooner_is_sent_what_waits_for_it() {
+fn lower_run_time_estimate_frees_capacity_for_queued_tasks() {
     let mut env = Env::with(&[1], |config| config.send_ahead = false);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish_with(1, 0, 1, 10, 2_000);
         env.submit((1..6).map(|index| spec(index, &[])).collect());
@@ -199,25 +199,25 @@ fn a_worker_that_is_expected_to_be_done_sooner_is_sent_what_waits_for_it() {
 }
 
 #[test]
-fn of_many_workers_that_qualify_none_stays_idle() {
+fn no_eligible_worker_stays_idle_in_a_large_cluster() {
     let mut env = Env::with(&[], |_| {});
-    env.quietly(|env| (1..41).for_each(|worker| env.join_with(worker, &["gpu=1"])));
-    env.submit((0..40).map(|index| needing(index, &[], "gpu", 1)).collect());
+    env.discarding_effects(|env| (1..41).for_each(|worker| env.join_with(worker, &["gpu=1"])));
+    env.submit((0..40).map(|index| with_resource(index, &[], "gpu", 1)).collect());
     let lines = env.take();
     assert_eq!(lines.iter().filter(|line| line.contains("compute")).count(), 40, "{lines:?}");
 }
 
 #[test]
-fn what_is_urgent_and_restricted_is_not_kept_out_by_chains() {
+fn chains_do_not_starve_urgent_restricted_tasks() {
     for send_ahead in [false, true] {
         let mut env = Env::with(&[], |config| config.send_ahead = send_ahead);
-        env.quietly(|env| env.join_with(1, &["gpu=1"]));
+        env.discarding_effects(|env| env.join_with(1, &["gpu=1"]));
         let chain =
             |first: u32| (first..first + 50).map(move |at| spec(at, &if at == first { vec![] } else { vec![at - 1] }));
-        env.quietly(|env| env.submit(chain(0).chain(chain(50)).collect()));
-        let mut urgent = needing(100, &[], "gpu", 1);
+        env.discarding_effects(|env| env.submit(chain(0).chain(chain(50)).collect()));
+        let mut urgent = with_resource(100, &[], "gpu", 1);
         urgent.options.priority = 10;
-        env.quietly(|env| env.submit(vec![urgent]));
+        env.discarding_effects(|env| env.submit(vec![urgent]));
         let mut ended = 0;
         for at in 0..50 {
             for index in [at, at + 50] {

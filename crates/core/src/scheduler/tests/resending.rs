@@ -11,9 +11,9 @@ fn offer_to_resend(env: &mut Env, client: u32) {
 }
 
 /// Task 1 runs on worker 1, which alone has its input, the scattered value 0.
-fn begun() -> Env {
+fn started_env() -> Env {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         offer_to_resend(env, 0);
         env.scatter(0, 50, &[1]);
         env.submit(vec![spec(1, &[0])]);
@@ -23,7 +23,7 @@ fn begun() -> Env {
 
 #[test]
 fn a_task_waits_until_its_lost_value_is_sent_again() {
-    let mut env = begun();
+    let mut env = started_env();
     env.lose(1);
     env.expect(&["w2 < gone 1", "c0 < gone 1", "c0 < recomputing 0"]);
     env.scatter(0, 50, &[2]);
@@ -31,9 +31,9 @@ fn a_task_waits_until_its_lost_value_is_sent_again() {
 }
 
 #[test]
-fn a_released_value_is_asked_for_when_its_user_has_to_run_again() {
-    let mut env = begun();
-    env.quietly(|env| {
+fn released_value_is_requested_when_its_dependent_reruns() {
+    let mut env = started_env();
+    env.discarding_effects(|env| {
         env.release(&[0]);
         env.finish(1, 1, 1);
     });
@@ -42,25 +42,25 @@ fn a_released_value_is_asked_for_when_its_user_has_to_run_again() {
 }
 
 #[test]
-fn a_value_that_the_client_does_not_have_fails_its_users() {
-    let mut env = begun();
+fn value_that_the_client_lacks_fails_its_dependents() {
+    let mut env = started_env();
     env.lose(1);
     env.scatter(0, 0, &[]);
     assert_eq!((env.state(0), env.state(1)), (TaskState::Erred, TaskState::Erred));
 }
 
 #[test]
-fn a_value_that_was_sent_to_a_lost_worker_is_asked_for_again() {
-    let mut env = begun();
-    env.quietly(|env| env.lose(1));
+fn value_resent_to_a_lost_worker_is_requested_again() {
+    let mut env = started_env();
+    env.discarding_effects(|env| env.lose(1));
     env.scatter(0, 50, &[1]);
     env.expect(&["c0 < recomputing 0"]);
 }
 
 #[test]
 fn a_value_that_comes_too_late_is_freed() {
-    let mut env = begun();
-    env.quietly(|env| {
+    let mut env = started_env();
+    env.discarding_effects(|env| {
         env.lose(1);
         env.release(&[0, 1]);
     });
@@ -69,8 +69,8 @@ fn a_value_that_comes_too_late_is_freed() {
 }
 
 #[test]
-fn a_data_set_of_client_data_gets_two_copies_and_does_not_wait_for_a_client_that_has_left() {
-    let mut env = begun();
+fn data_set_of_scattered_data_gets_two_replicas_and_does_not_wait_for_a_lost_client() {
+    let mut env = started_env();
     let name = KeptName::DataSet("a".to_owned());
     env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1] });
     let logged = env.take_to_log();
@@ -88,8 +88,8 @@ fn the_next_scheduler_asks_only_for_the_missing_values_that_are_needed() {
     env.inventory(1, &[(2, 1, 10)], &[]);
     env.resume(1);
     offer_to_resend(&mut env, 1);
-    env.restore_piece(1, vec![spec(2, &[0]), spec(3, &[1])], &[(0, 50), (1, 50)], &[], Some(4));
-    env.quietly(|env| env.client(1, FromClient::Release { tasks: [0, 1].map(super::env::task).into() }));
+    env.restore_chunk(1, vec![spec(2, &[0]), spec(3, &[1])], &[(0, 50), (1, 50)], &[], Some(4));
+    env.discarding_effects(|env| env.client(1, FromClient::Release { tasks: [0, 1].map(super::env::task).into() }));
     env.event(Event::Recovered);
     env.expect(&["c1 < finished 2: 10 bytes at 1", "c1 < recomputing 1"]);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::env::{Env, failure, inner, spec, task};
+use super::env::{Env, failure, intermediate, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::scheduler::{Event, TaskState};
 use crate::spec::TaskSpec;
@@ -12,9 +12,9 @@ use crate::wire::{FromClient, FromWorker, Inventory, StillRunning};
 const JOINED: [&str; 3] = ["c1 < worker 1", "c1 < worker 2", "c1 < opened 0 for 7"];
 
 /// Workers 1 and 2 have one thread each. Task 0 is finished, task 1 runs on worker 1, and task 2 waits for both.
-fn begun() -> Env {
+fn started_env() -> Env {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0, 1])]);
         env.finish(1, 0, 1);
     });
@@ -22,8 +22,8 @@ fn begun() -> Env {
 }
 
 #[test]
-fn a_job_that_is_resumed_goes_on_as_it_was() {
-    let mut env = begun();
+fn resumed_job_continues_unchanged() {
+    let mut env = started_env();
     env.resume(1);
     env.expect(&JOINED);
     env.restore(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0, 1])], 3);
@@ -38,10 +38,10 @@ fn a_job_that_is_resumed_goes_on_as_it_was() {
 }
 
 #[test]
-fn what_was_released_meanwhile_is_released_and_what_was_submitted_is_taken() {
-    let mut env = begun();
-    env.quietly(|env| env.resume(1));
-    env.restore(1, vec![inner(0, &[]), spec(1, &[0]), spec(4, &[1])], 5);
+fn resume_applies_missed_releases_and_submissions() {
+    let mut env = started_env();
+    env.discarding_effects(|env| env.resume(1));
+    env.restore(1, vec![intermediate(0, &[]), spec(1, &[0]), spec(4, &[1])], 5);
     env.expect(&["c1 < accepted"]);
     assert_eq!(env.state(2), TaskState::Forgotten);
     env.client(1, FromClient::Submit { job: JobId(0), token: 9, kinds: vec![], tasks: vec![spec(5, &[4])] });
@@ -51,44 +51,44 @@ fn what_was_released_meanwhile_is_released_and_what_was_submitted_is_taken() {
 }
 
 #[test]
-fn what_has_failed_is_said_again_unless_the_client_knows() {
+fn failure_is_reported_again_unless_the_client_knows_it() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])]);
         env.fail(1, 0, 1);
         env.resume(1);
     });
-    env.restore_piece(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])], &[], &[0, 2], Some(3));
+    env.restore_chunk(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])], &[], &[0, 2], Some(3));
     let broke = "task work (0.0) on node 010101010101 failed: it broke";
     env.expect(&["c1 < accepted", &format!("c1 < failed 1: {broke}")]);
 }
 
 #[test]
-fn what_a_client_was_told_to_have_failed_is_not_run_again() {
+fn failure_known_to_the_client_is_not_rerun() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.resume(1));
+    env.discarding_effects(|env| env.resume(1));
     // The failed task's inputs are not needed, so they are not restored. The task that depends on it fails too.
-    env.restore_piece(1, vec![spec(3, &[1, 2]), spec(4, &[3]), inner(5, &[])], &[], &[3, 5], Some(6));
+    env.restore_chunk(1, vec![spec(3, &[1, 2]), spec(4, &[3]), intermediate(5, &[])], &[], &[3, 5], Some(6));
     env.expect(&["c1 < accepted", "c1 < failed 4: task work (0.3) failed: it broke"]);
     assert_eq!((env.state(3), env.state(5)), (TaskState::Erred, TaskState::Forgotten));
     assert_eq!(env.scheduler.failure(task(3)), Some(&failure(3)));
 }
 
 #[test]
-fn a_task_without_its_inputs_is_as_good_as_its_output() {
+fn task_restored_without_inputs_is_treated_as_a_value() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.resume(1));
-    env.restore_piece(1, vec![spec(3, &[1])], &[], &[], None);
+    env.discarding_effects(|env| env.resume(1));
+    env.restore_chunk(1, vec![spec(3, &[1])], &[], &[], None);
     env.inventory(1, &[(3, 1, 10)], &[]);
-    env.restore_piece(1, vec![spec(4, &[1])], &[], &[], Some(5));
+    env.restore_chunk(1, vec![spec(4, &[1])], &[], &[], Some(5));
     let lost = "c1 < failed 4: task scattered value (0.4) lost its input 0.4: every node that held it is gone";
     env.expect(&["c1 < accepted", "c1 < accepted", "c1 < finished 3: 10 bytes at 1", lost]);
 }
 
 #[test]
-fn what_was_lost_while_the_client_was_away_is_computed_again() {
-    let mut env = begun();
-    env.quietly(|env| {
+fn output_lost_while_disconnected_is_recomputed() {
+    let mut env = started_env();
+    env.discarding_effects(|env| {
         env.lose(1);
         env.finish(2, 0, 2);
         env.resume(1);
@@ -99,26 +99,26 @@ fn what_was_lost_while_the_client_was_away_is_computed_again() {
 }
 
 #[test]
-fn a_job_that_was_closed_meanwhile_is_taken_up_anew_under_new_attempts() {
-    let mut env = begun();
+fn closed_job_is_restored_under_new_attempts() {
+    let mut env = started_env();
     env.event(Event::ClientLost { client: ClientId(0) });
     env.expect(&["w1 < free 0", "w1 < cancel 1#1"]);
-    env.quietly(|env| env.resume(1));
+    env.discarding_effects(|env| env.resume(1));
     env.restore(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0, 1])], 3);
     env.expect(&["w1 < compute 0#2", "c1 < accepted"]);
 }
 
 #[test]
-fn submissions_that_the_old_link_had_waiting_are_not_taken_twice() {
+fn backlog_of_the_old_connection_is_not_admitted_twice() {
     let mut env = Env::with(&[1, 1], |config| config.tasks_max = 1);
-    env.quietly(|env| env.submit(vec![spec(0, &[])]));
+    env.discarding_effects(|env| env.submit(vec![spec(0, &[])]));
     env.submit(vec![spec(1, &[])]);
     env.scatter(2, 50, &[2]);
     env.client(0, FromClient::Release { tasks: vec![task(1)] });
     env.expect(&[]);
     env.resume(1);
     env.expect(&JOINED);
-    env.restore_piece(1, vec![spec(0, &[]), spec(1, &[]), spec(3, &[2])], &[(2, 50)], &[], Some(4));
+    env.restore_chunk(1, vec![spec(0, &[]), spec(1, &[]), spec(3, &[2])], &[(2, 50)], &[], Some(4));
     // Value 2 is known, although only its worker had it.
     env.expect(&["w2 < compute 3#1 (2@2)", "w1 < compute 1#1", "c1 < accepted", "c1 < finished 2: 50 bytes at 2"]);
     env.event(Event::ClientLost { client: ClientId(0) });
@@ -127,19 +127,19 @@ fn submissions_that_the_old_link_had_waiting_are_not_taken_twice() {
 }
 
 #[test]
-fn another_job_of_the_old_link_keeps_what_waits_for_it() {
+fn other_job_of_the_old_connection_keeps_its_backlog() {
     let mut env = Env::with(&[1], |config| config.tasks_max = 2);
     let submit_other = |env: &mut Env, index| {
         let tasks = vec![TaskSpec { task: TaskId::new(JobId(1), index), ..spec(index, &[]) }];
         env.client(0, FromClient::Submit { job: JobId(1), token: 5, kinds: vec![], tasks });
     };
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.client(0, FromClient::OpenJob { name: "other".into(), token: 1 });
         env.submit(vec![spec(0, &[])]);
         submit_other(env, 0);
     });
     submit_other(&mut env, 1);
-    env.quietly(|env| env.resume(1));
+    env.discarding_effects(|env| env.resume(1));
     env.client(0, FromClient::Release { tasks: vec![TaskId::new(JobId(1), 1)] });
     env.restore(1, vec![], 1);
     env.expect(&["w1 < cancel 0#1", "c1 < accepted", "c0 < accepted"]);
@@ -148,23 +148,23 @@ fn another_job_of_the_old_link_keeps_what_waits_for_it() {
 
 #[test]
 fn an_output_that_comes_back_late_is_used_and_the_other_attempt_cancelled() {
-    let mut env = begun();
-    env.quietly(|env| env.lose(1));
+    let mut env = started_env();
+    env.discarding_effects(|env| env.lose(1));
     assert_eq!(env.scheduler.processing_on(task(0)), Some((WorkerId(2), Attempt(2))));
-    env.quietly(|env| env.join(3, 1));
+    env.discarding_effects(|env| env.join(3, 1));
     env.inventory(3, &[(0, 1, 10)], &[(1, 1, false)]);
-    // Worker 3 still runs task 1, but the task's input was lost meanwhile, so that attempt is cancelled.
+    // Worker 3 still runs task 1, but the task's input was lost in the meantime, so that attempt is cancelled.
     env.expect(&["w2 < cancel 0#2", "w3 < cancel 1#1", "w3 < compute 1#3 (0@3)", "c0 < finished 0: 10 bytes at 3"]);
     // Worker 4 has the output of the same attempt, which counts as a copy.
-    env.quietly(|env| env.join(4, 1));
+    env.discarding_effects(|env| env.join(4, 1));
     env.inventory(4, &[(0, 1, 10)], &[]);
     env.expect(&[]);
     assert_eq!(env.scheduler.who_has(task(0)), [WorkerId(3), WorkerId(4)]);
     // The cancelled attempt finishes nevertheless.
     env.finish(2, 0, 2);
     env.expect(&["w2 < free 0"]);
-    // No attempt number is given out twice.
-    env.quietly(|env| {
+    // No attempt number is issued twice.
+    env.discarding_effects(|env| {
         env.client(0, FromClient::Cancel { tasks: vec![task(1)] });
         env.lose(3);
     });
@@ -173,9 +173,9 @@ fn an_output_that_comes_back_late_is_used_and_the_other_attempt_cancelled() {
 }
 
 #[test]
-fn an_output_that_was_computed_again_meanwhile_is_freed() {
-    let mut env = begun();
-    env.quietly(|env| {
+fn late_output_is_freed_if_it_was_recomputed() {
+    let mut env = started_env();
+    env.discarding_effects(|env| {
         env.lose(1);
         env.finish(2, 0, 2);
         env.join(3, 1);
@@ -187,7 +187,7 @@ fn an_output_that_was_computed_again_meanwhile_is_freed() {
 #[test]
 fn a_queued_task_that_is_running_already_is_not_run_twice() {
     let mut env = Env::new(&[2]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit((0..4).map(|index| spec(index, &[])).collect());
         env.lose(1);
     });
@@ -204,12 +204,12 @@ fn a_queued_task_that_is_running_already_is_not_run_twice() {
 }
 
 #[test]
-fn a_worker_that_may_not_run_a_task_does_not_keep_it() {
+fn ineligible_worker_does_not_keep_a_running_task() {
     let mut env = Env::with(&[], |_| {});
     let mut needs = spec(0, &[]);
     let resources = [("gpu".to_owned(), Amount::whole(1))].into();
     needs.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![needs.clone()]);
         env.join(1, 1);
     });
@@ -217,12 +217,12 @@ fn a_worker_that_may_not_run_a_task_does_not_keep_it() {
     env.inventory(1, &[], &[(0, 1, false)]);
     env.expect(&["w1 < cancel 0#1"]);
     // A worker that runs the task already has its resource in use.
-    env.quietly(|env| env.resume(1));
-    env.restore_piece(1, vec![needs.clone()], &[], &[], None);
-    env.quietly(|env| env.client(1, FromClient::Cancel { tasks: vec![task(0)] }));
-    env.quietly(|env| env.restore_piece(1, vec![], &[], &[], Some(1)));
-    env.quietly(|env| env.event(Event::ClientLost { client: ClientId(1) }));
-    env.quietly(|env| {
+    env.discarding_effects(|env| env.resume(1));
+    env.restore_chunk(1, vec![needs.clone()], &[], &[], None);
+    env.discarding_effects(|env| env.client(1, FromClient::Cancel { tasks: vec![task(0)] }));
+    env.discarding_effects(|env| env.restore_chunk(1, vec![], &[], &[], Some(1)));
+    env.discarding_effects(|env| env.event(Event::ClientLost { client: ClientId(1) }));
+    env.discarding_effects(|env| {
         env.resume(2);
         env.join_with(2, &["gpu=1"]);
         env.inventory(2, &[], &[(0, 1, false)]);
@@ -237,8 +237,8 @@ fn a_worker_that_may_not_run_a_task_does_not_keep_it() {
 }
 
 #[test]
-fn what_no_honest_peer_says_changes_nothing() {
-    let mut env = begun();
+fn invalid_messages_change_nothing() {
+    let mut env = started_env();
     let part = task(0).part(1);
     let many = vec![(part, Attempt(1), u64::MAX), (task(0), Attempt(u32::MAX), 1), (task(u32::MAX), Attempt(1), 1)];
     let running = vec![StillRunning { task: part, attempt: Attempt(9), is_suspended: true }; 2];
@@ -271,7 +271,7 @@ fn what_no_honest_peer_says_changes_nothing() {
     env.expect(&[not_open]);
     env.restore(1, vec![spec(u32::MAX, &[])], 1);
     env.expect(&[not_open]);
-    env.restore_piece(1, vec![], &[(u32::MAX, 1)], &[], Some(1));
+    env.restore_chunk(1, vec![], &[(u32::MAX, 1)], &[], Some(1));
     env.expect(&[not_open]);
     env.restore(1, vec![spec(3, &[3])], 1);
     env.expect(&[not_open]);
@@ -295,14 +295,14 @@ fn what_no_honest_peer_says_changes_nothing() {
     );
     env.expect(&["c1 < rejected: job JobId(77) is not open: connect again"]);
     // A task may be named twice, and the job's end may be far away.
-    env.restore_piece(1, vec![spec(0, &[]), spec(0, &[]), inner(1, &[])], &[(0, 1)], &[], Some(u32::MAX));
+    env.restore_chunk(1, vec![spec(0, &[]), spec(0, &[]), intermediate(1, &[])], &[(0, 1)], &[], Some(u32::MAX));
     env.expect(&["w1 < cancel 1#1", "c1 < accepted", "c1 < finished 0: 10 bytes at 1"]);
 }
 
 #[test]
-fn an_end_that_lies_behind_changes_no_numbers() {
-    let mut env = begun();
-    env.quietly(|env| env.resume(1));
+fn end_below_the_next_index_is_ignored() {
+    let mut env = started_env();
+    env.discarding_effects(|env| env.resume(1));
     env.restore(1, vec![spec(0, &[])], 1);
     env.expect(&["w1 < cancel 1#1", "c1 < accepted", "c1 < finished 0: 10 bytes at 1"]);
     env.client(1, FromClient::Submit { job: JobId(0), token: 9, kinds: vec![], tasks: vec![spec(3, &[0])] });

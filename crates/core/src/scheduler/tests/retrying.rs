@@ -1,6 +1,6 @@
 //! Tests of failed tasks that run again.
 
-use super::env::{Env, inner, spec, task};
+use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, TaskId};
 use crate::scheduler::{Event, TaskState};
 use crate::wire::FromClient;
@@ -10,10 +10,10 @@ fn retry(env: &mut Env, tasks: &[u32]) {
 }
 
 #[test]
-fn a_failed_task_runs_again_with_the_failed_ones_that_it_needs_and_no_others() {
+fn retry_reruns_only_the_task_and_its_failed_dependencies() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[0]), spec(2, &[1]), spec(3, &[0])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), spec(1, &[0]), spec(2, &[1]), spec(3, &[0])]);
         env.fail(1, 0, 1);
     });
     assert_eq!([0, 1, 2, 3].map(|index| env.state(index)), [TaskState::Erred; 4]);
@@ -21,16 +21,16 @@ fn a_failed_task_runs_again_with_the_failed_ones_that_it_needs_and_no_others() {
     env.expect(&["w1 < compute 0#2", "c0 < done: 3 moved"]);
     // Task 3 failed because of the same input, and was not to run again.
     assert_eq!(env.state(3), TaskState::Erred);
-    env.quietly(|env| env.finish(1, 0, 2));
+    env.discarding_effects(|env| env.finish(1, 0, 2));
     assert_eq!([0, 1, 2].map(|index| env.state(index)), [TaskState::Memory, TaskState::Processing, TaskState::Waiting]);
     retry(&mut env, &[3]);
     env.expect(&["w1 < compute 3#1 (0@1)", "c0 < done: 1 moved"]);
 }
 
 #[test]
-fn a_task_that_fails_once_more_is_told_once_more() {
+fn second_failure_is_reported_again() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.fail(1, 0, 1);
         retry(env, &[0]);
@@ -42,9 +42,9 @@ fn a_task_that_fails_once_more_is_told_once_more() {
 }
 
 #[test]
-fn a_task_that_was_given_up_or_that_workers_died_of_has_another_chance() {
+fn cancelled_or_killed_task_can_be_retried() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.client(0, FromClient::Cancel { tasks: vec![task(1)] });
         for worker in 1..4 {
@@ -53,7 +53,7 @@ fn a_task_that_was_given_up_or_that_workers_died_of_has_another_chance() {
         }
     });
     assert_eq!([0, 1].map(|index| env.state(index)), [TaskState::Erred; 2]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         retry(env, &[0, 1]);
         env.lose(4);
         env.join(5, 1);
@@ -62,9 +62,9 @@ fn a_task_that_was_given_up_or_that_workers_died_of_has_another_chance() {
 }
 
 #[test]
-fn what_has_not_failed_is_not_there_or_is_anothers_is_passed_over() {
+fn retry_skips_healthy_unknown_and_foreign_tasks() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.finish(1, 0, 1);
         env.fail(1, 1, 1);
@@ -80,9 +80,9 @@ fn what_has_not_failed_is_not_there_or_is_anothers_is_passed_over() {
 }
 
 #[test]
-fn a_scattered_value_that_is_lost_is_lost_again_and_with_it_what_needs_it() {
+fn retry_of_a_lost_scattered_value_fails_again_with_its_dependents() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.scatter(0, 10, &[1]);
         env.submit(vec![spec(1, &[0])]);
         env.lose(1);

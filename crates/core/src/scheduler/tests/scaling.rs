@@ -13,7 +13,7 @@ use crate::wire::{FromClient, FromWorker, PinKind};
 const TARGET_US: u64 = 5_000_000;
 
 fn demand(env: &Env) -> Demand {
-    env.scheduler.board.demand(TARGET_US)
+    env.scheduler.cluster.demand(TARGET_US)
 }
 
 fn with_tasks(nthreads: &[u32], count: u32, requirements: Requirements) -> Env {
@@ -22,7 +22,7 @@ fn with_tasks(nthreads: &[u32], count: u32, requirements: Requirements) -> Env {
         spec
     };
     let mut env = Env::new(nthreads);
-    env.quietly(|env| env.submit((0..count).map(|index| requiring(spec(index, &[]))).collect()));
+    env.discarding_effects(|env| env.submit((0..count).map(|index| requiring(spec(index, &[]))).collect()));
     env
 }
 
@@ -53,19 +53,19 @@ fn chains_get_a_thread_each() {
 }
 
 #[test]
-fn a_sample_stands_for_a_large_job() {
+fn large_job_is_estimated_from_a_sample() {
     assert_eq!(demand(&with_tasks(&[], 30_000, Requirements::default())).threads, 3_000);
 }
 
 #[test]
-fn tasks_that_no_such_worker_could_run_ask_for_no_threads() {
+fn tasks_that_new_workers_could_not_run_add_no_demand() {
     let gpu = Requirements { resources: [("gpu".to_owned(), Amount::whole(1))].into(), ..Requirements::default() };
     let demand = demand(&with_tasks(&[1], 100, gpu));
     assert_eq!((demand.threads, demand.lacks_worker), (0, true));
 }
 
 #[test]
-fn a_worker_that_tasks_name_stays() {
+fn worker_named_by_a_restriction_stays() {
     let mut env =
         with_tasks(&[1, 1], 100, Requirements { workers: vec!["worker 1".into()], ..Requirements::default() });
     assert_eq!(demand(&env).desired_workers(), 1);
@@ -77,7 +77,7 @@ fn a_worker_that_tasks_name_stays() {
 fn a_leaving_worker_stays_if_its_task_pins_an_output() {
     let mut env = with_tasks(&[1], 1, Requirements::default());
     env.join(2, 1);
-    env.quietly(|env| shrink(env, &[1]));
+    env.discarding_effects(|env| shrink(env, &[1]));
     env.worker(1, FromWorker::pin(task(0), Some(PinKind::Local)));
     env.finish(1, 0, 1);
     shrink(&mut env, &[1]);
@@ -98,19 +98,19 @@ fn the_workers_with_the_least_data_are_surplus() {
 #[test]
 fn the_last_workers_leave_only_when_they_are_empty() {
     let mut env = Env::new(&[1, 1]);
-    env.quietly(|env| env.scatter(0, 100, &[1]));
+    env.discarding_effects(|env| env.scatter(0, 100, &[1]));
     shrink(&mut env, &[1, 2]);
     env.expect(&[]);
-    env.quietly(|env| env.release(&[0]));
+    env.discarding_effects(|env| env.release(&[0]));
     shrink(&mut env, &[1, 2]);
     env.expect(&["w1 < leave", "w2 < leave"]);
 }
 
 #[test]
-fn a_value_on_a_worker_that_was_let_go_is_asked_for_again() {
+fn value_on_a_dismissed_worker_is_requested_again() {
     let mut env = Env::new(&[1]);
     env.client(0, FromClient::Scattered { job: JobId(0), values: Vec::new() });
-    env.quietly(|env| shrink(env, &[1]));
+    env.discarding_effects(|env| shrink(env, &[1]));
     env.scatter(0, 100, &[1]);
     assert!(env.take().contains(&"c0 < recomputing 0".to_owned()));
     env.lose(1);
@@ -128,9 +128,9 @@ fn a_new_scheduler_reports_no_demand_before_it_knows_its_workers() {
 }
 
 #[test]
-fn a_client_that_keeps_no_values_hears_at_once_that_a_worker_was_let_go() {
+fn client_without_resend_learns_immediately_of_a_dismissed_worker() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| shrink(env, &[1]));
+    env.discarding_effects(|env| shrink(env, &[1]));
     env.scatter(0, 100, &[1]);
     let effects = env.take();
     assert!(effects.iter().any(|effect| effect.starts_with("c0 < failed 0")), "{effects:?}");

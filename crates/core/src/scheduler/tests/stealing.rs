@@ -1,13 +1,13 @@
-//! Tests of tasks that move from a busy worker to an idle one.
+//! Tests of work stealing.
 
 use super::env::{Env, spec};
 use crate::scheduler::TaskState;
 use crate::wire::{FromWorker, WorkerStatus};
 
 /// Worker 1 has four tasks on its one thread. Their function is known to take 2 ms.
-fn busy() -> Env {
+fn busy_env() -> Env {
     let mut env = Env::with(&[1], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish_with(1, 0, 1, 10, 2_000);
         env.submit((1..5).map(|index| spec(index, &[])).collect());
@@ -15,16 +15,16 @@ fn busy() -> Env {
     env
 }
 
-/// Worker 2 has just joined the busy worker 1, so tasks 4 and 3 are asked back for it.
-fn uneven() -> Env {
-    let mut env = busy();
-    env.quietly(|env| env.join(2, 1));
+/// Worker 2 has just joined the busy worker 1, so steal requests for tasks 4 and 3 are pending.
+fn imbalanced_env() -> Env {
+    let mut env = busy_env();
+    env.discarding_effects(|env| env.join(2, 1));
     env
 }
 
 #[test]
-fn an_idle_worker_is_given_half_of_what_waits() {
-    let mut env = busy();
+fn idle_worker_steals_half_of_the_waiting_tasks() {
+    let mut env = busy_env();
     env.join(2, 1);
     let lines = env.take();
     let asked: Vec<&String> = lines.iter().filter(|line| line.contains("steal")).collect();
@@ -37,8 +37,8 @@ fn an_idle_worker_is_given_half_of_what_waits() {
 }
 
 #[test]
-fn what_has_begun_is_not_asked_for_again() {
-    let mut env = uneven();
+fn started_task_is_not_requested_again() {
+    let mut env = imbalanced_env();
     env.steal_answer(1, 4, 1, false);
     env.steal_answer(1, 3, 1, false);
     env.take();
@@ -51,8 +51,8 @@ fn what_has_begun_is_not_asked_for_again() {
 }
 
 #[test]
-fn a_task_that_finished_before_it_was_asked_for_counts() {
-    let mut env = uneven();
+fn completion_before_the_steal_request_is_accepted() {
+    let mut env = imbalanced_env();
     env.finish(1, 4, 1);
     env.expect(&["c0 < finished 4: 10 bytes at 1"]);
     env.steal_answer(1, 4, 1, true);
@@ -62,7 +62,7 @@ fn a_task_that_finished_before_it_was_asked_for_counts() {
 
 #[test]
 fn an_answer_under_another_attempt_or_from_another_worker_is_ignored() {
-    let mut env = uneven();
+    let mut env = imbalanced_env();
     env.steal_answer(1, 4, 7, true);
     env.steal_answer(2, 4, 1, true);
     env.steal_answer(1, 1, 1, false);
@@ -72,7 +72,7 @@ fn an_answer_under_another_attempt_or_from_another_worker_is_ignored() {
 
 #[test]
 fn a_lost_victim_or_thief_loses_no_task() {
-    let mut env = uneven();
+    let mut env = imbalanced_env();
     env.lose(1);
     // The output of task 0 is lost with worker 1.
     env.expect(&[
@@ -85,7 +85,7 @@ fn a_lost_victim_or_thief_loses_no_task() {
         "c0 < gone 1",
         "c0 < recomputing 0",
     ]);
-    let mut env = uneven();
+    let mut env = imbalanced_env();
     env.lose(2);
     env.take();
     env.steal_answer(1, 4, 1, true);
@@ -94,9 +94,9 @@ fn a_lost_victim_or_thief_loses_no_task() {
 }
 
 #[test]
-fn what_waits_behind_a_task_that_takes_too_long_is_stolen() {
+fn tasks_blocked_by_a_straggler_are_stolen() {
     let mut env = Env::with(&[1, 1], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         // The scheduler expects each task to take one microsecond.
         env.submit(vec![spec(0, &[])]);
         env.finish_with(1, 0, 1, 10, 1);
@@ -118,7 +118,7 @@ fn what_waits_behind_a_task_that_takes_too_long_is_stolen() {
 #[test]
 fn nothing_is_stolen_whose_inputs_take_longer_to_fetch() {
     let mut env = Env::with(&[1], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.scatter(0, 1_000_000_000, &[1]);
         env.submit((1..4).map(|index| spec(index, &[0])).collect());
     });
@@ -127,15 +127,15 @@ fn nothing_is_stolen_whose_inputs_take_longer_to_fetch() {
 }
 
 #[test]
-fn a_paused_worker_is_asked_for_what_it_has_not_begun_and_gets_nothing() {
+fn paused_worker_loses_its_unstarted_tasks_and_gets_none() {
     let mut env = Env::with(&[1, 1], |_| {});
-    env.quietly(|env| env.submit((0..4).map(|index| spec(index, &[])).collect()));
+    env.discarding_effects(|env| env.submit((0..4).map(|index| spec(index, &[])).collect()));
     let paused = |paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() });
     env.worker(1, paused(true));
     let asked = env.take();
     assert_eq!(asked.len(), 2, "{asked:?}");
     assert!(asked.iter().all(|line| line.starts_with("w1 < steal")), "{asked:?}");
-    env.quietly(|env| env.submit(vec![spec(4, &[])]));
+    env.discarding_effects(|env| env.submit(vec![spec(4, &[])]));
     assert_eq!(env.state(4), TaskState::Queued);
     env.worker(1, paused(false));
     env.steal_answer(1, 0, 1, false);
@@ -148,16 +148,16 @@ fn a_paused_worker_is_asked_for_what_it_has_not_begun_and_gets_nothing() {
 #[test]
 fn stealing_can_be_switched_off() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| env.submit((0..3).map(|index| spec(index, &[])).collect()));
+    env.discarding_effects(|env| env.submit((0..3).map(|index| spec(index, &[])).collect()));
     env.join(2, 1);
     env.tick_after(1_000_000);
     assert!(env.take().iter().all(|line| !line.contains("steal")));
 }
 
 #[test]
-fn what_waits_behind_a_cancelled_task_that_does_not_end_goes_to_an_idle_worker() {
+fn tasks_blocked_by_a_hung_cancelled_task_are_stolen() {
     let mut env = Env::with(&[1], |_| {});
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish_with(1, 0, 1, 10, 2_000);
         env.submit(vec![spec(1, &[])]);

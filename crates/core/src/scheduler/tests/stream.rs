@@ -7,12 +7,12 @@ use crate::scheduler::{Effects, Event, PAGE_RECORDS_MAX, RECORDS_MAX};
 use crate::task_stream::{StreamFailure, StreamPage, TaskOutcome, TaskRecord};
 use crate::wire::{FromClient, FromWorker};
 
-fn shown(page: &StreamPage) -> Vec<(u32, u32, TaskOutcome)> {
+fn summarize(page: &StreamPage) -> Vec<(u32, u32, TaskOutcome)> {
     page.records.iter().map(|record| (record.task.index, record.worker.0, record.outcome)).collect()
 }
 
 #[test]
-fn what_ended_while_a_client_asks_is_told_with_names_and_reasons() {
+fn stream_reports_completions_with_names_and_errors() {
     let mut env = Env::new(&[2, 1]);
     let mut retried = spec(1, &[]);
     retried.options.retries = 1;
@@ -31,7 +31,7 @@ fn what_ended_while_a_client_asks_is_told_with_names_and_reasons() {
     env.finish(1, 99, 1);
     let page = env.stream(1);
     use TaskOutcome::{Failed, Finished, Retried};
-    assert_eq!(shown(&page), [(1, of_1, Retried), (2, of_2, Finished), (3, of_3, Failed)]);
+    assert_eq!(summarize(&page), [(1, of_1, Retried), (2, of_2, Finished), (3, of_3, Failed)]);
     let record = TaskRecord {
         task: task(2),
         kind: KindId(1),
@@ -48,7 +48,7 @@ fn what_ended_while_a_client_asks_is_told_with_names_and_reasons() {
     assert_eq!(workers, [("worker 1", 2), ("worker 2", 1)]);
     let [StreamFailure { number: 3, message }] = &page.failures[..] else { panic!("{:?}", page.failures) };
     assert!(message.contains("it broke"), "{message}");
-    assert_eq!(shown(&env.stream(3)), [(3, of_3, Failed)]);
+    assert_eq!(summarize(&env.stream(3)), [(3, of_3, Failed)]);
 }
 
 #[test]
@@ -64,9 +64,9 @@ fn a_worker_that_is_gone_keeps_its_name() {
     assert_eq!(page.workers.len(), 2);
 }
 
-/// Runs tasks on worker 1. This goes past `Env`, which would check the invariants after every event.
+/// Runs tasks on worker 1. This bypasses `Env`, which would check the invariants after every event.
 fn run_tasks(env: &mut Env, count: u32) {
-    env.quietly(|env| env.submit((0..count).map(|index| spec(index, &[])).collect()));
+    env.discarding_effects(|env| env.submit((0..count).map(|index| spec(index, &[])).collect()));
     for index in 0..count {
         let (task, attempt) = (task(index), Attempt(1));
         let message = FromWorker::Finished { task, attempt, nbytes: 1, run_us: 1, inline: None };
@@ -76,7 +76,7 @@ fn run_tasks(env: &mut Env, count: u32) {
 }
 
 #[test]
-fn the_last_tasks_are_remembered_before_anybody_asks() {
+fn history_is_kept_without_subscribers() {
     let mut env = Env::new(&[1]);
     run_tasks(&mut env, HISTORY_RECORDS as u32 + 10);
     let page = env.stream(0);
@@ -84,7 +84,7 @@ fn the_last_tasks_are_remembered_before_anybody_asks() {
 }
 
 #[test]
-fn only_the_history_stays_once_nobody_asks() {
+fn buffer_shrinks_after_the_last_subscriber() {
     let mut env = Env::new(&[1]);
     env.event(Event::ClientJoined { client: ClientId(1) });
     env.stream(0);
@@ -99,7 +99,7 @@ fn only_the_history_stays_once_nobody_asks() {
 }
 
 #[test]
-fn the_oldest_are_forgotten_and_counted_and_answers_are_bounded() {
+fn dropped_records_are_counted_and_pages_are_bounded() {
     let mut env = Env::new(&[1]);
     env.stream(0);
     let count = RECORDS_MAX as u32 + 10;
@@ -108,5 +108,5 @@ fn the_oldest_are_forgotten_and_counted_and_answers_are_bounded() {
     assert_eq!((page.first, page.end, page.forgotten), (10, u64::from(count), 7));
     assert_eq!((page.records.len(), page.records[0].task), (PAGE_RECORDS_MAX, task(10)));
     let last = env.stream(u64::from(count) - 1);
-    assert_eq!(shown(&last), [(count - 1, 1, TaskOutcome::Finished)]);
+    assert_eq!(summarize(&last), [(count - 1, 1, TaskOutcome::Finished)]);
 }

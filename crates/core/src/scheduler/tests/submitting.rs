@@ -1,12 +1,14 @@
+//! Tests of submissions and scatters.
+
 use bytes::Bytes;
 
-use super::env::{Env, inner, spec, task};
+use super::env::{Env, intermediate, spec, task};
 use crate::ids::{ClientId, JobId, KindId, TaskId, Term, WorkerId};
 use crate::scheduler::{Event, TaskState};
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo};
 
 #[test]
-fn workers_and_clients_are_told_of_each_other() {
+fn workers_and_clients_are_introduced_to_each_other() {
     let mut env = Env::empty();
     env.join(1, 1);
     env.expect(&["w1 < worker 1"]);
@@ -22,7 +24,7 @@ fn workers_and_clients_are_told_of_each_other() {
 }
 
 #[test]
-fn a_scheduler_tells_its_term() {
+fn scheduler_reports_its_term() {
     let mut env = Env::empty();
     env.scheduler = env.scheduler.in_term(Term(9));
     let mut effects = crate::scheduler::Effects::default();
@@ -45,13 +47,13 @@ fn a_task_without_inputs_is_computed_and_announced() {
 }
 
 #[test]
-fn a_small_result_is_handed_on_and_a_too_large_one_is_not() {
+fn only_small_results_are_forwarded_inline() {
     for (bytes, line) in [
         (INLINE_RESULT_BYTES_MAX, format!("c0 < finished 0: {INLINE_RESULT_BYTES_MAX} bytes inline")),
         (INLINE_RESULT_BYTES_MAX + 1, "c0 < finished 0: 9 bytes at 1".to_owned()),
     ] {
         let mut env = Env::new(&[1]);
-        env.quietly(|env| env.submit(vec![spec(0, &[])]));
+        env.discarding_effects(|env| env.submit(vec![spec(0, &[])]));
         let inline = Some(Bytes::from(vec![1; bytes]));
         let attempt = crate::ids::Attempt(1);
         env.worker(1, FromWorker::Finished { task: task(0), attempt, nbytes: 9, run_us: 1, inline });
@@ -62,7 +64,7 @@ fn a_small_result_is_handed_on_and_a_too_large_one_is_not() {
 #[test]
 fn a_result_that_nobody_holds_is_not_announced() {
     let mut env = Env::new(&[1]);
-    env.submit(vec![inner(0, &[]), spec(1, &[0])]);
+    env.submit(vec![intermediate(0, &[]), spec(1, &[0])]);
     env.expect(&["w1 < compute 0#1", "c0 < accepted"]);
     env.finish(1, 0, 1);
     env.expect(&["w1 < compute 1#1 (0@1)"]);
@@ -112,7 +114,7 @@ fn an_unknown_function_is_named_by_its_client() {
 #[test]
 fn a_client_cannot_touch_the_job_of_another() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
+    env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.finish(1, 0, 1);
         env.event(Event::ClientJoined { client: ClientId(1) });
@@ -154,7 +156,7 @@ fn a_value_scattered_to_nobody_has_failed() {
 #[test]
 fn unwanted_tasks_that_nothing_needs_are_not_run() {
     let mut env = Env::new(&[1]);
-    env.submit(vec![inner(0, &[]), inner(1, &[0]), spec(2, &[])]);
+    env.submit(vec![intermediate(0, &[]), intermediate(1, &[0]), spec(2, &[])]);
     env.expect(&["w1 < compute 2#1", "c0 < accepted"]);
     assert_eq!(env.scheduler.counts().total(), 1);
 }
@@ -162,8 +164,8 @@ fn unwanted_tasks_that_nothing_needs_are_not_run() {
 #[test]
 fn a_released_input_that_is_still_known_is_computed_again_for_a_new_task() {
     let mut env = Env::new(&[1]);
-    env.quietly(|env| {
-        env.submit(vec![inner(0, &[]), spec(1, &[0])]);
+    env.discarding_effects(|env| {
+        env.submit(vec![intermediate(0, &[]), spec(1, &[0])]);
         env.finish(1, 0, 1);
     });
     env.finish(1, 1, 1);
@@ -176,9 +178,9 @@ fn a_released_input_that_is_still_known_is_computed_again_for_a_new_task() {
 }
 
 #[test]
-fn an_input_named_twice_is_one_wait_and_two_arguments() {
+fn duplicate_input_is_awaited_once_and_passed_twice() {
     let mut env = Env::new(&[1]);
-    env.submit(vec![inner(0, &[]), spec(1, &[0, 0])]);
+    env.submit(vec![intermediate(0, &[]), spec(1, &[0, 0])]);
     env.expect(&["w1 < compute 0#1", "c0 < accepted"]);
     env.finish(1, 0, 1);
     env.expect(&["w1 < compute 1#1 (0@1 0@1)"]);

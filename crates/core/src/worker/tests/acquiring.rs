@@ -1,4 +1,4 @@
-//! Tests of copies that the scheduler wants here while no assignment waits for them.
+//! Tests of replicas that the scheduler requests with `Acquire`.
 
 use super::env::{Env, OWN};
 use crate::worker::Event;
@@ -6,7 +6,7 @@ use crate::worker::Event;
 use super::env::task;
 
 #[test]
-fn a_copy_is_fetched_kept_and_answered_for() {
+fn replica_is_fetched_kept_and_reported() {
     let mut env = Env::new(1);
     env.acquire(&[(0, &[1]), (1, &[1, 2])]);
     env.expect(&["fetch 0 1 from 1"]);
@@ -21,7 +21,7 @@ fn a_copy_is_fetched_kept_and_answered_for() {
 }
 
 #[test]
-fn what_is_here_is_answered_for_at_once_and_stays() {
+fn present_output_is_reported_immediately_and_kept() {
     let mut env = Env::new(1);
     env.stored(8);
     env.compute(0, &[(8, &[])]);
@@ -34,7 +34,7 @@ fn what_is_here_is_answered_for_at_once_and_stays() {
 }
 
 #[test]
-fn a_copy_that_nobody_can_give_is_not_acquired() {
+fn replica_without_a_holder_is_not_acquired() {
     let mut env = Env::new(1);
     env.acquire(&[(0, &[]), (1, &[OWN, 99]), (2, &[1])]);
     env.expect(&["> not acquired 0", "> not acquired 1", "fetch 2 from 1"]);
@@ -43,7 +43,7 @@ fn a_copy_that_nobody_can_give_is_not_acquired() {
     env.acquire(&[(3, &[1]), (4, &[1])]);
     env.expect(&["fetch 3 4 from 1"]);
     env.acquire(&[(5, &[1])]);
-    env.gone(1);
+    env.lose_peer(1);
     env.expect(&["> not acquired 5"]);
     env.fetched(1, &[]);
     env.expect(&["> not acquired 3", "> not acquired 4"]);
@@ -51,7 +51,7 @@ fn a_copy_that_nobody_can_give_is_not_acquired() {
 }
 
 #[test]
-fn a_copy_without_room_is_not_acquired_and_its_fetch_ends_as_always() {
+fn replica_that_does_not_fit_is_not_acquired() {
     let mut env = Env::new(1);
     env.acquire(&[(0, &[1, 2])]);
     env.event(Event::NoRoom { task: task(0), message: "full".into() });
@@ -62,7 +62,7 @@ fn a_copy_without_room_is_not_acquired_and_its_fetch_ends_as_always() {
 }
 
 #[test]
-fn inputs_are_fetched_before_copies() {
+fn inputs_are_fetched_before_replicas() {
     let mut env = Env::with(1, 1, 1_000);
     env.compute(5, &[(0, &[1])]);
     env.acquire(&[(1, &[2])]);
@@ -75,7 +75,7 @@ fn inputs_are_fetched_before_copies() {
 }
 
 #[test]
-fn a_copy_stays_when_the_assignment_is_gone_that_waited_for_it() {
+fn replica_outlives_the_assignment_that_waited_for_it() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1])]);
     env.acquire(&[(0, &[1])]);
@@ -88,7 +88,7 @@ fn a_copy_stays_when_the_assignment_is_gone_that_waited_for_it() {
 }
 
 #[test]
-fn a_copy_that_an_assignment_also_waits_for_is_answered_for_once() {
+fn replica_that_is_also_an_input_is_reported_once() {
     let mut env = Env::new(1);
     env.acquire(&[(0, &[1])]);
     env.compute(5, &[(0, &[1])]);
@@ -97,7 +97,7 @@ fn a_copy_that_an_assignment_also_waits_for_is_answered_for_once() {
 }
 
 #[test]
-fn a_copy_of_what_is_assigned_here_is_answered_for_when_it_is_computed_or_not() {
+fn replica_of_a_local_task_is_answered_when_the_task_ends() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[]);
@@ -111,7 +111,7 @@ fn a_copy_of_what_is_assigned_here_is_answered_for_when_it_is_computed_or_not() 
 }
 
 #[test]
-fn a_result_that_would_be_dropped_is_the_copy_if_one_is_wanted() {
+fn cancelled_result_is_kept_as_a_requested_replica() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.cancel(0, 1);
@@ -124,7 +124,7 @@ fn a_result_that_would_be_dropped_is_the_copy_if_one_is_wanted() {
 }
 
 #[test]
-fn a_copy_that_is_not_needed_any_more_is_not_acquired() {
+fn freed_replica_is_not_acquired() {
     let mut env = Env::with(1, 1, 1_000);
     env.acquire(&[(0, &[1]), (1, &[2])]);
     env.expect(&["fetch 0 from 1"]);
@@ -138,10 +138,10 @@ fn a_copy_that_is_not_needed_any_more_is_not_acquired() {
 }
 
 #[test]
-fn a_lost_scheduler_wants_no_copies() {
+fn losing_the_scheduler_drops_replica_requests() {
     let mut env = Env::new(1);
     env.acquire(&[(0, &[1])]);
-    env.lost();
+    env.lose_scheduler();
     env.fetched(1, &[(0, Some(10))]);
     env.expect(&["fetch 0 from 1", "free 0"]);
     env.expect_idle();

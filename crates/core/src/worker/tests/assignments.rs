@@ -1,3 +1,5 @@
+//! Tests of running and cancelling assigned tasks.
+
 use super::env::{Env, assignment};
 use crate::wire::Priority;
 
@@ -15,7 +17,7 @@ fn a_task_without_inputs_runs_and_its_end_is_reported() {
 }
 
 #[test]
-fn a_small_result_rides_along_only_if_a_client_waits_for_it() {
+fn small_result_is_inlined_only_if_a_client_waits_for_it() {
     let mut env = Env::new(1);
     let mut wanted = assignment(0, &[]);
     wanted.inline_result = true;
@@ -59,7 +61,7 @@ fn as_many_tasks_run_as_there_are_threads() {
 }
 
 #[test]
-fn an_assignment_that_comes_twice_is_one() {
+fn duplicate_assignment_is_ignored() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(0, &[]);
@@ -70,7 +72,7 @@ fn an_assignment_that_comes_twice_is_one() {
 }
 
 #[test]
-fn what_is_here_is_not_computed_again() {
+fn present_output_is_not_recomputed() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.executed(0, 1);
@@ -80,7 +82,7 @@ fn what_is_here_is_not_computed_again() {
 }
 
 #[test]
-fn a_later_attempt_takes_the_place_of_an_earlier_one() {
+fn later_attempt_replaces_an_earlier_one() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[]);
@@ -93,7 +95,7 @@ fn a_later_attempt_takes_the_place_of_an_earlier_one() {
 }
 
 #[test]
-fn a_cancelled_task_that_has_not_begun_never_does() {
+fn cancelled_unstarted_task_never_runs() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[]);
@@ -109,7 +111,7 @@ fn a_cancelled_task_that_has_not_begun_never_does() {
 }
 
 #[test]
-fn what_a_cancelled_execution_gives_is_dropped_without_a_word() {
+fn result_of_a_cancelled_execution_is_dropped_silently() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.cancel(0, 1);
@@ -135,7 +137,7 @@ fn a_cancel_of_another_attempt_is_ignored() {
 }
 
 #[test]
-fn a_cancelled_task_that_is_wanted_again_runs_again_because_it_was_told_to_stop() {
+fn cancelled_task_reruns_when_it_is_reassigned() {
     let mut env = Env::new(1);
     env.stored(8);
     env.compute(0, &[(8, &[])]);
@@ -152,7 +154,7 @@ fn a_cancelled_task_that_is_wanted_again_runs_again_because_it_was_told_to_stop(
 }
 
 #[test]
-fn an_input_that_is_needed_is_freed_when_it_is_not_any_more() {
+fn freed_input_is_dropped_after_its_last_use() {
     let mut env = Env::new(1);
     env.stored(8);
     env.compute(0, &[(8, &[])]);
@@ -169,7 +171,7 @@ fn an_input_that_is_needed_is_freed_when_it_is_not_any_more() {
 }
 
 #[test]
-fn what_is_computed_again_after_it_was_doomed_stays() {
+fn released_output_stays_when_it_is_reassigned() {
     let mut env = Env::new(1);
     env.stored(8);
     env.compute(0, &[(8, &[])]);
@@ -182,14 +184,14 @@ fn what_is_computed_again_after_it_was_doomed_stays() {
 }
 
 #[test]
-fn a_value_unknown_to_the_machine_is_freed_all_the_same() {
+fn unknown_value_is_still_freed() {
     let mut env = Env::new(1);
     env.free(77);
     env.expect(&["free 77"]);
 }
 
 #[test]
-fn a_completion_that_may_be_late_is_told_later_only_while_something_else_runs() {
+fn completion_is_batched_only_while_other_tasks_run() {
     let mut env = Env::new(2);
     for index in 0..2 {
         env.assign(crate::wire::Assignment { may_be_told_late: true, ..assignment(index, &[]) });

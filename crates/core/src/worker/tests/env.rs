@@ -1,6 +1,6 @@
-//! A worker whose scheduler, store and threads are played by the test. Effects are short lines of text: `> ...` is a
-//! message to the scheduler, and `run 2#1 (0 1)` begins task 2 under attempt 1 with the inputs 0 and 1. All tasks
-//! belong to job 0.
+//! Test harness: a worker with a simulated scheduler, store and executor. Effects are rendered as short strings:
+//! `> ...` is a message to the scheduler, and `run 2#1 (0 1)` starts task 2 under attempt 1 with the inputs 0 and 1.
+//! All tasks belong to job 0.
 
 use std::num::NonZeroU32;
 
@@ -102,7 +102,7 @@ impl Env {
         }
     }
 
-    pub(super) fn lost(&mut self) {
+    pub(super) fn lose_scheduler(&mut self) {
         self.event(Event::SchedulerLost);
     }
 
@@ -117,7 +117,7 @@ impl Env {
         self.event(Event::FromScheduler(message));
     }
 
-    pub(super) fn gone(&mut self, peer: u32) {
+    pub(super) fn lose_peer(&mut self, peer: u32) {
         self.event(Event::FromScheduler(ToWorker::WorkerGone { worker: WorkerId(peer) }));
     }
 
@@ -167,8 +167,8 @@ impl Env {
         self.event(Event::Resumed { task: task(index), attempt: Attempt(attempt) });
     }
 
-    /// The threads give back a task that they had not begun.
-    pub(super) fn not_begun(&mut self, index: u32, attempt: u32) {
+    /// The executor returns a task that it had not started.
+    pub(super) fn recall_succeeds(&mut self, index: u32, attempt: u32) {
         let (task, attempt) = (task(index), Attempt(attempt));
         let execution = Execution {
             task,
@@ -183,30 +183,29 @@ impl Env {
         self.event(Event::TakenBack { task, attempt, execution: Some(execution) });
     }
 
-    /// The threads keep a task, because they have begun it.
-    pub(super) fn begun(&mut self, index: u32, attempt: u32) {
+    /// The executor keeps a task, because it has started.
+    pub(super) fn recall_fails(&mut self, index: u32, attempt: u32) {
         self.event(Event::TakenBack { task: task(index), attempt: Attempt(attempt), execution: None });
     }
 
-    /// Makes the worker hand out tasks for this number of microseconds of each thread before it is free. `executed`
-    /// reports 7 for each task.
+    /// Makes the worker queue this many microseconds of work per thread. `executed` reports 7 for each task.
     pub(super) fn run_ahead(&mut self, micros: u64) {
         let fresh = Worker::new(self.worker.config.clone());
         self.worker = std::mem::replace(&mut self.worker, fresh).run_ahead(micros);
     }
 
-    /// Makes the worker look for inputs where the registry says that they are.
-    pub(super) fn seek(&mut self) {
+    /// Enables registry lookups.
+    pub(super) fn enable_lookups(&mut self) {
         let fresh = Worker::new(self.worker.config.clone());
         self.worker = std::mem::replace(&mut self.worker, fresh).seeking();
     }
 
     /// Ends the search for an output, or for a part of one.
-    pub(super) fn sought(&mut self, task: TaskId, nbytes: Option<u64>) {
+    pub(super) fn lookup_done(&mut self, task: TaskId, nbytes: Option<u64>) {
         self.event(Event::Sought { task, nbytes });
     }
 
-    /// Has outputs listed in the registry as partitions of a data set, each under its own index.
+    /// Lists outputs in the registry as partitions of a data set, each under its own index.
     pub(super) fn list(&mut self, outputs: &[u32]) {
         let set = KeptSet { name: KeptName::DataSet("a".into()), partitions: 10 };
         let outputs = outputs.iter().map(|index| ListedOutput { task: task(*index), places: smallvec![(0, *index)] });

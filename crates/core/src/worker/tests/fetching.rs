@@ -1,3 +1,5 @@
+//! Tests of fetching inputs from peers.
+
 use super::env::{Env, OWN, assignment};
 
 #[test]
@@ -29,7 +31,7 @@ fn an_input_that_several_tasks_need_is_fetched_once() {
 }
 
 #[test]
-fn one_fetch_at_a_time_goes_to_a_peer_and_asks_for_the_most_urgent() {
+fn one_fetch_per_peer_is_in_flight_in_priority_order() {
     let mut env = Env::new(1);
     env.compute(9, &[(0, &[1])]);
     env.compute(8, &[(2, &[1]), (1, &[1])]);
@@ -56,7 +58,7 @@ fn a_fetch_is_bounded_in_bytes_but_asks_for_one_output_at_least() {
 }
 
 #[test]
-fn so_many_fetches_are_under_way_the_most_urgent_first() {
+fn concurrent_fetches_are_limited_and_ordered_by_priority() {
     let mut env = Env::with(1, 1, 1_000);
     env.compute(9, &[(0, &[1])]);
     env.compute(8, &[(1, &[2])]);
@@ -69,7 +71,7 @@ fn so_many_fetches_are_under_way_the_most_urgent_first() {
 }
 
 #[test]
-fn what_one_holder_does_not_have_the_next_is_asked_for() {
+fn failed_fetch_tries_the_next_holder() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1, 2])]);
     env.expect(&["fetch 0 from 1"]);
@@ -82,7 +84,7 @@ fn what_one_holder_does_not_have_the_next_is_asked_for() {
 }
 
 #[test]
-fn all_that_wait_for_a_missing_input_are_given_back_and_others_go_on() {
+fn missing_input_hands_back_only_its_dependents() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1]), (1, &[1])]);
     env.compute(6, &[(0, &[1])]);
@@ -93,7 +95,7 @@ fn all_that_wait_for_a_missing_input_are_given_back_and_others_go_on() {
 }
 
 #[test]
-fn an_input_that_nobody_can_be_asked_for_is_missing_at_once() {
+fn input_without_a_reachable_holder_is_missing_immediately() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[OWN, 99]), (1, &[])]);
     env.expect(&["> missing for 5#1: 0 not at 0 99"]);
@@ -103,14 +105,14 @@ fn an_input_that_nobody_can_be_asked_for_is_missing_at_once() {
 }
 
 #[test]
-fn a_peer_that_is_gone_is_not_asked_any_more() {
+fn lost_peer_is_not_asked_again() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1])]);
     env.compute(6, &[(1, &[1, 2]), (2, &[1])]);
     env.expect(&["fetch 0 from 1", "fetch 1 from 2"]);
-    env.gone(1);
+    env.lose_peer(1);
     env.expect(&["> missing for 6#1: 2 not at 1"]);
-    // A fetch under way ends with an event, although its worker is gone.
+    // A fetch in progress ends with an event, although its worker is gone.
     env.fetched(1, &[(0, None)]);
     env.expect(&["> missing for 5#1: 0 not at 1"]);
     env.fetched(2, &[(1, Some(10))]);
@@ -119,7 +121,7 @@ fn a_peer_that_is_gone_is_not_asked_any_more() {
 }
 
 #[test]
-fn a_holder_named_anew_is_asked_again() {
+fn holder_is_retried_when_the_scheduler_names_it_again() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1, 2])]);
     env.fetched(1, &[(0, None)]);
@@ -146,7 +148,7 @@ fn an_input_freed_in_flight_is_dropped_unless_it_is_needed() {
 }
 
 #[test]
-fn what_arrives_before_it_is_computed_here_is_not_computed() {
+fn output_fetched_before_its_task_starts_is_not_computed() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(5, &[(3, &[1])]);
@@ -159,7 +161,7 @@ fn what_arrives_before_it_is_computed_here_is_not_computed() {
 }
 
 #[test]
-fn what_arrives_while_it_is_computed_here_is_used_and_counted_once() {
+fn output_fetched_while_its_task_runs_is_counted_once() {
     let mut env = Env::new(2);
     env.compute(5, &[(3, &[1])]);
     env.compute(3, &[]);
@@ -175,7 +177,7 @@ fn what_arrives_while_it_is_computed_here_is_used_and_counted_once() {
 }
 
 #[test]
-fn a_copy_that_a_cancelled_computation_would_have_reported_is_reported() {
+fn fetched_replica_is_reported_when_its_task_is_cancelled() {
     let mut env = Env::new(2);
     env.compute(5, &[(3, &[1])]);
     env.compute(3, &[]);
@@ -193,7 +195,7 @@ fn a_copy_that_a_cancelled_computation_would_have_reported_is_reported() {
 }
 
 #[test]
-fn what_a_cancelled_execution_gives_is_kept_if_it_is_awaited_here() {
+fn cancelled_result_is_kept_if_a_local_task_needs_it() {
     let mut env = Env::new(1);
     env.compute(3, &[]);
     env.compute(5, &[(3, &[1])]);

@@ -1,3 +1,5 @@
+//! Property test: the worker agrees with its store under arbitrary events.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,10 +12,10 @@ use crate::ids::{Attempt, TaskId, WorkerId};
 use crate::wire::{Assignment, FromWorker, Inventory};
 use crate::worker::{Effect, Event, Execution, Outcome};
 
-/// An action of the scheduler, the peers or the threads. Actions come in any order, but fetches and executions end as
-/// they must: each one that has begun ends once, and every question to the threads is answered.
+/// An action of the scheduler, the peers or the executor. Actions come in any order, but each fetch and execution that
+/// has started ends exactly once, and every request to the executor is answered.
 #[derive(Clone, Debug)]
-enum Step {
+enum FuzzStep {
     Compute(u32, u32, Vec<(u32, Vec<u32>)>),
     Cancel(u32, u32),
     Steal(u32, u32),
@@ -28,40 +30,40 @@ enum Step {
     Registered,
     Pause(bool),
     Tick(u64),
-    /// One of the fetches under way ends. The bits say which outputs have come.
+    /// One of the in-flight fetches ends. The bit mask selects the outputs that arrived.
     EndFetch(usize, u32),
     /// One of the running executions ends.
     EndExecution(usize, bool),
-    /// One of the running executions is suspended, or goes on.
+    /// One of the running executions is suspended, or continues.
     Wait(usize),
-    /// The threads answer a request: they give up a task unless it has just ended, or give back one that has not begun.
+    /// The executor answers a request: it abandons a task unless it has just ended, or returns an unstarted one.
     Answer(usize, bool),
-    /// A fetch and an execution end that never began.
+    /// A fetch and an execution end that never started.
     Nonsense(u32),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = FuzzStep> {
     let inputs = vec((0..8u32, vec(0..5u32, 0..3)), 0..4);
     prop_oneof![
-        8 => (0..8u32, 1..5u32, inputs).prop_map(|(index, attempt, inputs)| Step::Compute(index, attempt, inputs)),
-        3 => (0..8u32, 1..5u32).prop_map(|(index, attempt)| Step::Cancel(index, attempt)),
-        3 => (0..8u32, 1..5u32).prop_map(|(index, attempt)| Step::Steal(index, attempt)),
-        3 => (0..8u32, vec(0..5u32, 0..3)).prop_map(|(index, holders)| Step::Acquire(index, holders)),
-        3 => (0..8u32).prop_map(Step::Free),
-        2 => (0..8u32).prop_map(Step::List),
-        1 => (0..5u32).prop_map(Step::Gone),
-        1 => (0..5u32).prop_map(Step::Peer),
-        1 => (0..8u32).prop_map(Step::Stored),
-        1 => (0..8u32).prop_map(Step::NoRoom),
-        1 => Just(Step::SchedulerLost),
-        2 => Just(Step::Registered),
-        2 => any::<bool>().prop_map(Step::Pause),
-        2 => prop_oneof![9 => 0..3_000u64, 1 => Just(60_000_000)].prop_map(Step::Tick),
-        5 => (any::<usize>(), any::<u32>()).prop_map(|(which, bits)| Step::EndFetch(which, bits)),
-        5 => (any::<usize>(), any::<bool>()).prop_map(|(which, fails)| Step::EndExecution(which, fails)),
-        3 => any::<usize>().prop_map(Step::Wait),
-        4 => (any::<usize>(), any::<bool>()).prop_map(|(which, bit)| Step::Answer(which, bit)),
-        1 => (0..8u32).prop_map(Step::Nonsense),
+        8 => (0..8u32, 1..5u32, inputs).prop_map(|(index, attempt, inputs)| FuzzStep::Compute(index, attempt, inputs)),
+        3 => (0..8u32, 1..5u32).prop_map(|(index, attempt)| FuzzStep::Cancel(index, attempt)),
+        3 => (0..8u32, 1..5u32).prop_map(|(index, attempt)| FuzzStep::Steal(index, attempt)),
+        3 => (0..8u32, vec(0..5u32, 0..3)).prop_map(|(index, holders)| FuzzStep::Acquire(index, holders)),
+        3 => (0..8u32).prop_map(FuzzStep::Free),
+        2 => (0..8u32).prop_map(FuzzStep::List),
+        1 => (0..5u32).prop_map(FuzzStep::Gone),
+        1 => (0..5u32).prop_map(FuzzStep::Peer),
+        1 => (0..8u32).prop_map(FuzzStep::Stored),
+        1 => (0..8u32).prop_map(FuzzStep::NoRoom),
+        1 => Just(FuzzStep::SchedulerLost),
+        2 => Just(FuzzStep::Registered),
+        2 => any::<bool>().prop_map(FuzzStep::Pause),
+        2 => prop_oneof![9 => 0..3_000u64, 1 => Just(60_000_000)].prop_map(FuzzStep::Tick),
+        5 => (any::<usize>(), any::<u32>()).prop_map(|(which, bits)| FuzzStep::EndFetch(which, bits)),
+        5 => (any::<usize>(), any::<bool>()).prop_map(|(which, fails)| FuzzStep::EndExecution(which, fails)),
+        3 => any::<usize>().prop_map(FuzzStep::Wait),
+        4 => (any::<usize>(), any::<bool>()).prop_map(|(which, bit)| FuzzStep::Answer(which, bit)),
+        1 => (0..8u32).prop_map(FuzzStep::Nonsense),
     ]
 }
 
@@ -76,7 +78,7 @@ fn limited(index: u32, attempt: u32, inputs: &[(u32, &[u32])]) -> Assignment {
 }
 
 #[derive(Debug)]
-enum Ask {
+enum ExecutorRequest {
     TakeBack(TaskId, Attempt),
     Cancel(TaskId, Attempt),
     Abandon(TaskId, Attempt),
@@ -91,7 +93,7 @@ struct OnThread {
 }
 
 #[derive(Default)]
-struct World {
+struct FuzzModel {
     nthreads: usize,
     fetches: Vec<(WorkerId, Vec<TaskId>)>,
     searches: Vec<TaskId>,
@@ -99,17 +101,17 @@ struct World {
     listed: BTreeSet<TaskId>,
     queue: Vec<Execution>,
     threads: Vec<OnThread>,
-    asks: Vec<Ask>,
+    asks: Vec<ExecutorRequest>,
     /// The number of unanswered requests for copies, at most one for each output.
     acquired: BTreeMap<TaskId, u32>,
-    /// The outputs in the store. Once nothing is under way, the machine must know exactly these.
+    /// The outputs in the store. Once nothing is in progress, the machine must know exactly these.
     store: BTreeSet<TaskId>,
     has_scheduler: bool,
-    /// The outputs that a scheduler was told of and has not freed. The next scheduler must hear of them.
+    /// The outputs that were reported to a scheduler and not freed. They must be in the next inventory.
     reported: BTreeSet<TaskId>,
 }
 
-impl World {
+impl FuzzModel {
     fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
@@ -121,14 +123,14 @@ impl World {
                 }
                 Effect::Seek { task, .. } => self.searches.push(task),
                 Effect::List { task, .. } => {
-                    assert!(self.store.contains(&task), "{task} is said to be here");
+                    assert!(self.store.contains(&task), "{task} is reported as stored");
                     self.listed.insert(task);
                 }
                 Effect::Unlist { task } => assert!(self.listed.remove(&task), "{task} was not listed"),
-                Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => self.hear(message),
-                Effect::TakeBack { task, attempt } => self.asks.push(Ask::TakeBack(task, attempt)),
-                Effect::Cancel { task, attempt } => self.asks.push(Ask::Cancel(task, attempt)),
-                Effect::Abandon { task, attempt } => self.asks.push(Ask::Abandon(task, attempt)),
+                Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => self.receive(message),
+                Effect::TakeBack { task, attempt } => self.asks.push(ExecutorRequest::TakeBack(task, attempt)),
+                Effect::Cancel { task, attempt } => self.asks.push(ExecutorRequest::Cancel(task, attempt)),
+                Effect::Abandon { task, attempt } => self.asks.push(ExecutorRequest::Abandon(task, attempt)),
                 Effect::Leave => {}
             }
         }
@@ -141,8 +143,8 @@ impl World {
         }
     }
 
-    fn hear(&mut self, message: FromWorker) {
-        assert!(self.has_scheduler, "{message:?} is said to nobody");
+    fn receive(&mut self, message: FromWorker) {
+        assert!(self.has_scheduler, "{message:?} is sent without a scheduler");
         match message {
             FromWorker::Replica { task, .. } => {
                 self.acquired.remove(&task);
@@ -155,7 +157,7 @@ impl World {
         }
     }
 
-    /// Checks an inventory, which has one piece because there are so few tasks.
+    /// Checks an inventory, which has one chunk because there are so few tasks.
     fn check_inventory(&mut self, inventory: &Inventory) {
         let outputs: BTreeSet<TaskId> = inventory.outputs.iter().map(|output| output.0).collect();
         let running: BTreeSet<TaskId> = inventory.running.iter().map(|running| running.task).collect();
@@ -193,10 +195,10 @@ impl World {
             return;
         }
         let OnThread { task, attempt, is_cancelled, .. } = self.threads.swap_remove(which % self.threads.len());
-        self.say_executed(env, task, attempt, fails || is_cancelled);
+        self.report_executed(env, task, attempt, fails || is_cancelled);
     }
 
-    fn say_executed(&mut self, env: &mut Env, task: TaskId, attempt: Attempt, fails: bool) {
+    fn report_executed(&mut self, env: &mut Env, task: TaskId, attempt: Attempt, fails: bool) {
         let outcome = if fails {
             Outcome::Failed { name: "work".into(), cause: FailureCause::UnknownKind }
         } else {
@@ -223,12 +225,12 @@ impl World {
             return;
         }
         match self.asks.remove(which % self.asks.len()) {
-            Ask::TakeBack(task, attempt) => {
+            ExecutorRequest::TakeBack(task, attempt) => {
                 let at = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
                 let execution = at.map(|at| self.queue.remove(at));
                 env.event(Event::TakenBack { task, attempt, execution });
             }
-            Ask::Cancel(task, attempt) => {
+            ExecutorRequest::Cancel(task, attempt) => {
                 let at = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
                 let execution = at.map(|at| self.queue.remove(at));
                 let is_it = |it: &&mut OnThread| it.task == task && it.attempt == attempt;
@@ -237,71 +239,71 @@ impl World {
                 }
                 env.event(Event::TakenBack { task, attempt, execution });
             }
-            Ask::Abandon(task, attempt) => {
+            ExecutorRequest::Abandon(task, attempt) => {
                 if let Some(at) = self.queue.iter().position(|it| it.task == task && it.attempt == attempt) {
                     self.queue.remove(at);
-                    self.say_executed(env, task, attempt, true);
+                    self.report_executed(env, task, attempt, true);
                 } else if let Some(at) = self.threads.iter().position(|it| it.task == task && it.attempt == attempt) {
                     self.threads.remove(at);
-                    self.say_executed(env, task, attempt, !has_ended);
+                    self.report_executed(env, task, attempt, !has_ended);
                 }
             }
         }
     }
 
-    fn step(&mut self, env: &mut Env, step: Step) {
+    fn step(&mut self, env: &mut Env, step: FuzzStep) {
         match step {
-            Step::Compute(index, attempt, inputs) => {
+            FuzzStep::Compute(index, attempt, inputs) => {
                 let inputs = inputs.iter().filter(|input| input.0 != index);
                 let inputs: Vec<_> = inputs.map(|(input, holders)| (*input, holders.as_slice())).collect();
                 env.assign(limited(index, attempt, &inputs));
             }
-            Step::Cancel(index, attempt) => env.cancel(index, attempt),
-            Step::Steal(index, attempt) => env.steal(index, attempt),
-            Step::Acquire(index, holders) => {
+            FuzzStep::Cancel(index, attempt) => env.cancel(index, attempt),
+            FuzzStep::Steal(index, attempt) => env.steal(index, attempt),
+            FuzzStep::Acquire(index, holders) => {
                 if self.has_scheduler {
                     self.acquired.insert(task(index), 1);
                 }
                 env.acquire(&[(index, &holders)]);
             }
-            Step::Free(index) => {
+            FuzzStep::Free(index) => {
                 if self.has_scheduler {
                     self.reported.remove(&task(index));
                 }
                 env.free(index);
             }
-            Step::List(index) => env.list(&[index]),
-            Step::Gone(peer) => env.gone(peer),
-            Step::Peer(peer) => env.peer(peer),
-            Step::Stored(index) => {
+            FuzzStep::List(index) => env.list(&[index]),
+            FuzzStep::Gone(peer) => env.lose_peer(peer),
+            FuzzStep::Peer(peer) => env.peer(peer),
+            FuzzStep::Stored(index) => {
                 if env.worker.accepts(task(index)) {
                     self.store.insert(task(index));
                     self.reported.insert(task(index));
                     env.stored(index);
                 }
             }
-            Step::NoRoom(index) => {
+            FuzzStep::NoRoom(index) => {
                 for task in [task(index), task(index).part(index % 2)] {
                     env.event(Event::NoRoom { task, message: "full".into() });
                 }
             }
-            Step::SchedulerLost => {
+            FuzzStep::SchedulerLost => {
                 self.acquired.clear();
                 self.has_scheduler = false;
                 env.event(Event::SchedulerLost);
             }
-            Step::Registered => {
+            FuzzStep::Registered => {
                 self.acquired.clear();
                 self.has_scheduler = true;
                 env.event(Event::Registered);
             }
-            Step::Pause(paused) => env.pause(paused),
-            Step::Tick(micros) => env.tick(micros),
-            Step::EndFetch(which, bits) => self.end_fetch(env, which, bits),
-            Step::EndExecution(which, fails) => self.end_execution(env, which, fails),
-            Step::Wait(which) => self.wait(env, which),
-            Step::Answer(which, bit) => self.answer(env, which, bit),
-            Step::Nonsense(index) => {
+            FuzzStep::Pause(paused) => env.pause(paused),
+            FuzzStep::Tick(micros) => env.tick(micros),
+            FuzzStep::EndFetch(which, bits) => self.end_fetch(env, which, bits),
+            FuzzStep::EndExecution(which, fails) => self.end_execution(env, which, fails),
+            FuzzStep::Wait(which) => self.wait(env, which),
+            FuzzStep::Answer(which, bit) => self.answer(env, which, bit),
+            FuzzStep::Nonsense(index) => {
                 env.fetched(77, &[(index, Some(10))]);
                 env.fetched_parts(77, &[(index, 0, Some(10))]);
                 env.failed(index, 1_000);
@@ -315,19 +317,19 @@ impl World {
         self.perform(env.take_effects());
     }
 
-    /// Cancels all assignments, and ends everything that is under way.
+    /// Cancels all assignments, and ends everything that is in progress.
     fn settle(&mut self, env: &mut Env) {
         if !self.has_scheduler {
-            self.step(env, Step::Registered);
+            self.step(env, FuzzStep::Registered);
         }
-        self.step(env, Step::Pause(false));
+        self.step(env, FuzzStep::Pause(false));
         for (index, attempt) in (0..8).flat_map(|index| (1..5).map(move |attempt| (index, attempt))) {
-            self.step(env, Step::Cancel(index, attempt));
+            self.step(env, FuzzStep::Cancel(index, attempt));
         }
         while self.fetches.len() + self.searches.len() + self.queue.len() + self.threads.len() + self.asks.len() > 0 {
-            self.step(env, Step::Answer(0, true));
-            self.step(env, Step::EndFetch(0, u32::MAX));
-            self.step(env, Step::EndExecution(0, false));
+            self.step(env, FuzzStep::Answer(0, true));
+            self.step(env, FuzzStep::EndFetch(0, u32::MAX));
+            self.step(env, FuzzStep::EndExecution(0, false));
         }
     }
 }
@@ -337,7 +339,7 @@ proptest! {
 
     /// `Env` checks the invariants after every event.
     #[test]
-    fn whatever_happens_the_store_and_the_records_agree(
+    fn store_and_state_agree_under_arbitrary_events(
         steps in vec(step(), 0..80),
         nthreads in 1..3u32,
         fetches in 1..3usize,
@@ -347,9 +349,9 @@ proptest! {
         let mut env = Env::with(nthreads, fetches, 25);
         env.run_ahead(ahead);
         if seeks {
-            env.seek();
+            env.enable_lookups();
         }
-        let mut world = World { nthreads: nthreads as usize, has_scheduler: true, ..World::default() };
+        let mut world = FuzzModel { nthreads: nthreads as usize, has_scheduler: true, ..FuzzModel::default() };
         for step in steps {
             world.step(&mut env, step);
         }
@@ -359,9 +361,9 @@ proptest! {
         let held: BTreeSet<_> = env.worker.has_what().into_iter().map(|entry| entry.0).collect();
         prop_assert_eq!(&held, &world.store);
         prop_assert_eq!(env.worker.parts_len(), 0);
-        prop_assert!(world.listed.is_subset(&held), "other nodes are told of what is not here");
+        prop_assert!(world.listed.is_subset(&held), "an absent output is listed");
         prop_assert_eq!(&held, &world.reported, "a scheduler could not have freed it");
-        (0..8).for_each(|index| world.step(&mut env, Step::Free(index)));
+        (0..8).for_each(|index| world.step(&mut env, FuzzStep::Free(index)));
         prop_assert_eq!(&world.store, &BTreeSet::new());
     }
 }

@@ -28,7 +28,7 @@ fn a_task_that_runs_too_long_fails_and_its_thread_is_abandoned() {
     env.expect(&["abandon 0#1", "> failed 0#1"]);
     env.tick(10_000);
     env.expect(&[]);
-    // The threads confirm that they have given up the task.
+    // The executor confirms that it has abandoned the task.
     env.failed(0, 1);
     env.expect(&["run 1#1 ()"]);
     env.executed(1, 1);
@@ -38,7 +38,7 @@ fn a_task_that_runs_too_long_fails_and_its_thread_is_abandoned() {
 }
 
 #[test]
-fn a_limit_that_was_restarted_counts_from_then() {
+fn restarted_timeout_counts_from_the_restart() {
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
     env.tick(4_000);
@@ -50,7 +50,7 @@ fn a_limit_that_was_restarted_counts_from_then() {
 }
 
 #[test]
-fn a_restart_gives_a_task_without_a_limit_none() {
+fn restart_adds_no_timeout_to_a_task_without_one() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.worker.restart_time_limit(env.now, task(0), Attempt(1));
@@ -69,7 +69,7 @@ fn a_restart_gives_a_cancelled_task_no_more_time() {
 }
 
 #[test]
-fn the_failure_says_what_the_limit_was() {
+fn failure_includes_the_timeout() {
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
     env.tick(5_000);
@@ -79,7 +79,7 @@ fn the_failure_says_what_the_limit_was() {
 }
 
 #[test]
-fn the_time_of_a_task_begins_when_it_has_a_thread() {
+fn timeout_starts_when_the_task_has_a_thread() {
     let mut env = Env::new(1);
     env.run_ahead(70);
     env.compute(9, &[]);
@@ -124,7 +124,7 @@ fn a_result_that_came_just_too_late_serves_the_next_attempt() {
 }
 
 #[test]
-fn the_next_attempt_runs_once_the_thread_is_let_go_of() {
+fn next_attempt_runs_once_the_thread_is_abandoned() {
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
     env.tick(5_000);
@@ -138,7 +138,7 @@ fn the_next_attempt_runs_once_the_thread_is_let_go_of() {
 }
 
 #[test]
-fn a_task_out_of_time_takes_no_inputs_and_no_waiting_tasks_along() {
+fn timed_out_task_releases_its_inputs_and_dependents() {
     let mut env = Env::new(1);
     env.stored(8);
     let mut late = timed(0, 5);
@@ -154,7 +154,7 @@ fn a_task_out_of_time_takes_no_inputs_and_no_waiting_tasks_along() {
 }
 
 #[test]
-fn a_copy_fetched_meanwhile_survives_the_task_that_ran_out_of_time() {
+fn fetched_replica_survives_a_timeout_of_its_task() {
     let mut env = Env::new(1);
     env.compute(5, &[(0, &[1])]);
     env.assign(timed(0, 5));
@@ -168,7 +168,7 @@ fn a_copy_fetched_meanwhile_survives_the_task_that_ran_out_of_time() {
 }
 
 #[test]
-fn what_was_cancelled_is_abandoned_too_when_its_time_is_over() {
+fn cancelled_task_is_abandoned_at_its_deadline() {
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
     env.compute(1, &[]);
@@ -180,7 +180,7 @@ fn what_was_cancelled_is_abandoned_too_when_its_time_is_over() {
     env.expect(&["run 1#1 ()"]);
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
-    env.lost();
+    env.lose_scheduler();
     env.tick(5_000);
     env.failed(0, 1);
     env.expect(&["run 0#1 ()", "abandon 0#1"]);
@@ -188,7 +188,7 @@ fn what_was_cancelled_is_abandoned_too_when_its_time_is_over() {
 }
 
 #[test]
-fn the_scheduler_hears_of_slots_that_cancelled_tasks_keep_and_they_do_not_for_ever() {
+fn slots_of_cancelled_tasks_are_reported_and_eventually_freed() {
     let mut env = Env::new(2);
     env.compute(0, &[]);
     env.compute(1, &[]);
@@ -208,7 +208,7 @@ fn the_scheduler_hears_of_slots_that_cancelled_tasks_keep_and_they_do_not_for_ev
     env.expect(&["abandon 1#1", "> stopping 0"]);
     env.failed(1, 1);
     env.expect(&["run 3#1 ()"]);
-    // Nothing is reported of a cancelled task that ends at once.
+    // Nothing is reported of a cancelled task that ends immediately.
     env.cancel(2, 1);
     env.failed(2, 1);
     env.tick(20_000);
@@ -216,13 +216,13 @@ fn the_scheduler_hears_of_slots_that_cancelled_tasks_keep_and_they_do_not_for_ev
 }
 
 #[test]
-fn the_next_scheduler_hears_anew_of_slots_that_cancelled_tasks_keep() {
+fn slots_of_cancelled_tasks_are_reported_again_after_a_failover() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.cancel(0, 1);
     env.tick(20_000);
     env.expect(&["run 0#1 ()", "cancel 0#1", "> stopping 1"]);
-    env.lost();
+    env.lose_scheduler();
     env.registered();
     env.expect(&["> has ; runs "]);
     env.tick(20_000);
@@ -230,7 +230,7 @@ fn the_next_scheduler_hears_anew_of_slots_that_cancelled_tasks_keep() {
 }
 
 #[test]
-fn a_cancelled_task_keeps_its_resource_however_long_it_goes_on() {
+fn cancelled_task_keeps_its_resource_until_it_returns() {
     let mut env = Env::new(2);
     env.assign(with_gpus(0, 2));
     env.cancel(0, 1);
@@ -242,7 +242,7 @@ fn a_cancelled_task_keeps_its_resource_however_long_it_goes_on() {
 }
 
 #[test]
-fn a_cancelled_task_that_is_wanted_again_does_not_share_its_resource_with_itself() {
+fn rerun_waits_for_the_resource_of_its_cancelled_attempt() {
     let mut env = Env::new(2);
     env.assign(with_gpus(0, 2));
     env.cancel(0, 1);
@@ -256,7 +256,7 @@ fn a_cancelled_task_that_is_wanted_again_does_not_share_its_resource_with_itself
 }
 
 #[test]
-fn a_task_that_waits_inside_runs_out_of_time_as_well() {
+fn suspended_task_times_out_too() {
     let mut env = Env::new(1);
     env.assign(timed(0, 5));
     env.compute(1, &[]);
@@ -271,7 +271,7 @@ fn a_task_that_waits_inside_runs_out_of_time_as_well() {
 }
 
 #[test]
-fn a_resource_is_taken_until_the_thread_is_done_with_it() {
+fn resource_is_held_until_the_thread_returns() {
     let mut env = Env::new(4);
     env.assign(with_gpus(0, 1));
     env.assign(with_gpus(1, 1));
@@ -290,7 +290,7 @@ fn a_resource_is_taken_until_the_thread_is_done_with_it() {
 }
 
 #[test]
-fn an_abandoned_task_takes_no_resource() {
+fn abandoned_task_holds_no_resource() {
     let mut env = Env::new(4);
     env.assign(Assignment { timeout_ms: 5, ..with_gpus(0, 2) });
     env.assign(with_gpus(1, 2));
@@ -301,7 +301,7 @@ fn an_abandoned_task_takes_no_resource() {
 }
 
 #[test]
-fn a_task_that_takes_more_than_there_is_runs_alone_instead_of_never() {
+fn task_that_needs_more_than_the_total_runs_alone() {
     let mut env = Env::new(4);
     env.assign(with_gpus(0, 1));
     env.assign(with_gpus(1, u64::MAX / 1000));
@@ -314,7 +314,7 @@ fn a_task_that_takes_more_than_there_is_runs_alone_instead_of_never() {
 }
 
 #[test]
-fn a_paused_worker_begins_nothing_and_goes_on_when_it_is_not_paused() {
+fn paused_worker_starts_nothing_until_it_is_unpaused() {
     let mut env = Env::new(2);
     env.compute(0, &[]);
     env.compute(1, &[(8, &[1])]);
@@ -331,7 +331,7 @@ fn a_paused_worker_begins_nothing_and_goes_on_when_it_is_not_paused() {
 }
 
 #[test]
-fn the_scheduler_hears_of_the_status_now_and_then_and_of_a_pause_at_once() {
+fn status_is_reported_periodically_and_a_pause_immediately() {
     let mut env = Env::new(1);
     let status = |bytes| Event::Status(WorkerStatus { memory_bytes: bytes, ..WorkerStatus::default() });
     env.event(status(1));
@@ -347,7 +347,7 @@ fn the_scheduler_hears_of_the_status_now_and_then_and_of_a_pause_at_once() {
     env.expect(&["> status paused=true"]);
     env.tick(1_000_000);
     env.expect(&["> status paused=true"]);
-    env.lost();
+    env.lose_scheduler();
     env.tick(1);
     env.expect(&[]);
     env.registered();
@@ -357,7 +357,7 @@ fn the_scheduler_hears_of_the_status_now_and_then_and_of_a_pause_at_once() {
 }
 
 #[test]
-fn a_worker_that_is_to_leave_says_so_and_leaves_when_it_may() {
+fn worker_requests_retirement_and_leaves_when_allowed() {
     let mut env = Env::new(1);
     env.leave_wanted();
     env.expect(&["> leaving"]);
@@ -366,14 +366,14 @@ fn a_worker_that_is_to_leave_says_so_and_leaves_when_it_may() {
 }
 
 #[test]
-fn what_is_not_here_is_not_taken_back_stolen_or_resumed() {
+fn unknown_task_is_not_recalled_stolen_or_resumed() {
     let mut env = Env::new(1);
     env.steal(3, 1);
     env.resumed(3, 1);
-    env.not_begun(3, 1);
-    env.begun(3, 1);
+    env.recall_succeeds(3, 1);
+    env.recall_fails(3, 1);
     env.acquire(&[]);
-    env.gone(99);
+    env.lose_peer(99);
     env.expect(&[]);
     env.expect_idle();
 }

@@ -2,13 +2,13 @@
 
 mod acquiring;
 mod assignments;
+mod dispatch;
 mod env;
+mod failover;
 mod fetching;
 mod fuzz;
-mod handed_out;
 mod limits;
-mod losing;
 mod parts;
+mod registry_lookup;
 mod scenarios;
-mod seeking;
 mod sent_ahead;

@@ -1,4 +1,4 @@
-//! Tests of inputs that are taken in part.
+//! Tests of tasks that read one partition of their inputs, as in a shuffle.
 
 use super::env::{Env, OWN, assignment, part_of_8, task};
 use crate::ids::JobId;
@@ -7,7 +7,7 @@ use crate::wire::{Assignment, ToWorker};
 use crate::worker::Event;
 
 #[test]
-fn a_part_is_fetched_by_itself_and_goes_with_its_task_without_a_word() {
+fn part_is_fetched_alone_and_dropped_silently_with_its_task() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 1, &[(0, &[1]), (1, &[1]), (2, &[2])]);
     env.expect(&["fetch 0 1/3 from 1", "fetch 2/3 from 2"]);
@@ -45,7 +45,7 @@ fn a_part_that_several_tasks_need_is_fetched_once_and_stays_for_the_last() {
 }
 
 #[test]
-fn where_the_whole_is_it_is_used() {
+fn local_whole_output_is_used_instead_of_a_part() {
     let mut env = Env::new(1);
     env.stored(0);
     env.compute_part(5, 3, 0, &[(0, &[1, OWN])]);
@@ -56,7 +56,7 @@ fn where_the_whole_is_it_is_used() {
 }
 
 #[test]
-fn sent_ahead_it_waits_for_the_whole_and_is_given_back_with_it() {
+fn sent_ahead_task_waits_for_the_whole_output() {
     for fails in [false, true] {
         let mut env = Env::new(1);
         env.compute(0, &[]);
@@ -74,7 +74,7 @@ fn sent_ahead_it_waits_for_the_whole_and_is_given_back_with_it() {
 }
 
 #[test]
-fn a_whole_that_is_said_to_be_here_and_is_not_is_told_as_missing() {
+fn absent_local_output_is_reported_as_missing() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[OWN])]);
     env.expect(&["> missing for 5#1: 0 not at 0"]);
@@ -82,20 +82,20 @@ fn a_whole_that_is_said_to_be_here_and_is_not_is_told_as_missing() {
 }
 
 #[test]
-fn holders_are_tried_one_after_another_and_the_whole_is_told_as_missing() {
+fn missing_part_is_reported_as_the_whole_output() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1, 2])]);
     env.expect(&["fetch 0/3 from 1"]);
     env.fetched_parts(1, &[(0, 3, None)]);
     env.expect(&["fetch 0/3 from 2"]);
-    env.gone(2);
+    env.lose_peer(2);
     env.fetched_parts(2, &[(0, 3, None)]);
     env.expect(&["> missing for 5#1: 0 not at 1 2"]);
     env.expect_idle();
 }
 
 #[test]
-fn a_part_that_comes_for_nobody_goes_at_once() {
+fn unneeded_part_is_dropped_on_arrival() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1])]);
     env.cancel(5, 1);
@@ -106,7 +106,7 @@ fn a_part_that_comes_for_nobody_goes_at_once() {
 }
 
 #[test]
-fn the_whole_is_freed_and_copied_whatever_parts_of_it_are_here() {
+fn whole_output_is_freed_and_replicated_independently_of_its_parts() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1])]);
     env.fetched_parts(1, &[(0, 3, Some(10))]);
@@ -121,12 +121,12 @@ fn the_whole_is_freed_and_copied_whatever_parts_of_it_are_here() {
 }
 
 #[test]
-fn parts_go_with_the_link_to_the_scheduler_and_are_not_mixed_up_with_new_ones() {
+fn parts_are_dropped_with_the_connection_and_not_confused_with_new_ones() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1]), (1, &[2])]);
     env.fetched_parts(1, &[(0, 3, Some(10))]);
     env.expect(&["fetch 0/3 from 1", "fetch 1/3 from 2"]);
-    env.lost();
+    env.lose_scheduler();
     env.expect(&["free 0/3"]);
     env.registered();
     env.expect(&["> has ; runs "]);
@@ -137,13 +137,13 @@ fn parts_go_with_the_link_to_the_scheduler_and_are_not_mixed_up_with_new_ones() 
 }
 
 #[test]
-fn a_part_stays_without_a_scheduler_while_a_thread_uses_it_and_is_not_told_of() {
+fn part_in_use_survives_a_failover_and_is_not_reported() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1])]);
     env.fetched_parts(1, &[(0, 3, Some(10))]);
     env.compute_part(6, 3, 0, &[(0, &[1])]);
     env.expect(&["fetch 0/3 from 1", "run 5#1 (0/3)"]);
-    env.lost();
+    env.lose_scheduler();
     env.registered();
     env.expect(&["> has ; runs 5#1"]);
     env.executed(5, 1);
@@ -152,7 +152,7 @@ fn a_part_stays_without_a_scheduler_while_a_thread_uses_it_and_is_not_told_of() 
 }
 
 #[test]
-fn a_part_that_cannot_be_stored_fails_who_waits_for_it() {
+fn part_that_cannot_be_stored_fails_its_dependents() {
     let mut env = Env::new(1);
     env.compute_part(5, 3, 0, &[(0, &[1])]);
     env.event(Event::NoRoom { task: task(0).part(3), message: "full".into() });
@@ -162,7 +162,7 @@ fn a_part_that_cannot_be_stored_fails_who_waits_for_it() {
 }
 
 #[test]
-fn what_is_stolen_or_runs_again_releases_its_parts() {
+fn stolen_or_reassigned_task_releases_its_parts() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute_part(5, 3, 0, &[(1, &[1])]);
@@ -176,7 +176,7 @@ fn what_is_stolen_or_runs_again_releases_its_parts() {
 }
 
 #[test]
-fn what_speaks_of_parts_as_of_tasks_is_ignored() {
+fn messages_with_part_ids_as_tasks_are_ignored() {
     let mut env = Env::new(1);
     let part = |index| TaskId::new(JobId(0), index).part(1);
     env.assign(Assignment { task: part(5), ..assignment(5, &[]) });

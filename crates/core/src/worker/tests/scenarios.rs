@@ -3,7 +3,7 @@
 use super::env::Env;
 
 #[test]
-fn a_cancelled_execution_that_fails_changes_nothing_for_who_fetches_its_output() {
+fn failure_of_a_cancelled_execution_does_not_affect_a_fetch_of_its_output() {
     let mut env = Env::new(1);
     env.compute(3, &[]);
     env.compute(5, &[(3, &[1])]);

@@ -1,9 +1,9 @@
-//! Tests of tasks that come before their inputs are computed, while these are assigned here as well.
+//! Tests of sent-ahead tasks, whose inputs are still being computed on the same worker.
 
 use super::env::{Env, OWN};
 
 #[test]
-fn a_chain_runs_link_by_link_without_a_word_from_the_scheduler() {
+fn chain_runs_without_scheduler_round_trips() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[(0, &[OWN])]);
@@ -13,7 +13,7 @@ fn a_chain_runs_link_by_link_without_a_word_from_the_scheduler() {
     env.expect(&["> finished 0#1: 10 bytes in 7", "run 1#1 (0)"]);
     env.executed(1, 1);
     env.expect(&["> finished 1#1: 10 bytes in 7", "run 2#1 (1 1)"]);
-    // An output that the scheduler frees goes at once, even before the chain's last task has ended.
+    // An output that the scheduler frees goes immediately, even before the chain's last task has ended.
     env.free(0);
     env.free(1);
     env.expect(&["free 0"]);
@@ -22,7 +22,7 @@ fn a_chain_runs_link_by_link_without_a_word_from_the_scheduler() {
 }
 
 #[test]
-fn what_waits_for_a_task_that_fails_is_given_back_to_the_end_of_the_chain() {
+fn failure_hands_back_the_rest_of_the_chain() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[(0, &[OWN])]);
@@ -37,7 +37,7 @@ fn what_waits_for_a_task_that_fails_is_given_back_to_the_end_of_the_chain() {
 }
 
 #[test]
-fn what_waits_for_a_cancelled_or_stolen_task_is_given_back() {
+fn dependents_of_a_cancelled_or_stolen_task_are_handed_back() {
     for (begun, stolen) in [(false, false), (false, true), (true, false)] {
         let mut env = Env::new(1);
         env.compute(if begun { 1 } else { 0 }, &[]);
@@ -57,7 +57,7 @@ fn what_waits_for_a_cancelled_or_stolen_task_is_given_back() {
 }
 
 #[test]
-fn a_task_that_keeps_its_assignment_keeps_what_waits_for_it() {
+fn task_that_stays_assigned_keeps_its_dependents() {
     let mut env = Env::new(1);
     env.compute(0, &[]);
     env.compute(1, &[(0, &[OWN])]);
@@ -83,7 +83,7 @@ fn a_later_attempt_of_the_input_is_waited_for() {
 }
 
 #[test]
-fn an_input_that_another_may_have_is_asked_for_instead_of_given_back() {
+fn input_with_another_holder_is_fetched_instead_of_handed_back() {
     let mut env = Env::new(1);
     env.compute(9, &[]);
     env.compute(0, &[]);
@@ -120,7 +120,7 @@ fn an_input_that_was_cancelled_before_is_not_waited_for() {
 }
 
 #[test]
-fn a_long_chain_is_given_back_without_recursion() {
+fn long_chain_is_handed_back_without_recursion() {
     const LINKS: u32 = 50_000;
     let mut env = Env::unchecked(1);
     env.compute(0, &[]);

@@ -2,7 +2,7 @@
 //! `integration-tests/SCENARIOS.md` names those that Dask's tests have too.
 
 mod cancelling;
-mod moving;
-mod play;
+mod harness;
 mod resources;
 mod stealing;
+mod transfers;

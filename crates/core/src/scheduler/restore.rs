@@ -1,0 +1,353 @@
+//! Rebuilds task records after a failover or reconnect, and adopts the outputs and executions that workers still have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::failure::TaskFailure;
+use crate::ids::{Attempt, JobId, TaskId};
+use crate::ledger::KeptEntry;
+use crate::protocol::Outputs;
+use crate::spec::TaskSpec;
+use crate::wire::{Priority, ResultAt, ToClient};
+
+use super::Scheduler;
+use super::classes::ClassId;
+use super::cluster_state::ClusterState;
+use super::inventory::ClaimedWork;
+use super::pool::PoolSlot;
+use super::record::{Job, KIND_SCATTERED, NO_CLIENT, ProcessingPhase, SchedulerTask, StateData};
+use super::recovery::{JobContents, is_task_of};
+use super::send_ahead;
+use super::usage::claim_us;
+
+/// A task or value that is restored.
+#[derive(Debug)]
+enum RestoredItem {
+    Task(TaskSpec),
+    /// A value that cannot be computed. It is in a worker's store, or lost.
+    Value {
+        index: u32,
+        wanted: bool,
+    },
+}
+
+impl RestoredItem {
+    fn index(&self) -> u32 {
+        match self {
+            RestoredItem::Task(spec) => spec.task.index,
+            RestoredItem::Value { index, .. } => *index,
+        }
+    }
+
+    /// True if the client holds the output.
+    fn is_wanted(&self) -> bool {
+        match self {
+            RestoredItem::Task(spec) => spec.options.wanted,
+            RestoredItem::Value { wanted, .. } => *wanted,
+        }
+    }
+}
+
+impl Scheduler {
+    /// Restores a job from the contents that its client sent, and releases all results that these do not mention.
+    pub(super) fn restore_job(&mut self, job_id: JobId, contents: JobContents, end: u32, effects: &mut Outputs) {
+        let JobContents { tasks, values, failed } = contents;
+        let values = values.into_iter().map(|(index, _)| RestoredItem::Value { index, wanted: true });
+        let all: Vec<RestoredItem> = tasks.into_iter().map(RestoredItem::Task).chain(values).collect();
+        let wanted: BTreeSet<u32> = all.iter().filter(|item| item.is_wanted()).map(RestoredItem::index).collect();
+        self.restore_items(job_id, all, failed.into_iter().collect(), effects);
+        let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
+        job.skip_to(end);
+        let client = job.client;
+        let is_released = |(index, record): &(u32, &SchedulerTask)| record.wanted && !wanted.contains(index);
+        let released: Vec<u32> = job.iter().filter(is_released).map(|found| found.0).collect();
+        for index in released {
+            self.cluster.on_release(client, TaskId::new(job_id, index));
+        }
+        self.drop_orphans_of(job_id, effects);
+        self.recheck_missing_values(job_id, effects);
+    }
+
+    /// Restores tasks that the ledger keeps. If this binary lacks a task's function, the task is kept as long as its
+    /// output exists.
+    pub(super) fn restore_kept(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
+        self.restore_entry(kept, effects);
+        let values = kept.values.iter().map(|(index, _)| *index);
+        self.keep(kept.name.clone(), kept.job, kept.wanted.clone(), values.collect(), effects);
+        self.kept_outputs.set_logged(&kept.name);
+    }
+
+    /// Creates the records of an entry's tasks. Those that nobody needs at the end of the event are dropped again.
+    pub(super) fn restore_entry(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
+        if self.cluster.jobs.job(kept.job).is_none() {
+            self.cluster.jobs.open_as(kept.job, Job::new(NO_CLIENT, kept.label.clone()));
+        }
+        let (labels, held) = self.retain_kept_labels(kept);
+        let tasks = kept.tasks.iter().filter(|spec| is_task_of(kept.job, spec)).map(|spec| {
+            if self.cluster.check_options(spec).is_err() {
+                return RestoredItem::Value { index: spec.task.index, wanted: false };
+            }
+            let mut spec = spec.clone();
+            spec.options.wanted = false;
+            spec.kind = labels.get(&spec.task.index).copied().unwrap_or(spec.kind);
+            RestoredItem::Task(spec)
+        });
+        let values = kept.values.iter().filter(|(index, _)| *index < u32::MAX);
+        let values = values.map(|(index, _)| RestoredItem::Value { index: *index, wanted: false });
+        let all = tasks.chain(values).collect();
+        self.restore_items(kept.job, all, BTreeMap::new(), effects);
+        held.into_iter().for_each(|label| self.cluster.kinds.release_label(label));
+    }
+
+    /// Restores tasks in the order of their indices, so that each one finds its inputs.
+    fn restore_items(
+        &mut self,
+        job_id: JobId,
+        mut all: Vec<RestoredItem>,
+        mut failed: BTreeMap<u32, TaskFailure>,
+        effects: &mut Outputs,
+    ) {
+        all.sort_by_key(RestoredItem::index);
+        all.dedup_by_key(|item| item.index());
+        if let Some(job) = self.cluster.jobs.job_mut(job_id) {
+            job.forget_dependents();
+        }
+        let submission = self.submission;
+        self.submission = self.submission.wrapping_add(1);
+        for (item, order) in all.into_iter().zip(0..) {
+            let task = TaskId::new(job_id, item.index());
+            let is_wanted = item.is_wanted();
+            let failure = failed.remove(&item.index()).map(Arc::new);
+            let is_known = self.cluster.jobs.get(task).is_some();
+            match item {
+                _ if is_known => self.merge_restored(task, is_wanted, failure, effects),
+                RestoredItem::Task(spec) => {
+                    let user = spec.options.priority.saturating_neg();
+                    self.restore_task(spec, Priority { user, submission, order }, failure, effects);
+                }
+                RestoredItem::Value { .. } => {
+                    let priority = Priority { user: 0, submission, order };
+                    self.restore_value(task, KIND_SCATTERED, is_wanted, priority, failure, effects);
+                }
+            }
+            if !is_wanted {
+                self.cluster.pending.unneeded.push(task);
+            }
+        }
+    }
+
+    /// Combines a restored task with the record that exists already.
+    fn merge_restored(
+        &mut self,
+        task: TaskId,
+        is_wanted: bool,
+        failure: Option<Arc<TaskFailure>>,
+        effects: &mut Outputs,
+    ) {
+        let Some(record) = self.cluster.jobs.get_mut(task) else { return };
+        let was_wanted = record.wanted;
+        record.wanted |= is_wanted;
+        let is_upcoming = record.state.is_pending() || matches!(record.state, StateData::Released);
+        match &record.state {
+            // A kept task does not fail here, because others may wait for it, and it may succeed for them.
+            _ if failure.is_some() && is_upcoming && record.kept_names == 0 => {
+                let Some(failure) = failure else { return };
+                // The client knows of the failure, so it is not notified again.
+                record.wanted = was_wanted;
+                self.fail(task, failure, effects);
+                if let Some(record) = self.cluster.jobs.get_mut(task) {
+                    record.wanted |= is_wanted;
+                }
+            }
+            _ if !is_wanted => {}
+            StateData::Erred { failure: cause } if failure.is_none() => {
+                let message = ToClient::Failed { task, failure: (**cause).clone() };
+                self.cluster.notify_if_wanted(task, message, effects);
+            }
+            StateData::Memory { .. } => self.cluster.announce(task, effects),
+            StateData::Released => self.require(task, effects),
+            _ => {}
+        }
+    }
+
+    /// Creates the record of a restored task, and claims its orphans. If an input or the function is missing, the task
+    /// is treated like a scattered value.
+    fn restore_task(
+        &mut self,
+        spec: TaskSpec,
+        priority: Priority,
+        failure: Option<Arc<TaskFailure>>,
+        effects: &mut Outputs,
+    ) {
+        let (task, index, job_id) = (spec.task, spec.task.index, spec.task.job);
+        let Some(job) = self.cluster.jobs.job(job_id) else { return };
+        let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some());
+        let known = self.cluster.kinds.find(spec.kind);
+        let Some(kind) = known.filter(|_| has_inputs) else {
+            let kind = known.map_or_else(|| self.cluster.kinds.missing(spec.kind), |_| KIND_SCATTERED);
+            return self.restore_value(task, kind, spec.options.wanted, priority, failure, effects);
+        };
+        self.cluster.retain_job_label(job_id, kind);
+        let claim = self.claim(task, effects);
+        let is_pending = failure.is_none() && !matches!(claim, Some(ClaimedWork::Held { .. }));
+        let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
+        let mut unfinished = 0;
+        let mut input_failure = None;
+        let mut released = Vec::new();
+        let may_be_sent_ahead = spec.inputs.len() <= send_ahead::INPUTS_MAX;
+        for input in &spec.inputs {
+            let Some(record) = job.get_mut(*input) else { continue };
+            record.dependents.push(index);
+            record.has_ahead_dependents |= may_be_sent_ahead;
+            record.dependents_live += 1;
+            if !is_pending {
+                continue;
+            }
+            record.waiters += 1;
+            match &record.state {
+                StateData::Memory { .. } => continue,
+                StateData::Erred { failure: cause } => input_failure = Some(Arc::clone(cause)),
+                StateData::Released => released.push(*input),
+                _ => {}
+            }
+            unfinished += 1;
+        }
+        let class = self.cluster.classes.enter(&spec.options.requirements, self.cluster.rules, &self.cluster.pool);
+        self.cluster.live += 1;
+        let state = match failure {
+            // The client knows of the failure.
+            Some(failure) => StateData::Erred { failure },
+            None if is_pending => StateData::Waiting { unfinished },
+            None => StateData::Released,
+        };
+        job.put(index, SchedulerTask::new(spec, kind, class, priority, state));
+        match claim {
+            Some(ClaimedWork::Running { slot, attempt, is_suspended })
+                if is_pending && unfinished == 0 && self.cluster.may_run_at(class, slot) =>
+            {
+                self.cluster.adopt_running(task, slot, attempt, is_suspended);
+            }
+            Some(ClaimedWork::Held { attempt, nbytes, holders })
+                if self.cluster.jobs.get(task).is_some_and(|record| matches!(record.state, StateData::Released)) =>
+            {
+                self.restore_output(task, attempt, nbytes, &holders, effects);
+            }
+            claim => {
+                self.cluster.discard_claim(task, claim, effects);
+                if is_pending && unfinished == 0 {
+                    self.cluster.pending.ready.push(task);
+                }
+            }
+        }
+        if let Some(failure) = input_failure {
+            self.fail(task, failure, effects);
+        } else {
+            for input in released {
+                self.require(TaskId::new(job_id, input), effects);
+            }
+        }
+    }
+
+    /// Moves a released task to `memory`, with an output that workers already hold.
+    fn restore_output(
+        &mut self,
+        task: TaskId,
+        attempt: Attempt,
+        nbytes: u64,
+        holders: &[PoolSlot],
+        effects: &mut Outputs,
+    ) {
+        let Some(record) = self.cluster.jobs.get_mut(task) else { return };
+        record.attempt = attempt;
+        for slot in holders {
+            self.cluster.pool.hold(*slot, task, nbytes);
+        }
+        self.cluster.jobs.set_state(task, StateData::Memory { nbytes, holders: holders.iter().copied().collect() });
+        self.queue_replica_check(task);
+        self.schedule_listing(task);
+        self.cluster.announce(task, effects);
+        for slot in holders {
+            self.evacuate_if_retiring(*slot, task, effects);
+        }
+    }
+
+    /// Creates the record of a restored output that cannot be computed here. A worker holds it, or it is lost. `kind`
+    /// is the number of the missing function if there is one, and otherwise [`KIND_SCATTERED`].
+    fn restore_value(
+        &mut self,
+        task: TaskId,
+        kind: u32,
+        is_wanted: bool,
+        priority: Priority,
+        failure: Option<Arc<TaskFailure>>,
+        effects: &mut Outputs,
+    ) {
+        let claim = self.claim(task, effects);
+        let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
+        self.cluster.live += 1;
+        let state = failure.map_or(StateData::Released, |failure| StateData::Erred { failure });
+        let is_open = matches!(state, StateData::Released);
+        let mut record = SchedulerTask::scattered(priority, state);
+        record.wanted = is_wanted;
+        record.kind = kind;
+        job.put(task.index, record);
+        match claim {
+            Some(ClaimedWork::Held { attempt, nbytes, holders }) if is_open => {
+                self.restore_output(task, attempt, nbytes, &holders, effects);
+            }
+            claim => {
+                self.cluster.discard_claim(task, claim, effects);
+                if is_wanted {
+                    self.require(task, effects);
+                }
+            }
+        }
+    }
+}
+
+impl ClusterState {
+    /// Sends a task's client the output's location, if the client holds the result.
+    pub(super) fn announce(&mut self, task: TaskId, effects: &mut Outputs) {
+        let Some(job) = self.jobs.job_mut(task.job) else { return };
+        let client = job.client;
+        let Some(record) = job.get_mut(task.index).filter(|record| record.wanted) else { return };
+        let StateData::Memory { nbytes, holders } = &record.state else { return };
+        record.announced = true;
+        let holders = holders.iter().filter_map(|slot| self.pool.get(*slot).map(|worker| worker.id));
+        let result = ResultAt::Try { attempt: record.attempt, holders: holders.collect() };
+        effects.send_to_client(client, ToClient::Finished { task, nbytes: *nbytes, result });
+    }
+
+    fn notify_if_wanted(&self, task: TaskId, message: ToClient, effects: &mut Outputs) {
+        if let Some(job) = self.jobs.job(task.job)
+            && job.get(task.index).is_some_and(|record| record.wanted)
+        {
+            effects.send_to_client(job.client, message);
+        }
+    }
+
+    /// True if this worker is eligible for the class and has enough free resources.
+    pub(super) fn may_run_at(&self, class: ClassId, slot: PoolSlot) -> bool {
+        match (self.classes.get(class), self.pool.get(slot)) {
+            (_, None) => false,
+            (None, Some(_)) => true,
+            (Some(class), Some(worker)) => {
+                class.is_eligible(slot) && worker.has_free_resources(&class.requirements.resources)
+            }
+        }
+    }
+
+    /// Records that a worker runs a ready task already.
+    pub(super) fn adopt_running(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, is_suspended: bool) {
+        let Some(record) = self.jobs.get_mut(task) else { return };
+        record.attempt = attempt;
+        let expected_us = if is_suspended { 0 } else { self.kinds.expected_us(record.kind, self.rules) };
+        if let Some((class, worker)) = self.classes.get(record.class).zip(self.pool.get_mut(slot)) {
+            worker.acquire_resources(&class.requirements);
+        }
+        let phase = if is_suspended { ProcessingPhase::Suspended } else { ProcessingPhase::Started };
+        let claim_us = claim_us(phase, self.kinds.measured_us(record.kind));
+        let position = self.pool.begin(slot, task, expected_us, phase, self.now);
+        self.jobs.set_state(task, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
+    }
+}
