@@ -193,7 +193,7 @@ fn size_note(nbytes: u64) -> String {
 async fn measure(plan: &BenchPlan, case: TransferCase, nbytes: u64) -> anyhow::Result<ResultLine> {
     let nodes = NodeProcesses::start(plan)?;
     let cluster = nodes.connect().await?;
-    let anchors = TransferAnchors::new(&cluster, nbytes).await.context("the two values that fix the places")?;
+    let anchors = TransferAnchors::new(&cluster, nbytes).await.context("the two anchor values")?;
     // A warm-up transfer opens the connection and touches the memory.
     let warm = tokio::time::timeout(plan.timeout(), anchors.transfer(&cluster, case, nbytes));
     warm.await.context("the first transfer did not end in time")??;

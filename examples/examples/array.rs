@@ -114,8 +114,8 @@ fn latitudes(cluster: &Cluster, rows: usize) -> Array<f64> {
 
 /// A lazy array with a synthetic record of about this size. Axes of length 1 are broadcast.
 fn new_record(cluster: &Cluster, megabytes: u32) -> Array<f32> {
-    let places = f64::from(megabytes) * 1e6 / (4 * MONTHS) as f64;
-    let rows = (places / 2.0).sqrt() as usize;
+    let cells = f64::from(megabytes) * 1e6 / (4 * MONTHS) as f64;
+    let rows = (cells / 2.0).sqrt() as usize;
     let shape = [MONTHS, rows, 2 * rows];
     let month = Array::arange(cluster, 0.0, MONTHS as f64, 1.0, Blocks::Auto).reshape([-1, 1, 1]);
     let north = latitudes(cluster, rows).sin().reshape([-1, 1]); // 1 at the north pole, and -1 at the south pole

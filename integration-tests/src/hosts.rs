@@ -27,7 +27,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Creates `count` connected hosts. Returns `None` and records a skip where the system does not allow it.
-    pub fn make(count: usize) -> Result<Option<Arc<Hosts>>> {
+    pub fn create(count: usize) -> Result<Option<Arc<Hosts>>> {
         let prefix = format!("stp{}x{}", std::process::id(), NETWORKS_CREATED.fetch_add(1, Ordering::Relaxed));
         let hosts = Hosts { prefix, count };
         let switch = hosts.switch();
@@ -47,7 +47,7 @@ impl Hosts {
             ip(&format!("-n {name} addr add {addr}/24 dev eth0"))?;
             ip(&format!("-n {name} link set eth0 up"))?;
             ip(&format!("-n {name} link set lo up"))?;
-            // The rule for local addresses comes first by default, and would take effect before those of `deafen`.
+            // The rule for local addresses comes first by default, and would override those of `block_inbound`.
             ip(&format!("-n {name} rule add pref 100 lookup local"))?;
             ip(&format!("-n {name} rule del pref 0"))?;
         }
@@ -104,7 +104,8 @@ impl Hosts {
         self.plug(apart, "apart")
     }
 
-    /// Undoes [`split`](Hosts::split), [`deafen`](Hosts::deafen) and [`drop_connection`](Hosts::drop_connection).
+    /// Undoes [`split`](Hosts::split), [`block_inbound`](Hosts::block_inbound) and
+    /// [`drop_connection`](Hosts::drop_connection).
     pub fn heal(&self) -> Result<()> {
         self.plug(&(0..self.count).collect::<Vec<_>>(), "main")?;
         for host in 0..self.count {
@@ -120,7 +121,7 @@ impl Hosts {
     }
 
     /// Drops all packets from `to` that arrive at `host`. Packets in the other direction pass.
-    pub fn deafen(&self, host: usize, to: usize) -> Result<()> {
+    pub fn block_inbound(&self, host: usize, to: usize) -> Result<()> {
         let (name, addr) = (self.name(host), self.addr(to));
         ip(&format!("-n {name} rule add pref 10 iif eth0 from {addr} blackhole"))
     }
@@ -151,7 +152,7 @@ impl Hosts {
     }
 
     /// Adds latency and packet loss to a host's link, or else limits its rate. Returns the `tc` rule applied.
-    pub fn worsen(&self, host: usize) -> Result<&'static str> {
+    pub fn impair_link(&self, host: usize) -> Result<&'static str> {
         const IMPAIRMENTS: [&str; 2] = ["netem delay 100ms 50ms loss 5%", "tbf rate 400kbit burst 3200 limit 12000"];
         let (switch, name) = (self.switch(), self.name(host));
         let set = |impairment: &&&str| {
@@ -165,7 +166,7 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         for name in (0..self.count).map(|host| self.name(host)).chain([self.switch()]) {
-            // Some may not exist, if `make` has failed.
+            // Some may not exist, if `create` has failed.
             let _ = ip(&format!("netns del {name}"));
         }
     }

@@ -18,14 +18,14 @@ use starling::{Cluster, ClusterSecret, ConnectOptions, NodeStatus};
 use tempfile::TempDir;
 
 /// The longest time that a test waits for anything.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until a condition holds.
 ///
 /// # Panics
-/// If it does not hold within [`PATIENCE`].
+/// If it does not hold within [`TEST_TIMEOUT`].
 pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -65,7 +65,7 @@ impl ChildProcess {
 
     /// Waits for a line of standard error for which `find` returns a value.
     pub fn wait_for_line<T>(&self, find: impl Fn(&str) -> Option<T>) -> Result<T> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let mut lines = self.lines.0.lock();
         loop {
             if let Some(found) = lines.iter().find_map(|line| find(line)) {
@@ -106,7 +106,7 @@ impl ChildProcess {
 
     /// Waits until the process has exited and its output is read.
     pub fn wait(&mut self) -> Result<ExitStatus> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait()? {
                 if let Some(Err(panic)) = self.reader.take().map(JoinHandle::join) {
@@ -372,7 +372,7 @@ impl AutoCluster {
 
     /// Waits until the status according to node `number` fulfils a condition.
     pub async fn wait_for_status(&self, number: usize, condition: impl Fn(&NodeStatus) -> bool) -> Result<NodeStatus> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let status = self.status(number).await?;
             if condition(&status) {
@@ -393,7 +393,7 @@ impl AutoCluster {
 
     /// Waits until these nodes agree on the leader and the term. Returns the leader's number and the term.
     pub async fn agreed_leader(&self, seen_by: &[usize]) -> Result<(usize, Term)> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let seen = try_join_all(seen_by.iter().map(|number| self.status(*number))).await?;
             let views: Vec<_> = seen.iter().map(|status| status.leader.zip(status.term)).collect();

@@ -124,8 +124,11 @@ fn a_delimiter_not_implied_by_the_extension_is_reported_and_can_be_set() {
     let home = Home::new();
     fs::write(home.path("posts.tsv"), POSTS).unwrap();
     let query = ["SELECT sum(score) AS s FROM posts", "--table", "posts=posts.tsv", "--output", "csv"];
-    let told = home.sql(&query).expect_failure(1);
-    assert!(told.contains("posts.tsv has one column") && told.contains("option delimiter=','"), "{told}");
+    let error_text = home.sql(&query).expect_failure(1);
+    assert!(
+        error_text.contains("posts.tsv has one column") && error_text.contains("option delimiter=','"),
+        "{error_text}"
+    );
     assert_eq!(home.sql(&[&query[..], &["--option", "delimiter=,"]].concat()).expect_success(), "s\n30\n");
 }
 
@@ -268,7 +271,7 @@ fn queries_run_on_a_joined_cluster() {
 /// A process that runs until this value is dropped, with its output.
 struct Running {
     child: Child,
-    said: Receiver<Vec<u8>>,
+    logged: Receiver<Vec<u8>>,
 }
 
 /// The pause between two repetitions of an action.
@@ -278,7 +281,7 @@ impl Running {
     fn start(mut command: Command, output: impl FnOnce(&mut Child) -> Box<dyn Read + Send>) -> Running {
         let mut child = command.spawn().unwrap();
         let mut output = output(&mut child);
-        let (tx, said) = sync_channel(10_000);
+        let (tx, logged) = sync_channel(10_000);
         std::thread::spawn(move || {
             let mut buffer = [0; 4_096];
             while let Ok(read @ 1..) = output.read(&mut buffer) {
@@ -287,7 +290,7 @@ impl Running {
                 }
             }
         });
-        Running { child, said }
+        Running { child, logged }
     }
 
     /// Waits until the output contains `text`, and returns the output so far.
@@ -313,7 +316,7 @@ impl Running {
         let mut done = Instant::now();
         while !seen.contains(text) {
             assert!(Instant::now() < deadline, "no {text:?} came, but:\n{seen}");
-            match self.said.recv_timeout(RETRY_INTERVAL) {
+            match self.logged.recv_timeout(RETRY_INTERVAL) {
                 Ok(bytes) => seen.push_str(&String::from_utf8_lossy(&bytes)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => panic!("it ended without {text:?}:\n{seen}"),
@@ -378,7 +381,7 @@ fn the_shell_answers_completes_survives_errors_and_ctrl_c_and_keeps_a_private_hi
         assert!(Instant::now() < deadline, "the shell does not end");
         // The shell may exit before it reads this.
         let _ = keys.write_all(b"\\q\r");
-        let _ = shell.said.recv_timeout(Duration::from_millis(300));
+        let _ = shell.logged.recv_timeout(Duration::from_millis(300));
     };
     assert!(status.success(), "{status}");
 

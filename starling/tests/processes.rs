@@ -15,8 +15,8 @@ fn own_process() -> u32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_worker_is_a_separate_process_and_exits_with_the_cluster() {
     let cluster = Cluster::local_processes(2).await.unwrap();
-    let told = cluster.run(own_process::task()).await.unwrap();
-    let processes: BTreeSet<u32> = told.into_values().map(Result::unwrap).collect();
+    let results = cluster.run(own_process::task()).await.unwrap();
+    let processes: BTreeSet<u32> = results.into_values().map(Result::unwrap).collect();
     assert!(processes.len() == 2 && !processes.contains(&std::process::id()), "{processes:?}");
     cluster.shutdown().await;
     assert!(processes.iter().all(|process| !Path::new(&format!("/proc/{process}")).exists()));

@@ -135,7 +135,7 @@ impl BaselineInput {
     }
 
     fn sum(&self, function: impl Fn(f64) -> f64 + Copy + Sync) -> anyhow::Result<Vec<f64>> {
-        let elements = self.matrix.elements::<f64>().context("the elements do not lie in order")?;
+        let elements = self.matrix.elements::<f64>().context("the elements are not contiguous")?;
         let sums = self.in_threads(|rows| {
             let elements = &elements[rows.start * self.size..rows.end * self.size];
             pulp::Arch::new().dispatch(|| sum(elements, function))

@@ -55,7 +55,7 @@ impl ExpectedAnswer {
 /// The expected answer of a case.
 pub(super) fn expected(case: ArrayCase, size: usize) -> ExpectedAnswer {
     let elements = (size * size) as f64;
-    let at_places = |function: &dyn Fn(usize, usize) -> f64| -> Vec<f64> {
+    let at_positions = |function: &dyn Fn(usize, usize) -> f64| -> Vec<f64> {
         sample_positions(size).iter().map(|[row, column]| function(*row, *column)).collect()
     };
     let values = match case {
@@ -63,15 +63,15 @@ pub(super) fn expected(case: ArrayCase, size: usize) -> ExpectedAnswer {
         ArrayCase::SinCos => vec![elements],
         ArrayCase::TransposeMean => vec![2.0 * sum(size, |x| x) / elements],
         ArrayCase::MeanStd => [1, size - 1].into_iter().flat_map(|column| mean_and_std(size, column)).collect(),
-        ArrayCase::Stencil => at_places(&|row, column| stencil_element(size, row, column)),
+        ArrayCase::Stencil => at_positions(&|row, column| stencil_element(size, row, column)),
         ArrayCase::NormalMean => vec![0.0],
-        ArrayCase::Matmul => at_places(&|row, column| {
+        ArrayCase::Matmul => at_positions(&|row, column| {
             (0..size).map(|inner| element(row, inner, FIRST) * element(inner, column, SECOND)).sum()
         }),
         ArrayCase::Qr | ArrayCase::Svd => vec![TALL_COLUMNS as f64],
         ArrayCase::SvdCompressed => vec![largest_singular_value(size)],
         ArrayCase::ZarrRead => vec![sum(size, |x| x)],
-        ArrayCase::Rechunk | ArrayCase::ZarrWrite => at_places(&|row, column| element(row, column, FIRST)),
+        ArrayCase::Rechunk | ArrayCase::ZarrWrite => at_positions(&|row, column| element(row, column, FIRST)),
         ArrayCase::SmallBlocks => {
             let count = (size * SMALL_BLOCK) as f64;
             vec![count * (count - 1.0) / 2.0]

@@ -114,11 +114,11 @@ fn split_at_lines(path: &Path, number: usize) -> anyhow::Result<Vec<Range<u64>>>
     let len = file.metadata()?.len();
     let mut ends = vec![0];
     let mut buffer = vec![0; READ_BYTES];
-    for place in (1..number as u64).map(|at| len * at / number as u64) {
-        file.seek(SeekFrom::Start(place))?;
+    for offset in (1..number as u64).map(|at| len * at / number as u64) {
+        file.seek(SeekFrom::Start(offset))?;
         let nread = file.read(&mut buffer)?;
         let newline = memchr::memchr(b'\n', &buffer[..nread]).context("a line is too long")?;
-        ends.push(place + newline as u64 + 1);
+        ends.push(offset + newline as u64 + 1);
     }
     ends.push(len);
     Ok(ends.windows(2).map(|ends| ends[0]..ends[1]).collect())

@@ -509,8 +509,8 @@ fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{name} cannot be run"))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-        let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("nothing said");
+        let logged = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
+        let last = logged.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("nothing said");
         bail!("{name} failed: {last}");
     }
     Ok(())

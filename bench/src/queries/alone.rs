@@ -50,14 +50,14 @@ async fn run_query(context: &SessionContext, request: &QueryRequest) -> anyhow::
             register(context, &[table]).await?;
         }
     }
-    let (begun, mut seconds, mut last) = (Instant::now(), Vec::new(), None::<QueryAnswer>);
+    let (start_time, mut seconds, mut last) = (Instant::now(), Vec::new(), None::<QueryAnswer>);
     for _ in 0..request.runs {
         drop(last.take());
         let started = Instant::now();
         let answer = collect(context.sql(&request.sql).await?).await?;
         seconds.push(started.elapsed().as_secs_f64());
         last = Some(answer);
-        let spent = begun.elapsed().as_secs_f64();
+        let spent = start_time.elapsed().as_secs_f64();
         if spent + spent / seconds.len() as f64 > request.budget_s {
             break;
         }

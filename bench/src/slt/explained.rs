@@ -10,7 +10,7 @@ const LIST: &str = include_str!("explained.txt");
 /// The entries of the list for one file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExplainedRecords {
-    pieces: Vec<String>,
+    fragments: Vec<String>,
 }
 
 impl ExplainedRecords {
@@ -21,19 +21,19 @@ impl ExplainedRecords {
     pub(super) fn read(list: &str, file: &Path) -> ExplainedRecords {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let lines = list.lines().filter(|line| !line.starts_with('#'));
-        let pieces = lines.filter_map(|line| line.split_once(char::is_whitespace)).filter(|(file, _)| *file == name);
-        ExplainedRecords { pieces: pieces.map(|(_, piece)| normalize_whitespace(piece)).collect() }
+        let fragments = lines.filter_map(|line| line.split_once(char::is_whitespace)).filter(|(file, _)| *file == name);
+        ExplainedRecords { fragments: fragments.map(|(_, fragment)| normalize_whitespace(fragment)).collect() }
     }
 
     /// The indices of the fragments that this statement contains.
     pub(super) fn matching(&self, sql: &str) -> Vec<usize> {
         let sql = normalize_whitespace(sql);
-        let pieces = self.pieces.iter().enumerate();
-        pieces.filter(|(_, piece)| sql.contains(piece.as_str())).map(|(number, _)| number).collect()
+        let fragments = self.fragments.iter().enumerate();
+        fragments.filter(|(_, fragment)| sql.contains(fragment.as_str())).map(|(number, _)| number).collect()
     }
 
-    pub(super) fn pieces(&self) -> &[String] {
-        &self.pieces
+    pub(super) fn fragments(&self) -> &[String] {
+        &self.fragments
     }
 }
 

@@ -209,7 +209,7 @@ impl RecordCounts {
     /// Counts the records with these statements by their outcomes on plain DataFusion and on the cluster.
     fn of(sqls: &[&str], plain: &[RecordOutcome], own: &[RecordOutcome], explained: &ExplainedRecords) -> RecordCounts {
         let mut counts = RecordCounts::default();
-        let mut is_needed = vec![false; explained.pieces().len()];
+        let mut is_needed = vec![false; explained.fragments().len()];
         for ((sql, plain), own) in sqls.iter().zip(plain).zip(own) {
             match (plain, own) {
                 (RecordOutcome::Nothing, _) | (_, RecordOutcome::Nothing) => {}
@@ -229,8 +229,8 @@ impl RecordCounts {
                 },
             }
         }
-        for (piece, _) in explained.pieces().iter().zip(is_needed).filter(|(_, is_needed)| !is_needed) {
-            eprint_line(format_args!("  listed as explained, but nothing with it fails: {piece}"));
+        for (fragment, _) in explained.fragments().iter().zip(is_needed).filter(|(_, is_needed)| !is_needed) {
+            eprint_line(format_args!("  listed as explained, but nothing with it fails: {fragment}"));
         }
         counts
     }

@@ -84,8 +84,8 @@ fn only_what_plain_datafusion_passes_can_fail() {
 
 #[test]
 fn the_task_and_node_suffix_is_stripped_from_errors() {
-    let place = "Execution error: no (row) (task 1:2 on node 12D3)";
-    assert_eq!(engine::strip_task_suffix(place), "Execution error: no (row)");
+    let with_suffix = "Execution error: no (row) (task 1:2 on node 12D3)";
+    assert_eq!(engine::strip_task_suffix(with_suffix), "Execution error: no (row)");
     assert_eq!(engine::strip_task_suffix("no (row)"), "no (row)");
 }
 

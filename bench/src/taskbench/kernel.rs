@@ -61,8 +61,8 @@ impl Kernel {
         }
         let mut units = 1;
         let mut rates = Vec::new();
-        let begun = Instant::now();
-        while begun.elapsed() < duration || rates.is_empty() {
+        let start_time = Instant::now();
+        while start_time.elapsed() < duration || rates.is_empty() {
             let started = Instant::now();
             self.run(units, units);
             let took = started.elapsed();

@@ -176,8 +176,8 @@ impl Grid {
 
 /// True if `random` connects the two columns. The result is the same every time.
 fn is_connected(set: u32, from: u32, to: u32) -> bool {
-    let place = u64::from(set) << 48 | u64::from(from) << 24 | u64::from(to);
-    from == to || (mix_bits(place) as f64) < CONNECTED * u64::MAX as f64
+    let edge_key = u64::from(set) << 48 | u64::from(from) << 24 | u64::from(to);
+    from == to || (mix_bits(edge_key) as f64) < CONNECTED * u64::MAX as f64
 }
 
 /// Mixes a number, so that each bit of the result depends on all bits of the number. This is the finalizer of

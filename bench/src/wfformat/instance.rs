@@ -58,13 +58,13 @@ pub(super) fn parse(text: &[u8]) -> anyhow::Result<Workflow> {
     ensure!(!stated.tasks.is_empty(), "there are no tasks");
     let parents = parents_of(&stated.tasks)?;
     let order = topological_order(&stated.tasks, &parents)?;
-    let mut place = vec![0; order.len()];
+    let mut position_of = vec![0; order.len()];
     for (at, &index) in order.iter().enumerate() {
-        place[index] = at;
+        position_of[index] = at;
     }
     let tasks = order.into_iter().map(|index| {
         let task = &mut stated.tasks[index];
-        let parents: BTreeSet<usize> = parents[index].iter().map(|parent| place[*parent]).collect();
+        let parents: BTreeSet<usize> = parents[index].iter().map(|parent| position_of[*parent]).collect();
         let parents = parents.into_iter().collect();
         WorkflowTask { id: std::mem::take(&mut task.id), run_s: task.run_s, nbytes: task.nbytes, parents }
     });
@@ -154,7 +154,7 @@ fn specification_and_execution(workflow: &Value) -> anyhow::Result<RawWorkflow> 
     }
     let mut run_times: BTreeMap<String, Option<f64>> = BTreeMap::new();
     for Executed { id, runtime_in_seconds } in items(execution, "tasks")? {
-        ensure!(!run_times.contains_key(&id), "task {id:?} stands twice in workflow.execution");
+        ensure!(!run_times.contains_key(&id), "task {id:?} is listed twice in workflow.execution");
         run_times.insert(id, runtime_in_seconds);
     }
     let mut stated = RawWorkflow::default();
@@ -234,7 +234,7 @@ fn parents_of(tasks: &[RawTask]) -> anyhow::Result<Vec<BTreeSet<usize>>> {
             (None, Some([_, _, ..])) => {
                 bail!("task {of:?} has a {relation} {called:?}, which several tasks are called")
             }
-            (None, None | Some([])) => bail!("task {of:?} has a {relation} {called:?}, which is not there"),
+            (None, None | Some([])) => bail!("task {of:?} has a {relation} {called:?}, which does not exist"),
         }
     };
     let mut parents = vec![BTreeSet::new(); tasks.len()];
@@ -327,15 +327,18 @@ mod tests {
     #[test]
     fn an_instance_is_read_parents_first() {
         let workflow = parse(NEW.as_bytes()).unwrap();
-        let place = |id: &str| workflow.tasks.iter().position(|task| task.id.starts_with(id)).unwrap();
+        let position_of = |id: &str| workflow.tasks.iter().position(|task| task.id.starts_with(id)).unwrap();
         assert_eq!(workflow.tasks.len(), 6);
         assert_eq!(workflow.unsized_files, 0);
-        let split = &workflow.tasks[place("split")];
+        let split = &workflow.tasks[position_of("split")];
         assert_eq!((split.run_s, split.nbytes, split.parents.len()), (10.5, 4e6, 0));
-        let merge = &workflow.tasks[place("merge")];
+        let merge = &workflow.tasks[position_of("merge")];
         assert_eq!((merge.run_s, merge.nbytes), (8.0, 1e5));
-        assert_eq!(BTreeSet::from_iter(merge.parents.clone()), BTreeSet::from([place("count"), place("map")]));
-        assert_eq!(workflow.tasks[place("report")].nbytes, 0.0);
+        assert_eq!(
+            BTreeSet::from_iter(merge.parents.clone()),
+            BTreeSet::from([position_of("count"), position_of("map")])
+        );
+        assert_eq!(workflow.tasks[position_of("report")].nbytes, 0.0);
         for (at, task) in workflow.tasks.iter().enumerate() {
             assert!(task.parents.iter().all(|parent| *parent < at), "{task:?}");
         }
@@ -424,14 +427,14 @@ mod tests {
         let nameless = of(&|document| drop(specified(document)[1].as_object_mut().unwrap().remove("id")));
         assert!(nameless.contains("tasks[1] (\"split\"): missing field `id`"), "{nameless}");
         let dangling = of(&|document| specified(document)[4]["parents"] = json!(["nobody"]));
-        assert_eq!(dangling, "task \"map_ID0000004\" has a parent \"nobody\", which is not there");
+        assert_eq!(dangling, "task \"map_ID0000004\" has a parent \"nobody\", which does not exist");
         let childless = of(&|document| specified(document)[4]["children"] = json!(["nobody"]));
-        assert_eq!(childless, "task \"map_ID0000004\" has a child \"nobody\", which is not there");
+        assert_eq!(childless, "task \"map_ID0000004\" has a child \"nobody\", which does not exist");
         let twice = of(&|document| specified(document)[5]["id"] = json!("map_ID0000004"));
         assert!(twice.contains("\"map_ID0000004\""), "{twice}");
-        let stranger =
+        let unknown_task =
             of(&|document| executed(document).as_array_mut().unwrap().push(json!({"id": "x", "runtimeInSeconds": 1})));
-        assert_eq!(stranger, "task \"x\" of workflow.execution is not in workflow.specification");
+        assert_eq!(unknown_task, "task \"x\" of workflow.execution is not in workflow.specification");
         let size = of(&|document| document["workflow"]["specification"]["files"][5]["sizeInBytes"] = json!(-3));
         assert_eq!(size, "an output file of task \"map_ID0000004\" has a size of -3 bytes");
     }

@@ -202,7 +202,7 @@ impl WorkflowReplay {
         let mut counts = vec![0_u32; self.steps.len()];
         for number in executions.values().flatten() {
             let count = counts.get_mut(*number as usize);
-            *count.with_context(|| format!("a task {number} was executed, which is not there"))? += 1;
+            *count.with_context(|| format!("a task {number} was executed, which does not exist"))? += 1;
         }
         match counts.iter().position(|count| *count != 1) {
             Some(number) => bail!("task {:?} was executed {} times", self.names[number], counts[number]),

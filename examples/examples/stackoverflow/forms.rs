@@ -110,15 +110,15 @@ async fn attributes(cluster: &Cluster, input: &str) -> Result<Vec<String>> {
 }
 
 /// Fails if one of the `wanted` columns is missing.
-fn check_columns(input: &str, wanted: &[&str], there: &[String]) -> Result<()> {
+fn check_columns(input: &str, wanted: &[&str], present: &[String]) -> Result<()> {
     let missing: Vec<&str> =
-        wanted.iter().copied().filter(|wanted| !there.iter().any(|name| name.as_str() == *wanted)).collect();
+        wanted.iter().copied().filter(|wanted| !present.iter().any(|name| name.as_str() == *wanted)).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    let there: String = there.join(", ").escape_debug().take(SHOWN_CHARS).collect();
-    let there = if there.is_empty() { "none" } else { there.as_str() };
-    bail!("{input} lacks columns of posts: {}; it has {there}; {REMEDY}", missing.join(", "))
+    let present: String = present.join(", ").escape_debug().take(SHOWN_CHARS).collect();
+    let present = if present.is_empty() { "none" } else { present.as_str() };
+    bail!("{input} lacks columns of posts: {}; it has {present}; {REMEDY}", missing.join(", "))
 }
 
 /// Returns whether the first posts of a CSV file have dates or numbers in a format that the report cannot read.
@@ -145,9 +145,9 @@ async fn report_locally(cluster: &Cluster, options: &ReportOptions, is_xml: bool
     // All files are in one directory, so the last part of the pattern matches them.
     let name = options.input.rsplit('/').next().unwrap_or_default();
     let input = folder.path().join(name).display().to_string();
-    let here = Cluster::local(WORKERS).await?;
-    let report = report_on_copy(&here, &ReportOptions { input, ..options.clone() }, is_xml).await;
-    here.shutdown().await;
+    let local_cluster = Cluster::local(WORKERS).await?;
+    let report = report_on_copy(&local_cluster, &ReportOptions { input, ..options.clone() }, is_xml).await;
+    local_cluster.shutdown().await;
     report
 }
 

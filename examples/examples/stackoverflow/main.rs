@@ -193,8 +193,8 @@ fn tables(report: &Report) -> Result<String, std::fmt::Error> {
     writeln!(text, "  {:<12} {:>12}", "all", facts.records)?;
 
     heading(&mut text, report, "top tags")?;
-    for (place, (tag, count)) in (1..).zip(&facts.top_tags) {
-        writeln!(text, "  {place:>2}. {tag:<28} {count:>9} questions")?;
+    for (rank, (tag, count)) in (1..).zip(&facts.top_tags) {
+        writeln!(text, "  {rank:>2}. {tag:<28} {count:>9} questions")?;
     }
 
     heading(&mut text, report, "questions a month")?;
@@ -205,8 +205,8 @@ fn tables(report: &Report) -> Result<String, std::fmt::Error> {
     }
 
     heading(&mut text, report, "top answerers")?;
-    for (place, (owner, count)) in (1..).zip(&facts.top_answerers) {
-        writeln!(text, "  {place:>2}. user {owner:<23} {count:>9} answers")?;
+    for (rank, (owner, count)) in (1..).zip(&facts.top_answerers) {
+        writeln!(text, "  {rank:>2}. user {owner:<23} {count:>9} answers")?;
     }
 
     heading(&mut text, report, "time to accepted answer")?;

@@ -42,9 +42,9 @@ impl Service {
 
     fn run(command: &mut Command) -> Service {
         let mut child = command.args(["--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
-        let said = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let logged = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let mut service = Service { child, address: String::new(), node: None };
-        for line in said {
+        for line in logged {
             if let Some((_, node)) = line.split_once("--join ") {
                 service.node = Some(node.to_owned());
             } else if let Some((_, address)) = line.split_once("http://") {

@@ -29,9 +29,9 @@ fn assert_fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
 #[test]
 fn the_default_input_is_generated_once_and_reported_as_json() {
     let home = tempfile::tempdir().unwrap();
-    for said in ["made Stack Overflow-like posts", "made before"] {
+    for logged in ["made Stack Overflow-like posts", "made before"] {
         let output = run(home.path(), &["--size", "2M", "--output", "json"]);
-        assert!(String::from_utf8_lossy(&output.stderr).contains(said));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(logged));
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(report["records"].as_u64().unwrap() > 1000);
         assert!(report["mean_hours_to_accepted_answer"].as_f64().unwrap() > 0.0);

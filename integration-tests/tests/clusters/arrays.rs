@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use starling::ndarray::{Array2, ArrayD};
 use starling::prelude::{All, Array, Blocks, s};
 use starling::{Cluster, LocalOptions, MemoryConfig, block_on, task};
-use starling_integration_tests::processes::{AutoCluster, ChildProcess, PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{AutoCluster, ChildProcess, ProcessCluster, TEST_TIMEOUT};
 use tempfile::TempDir;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -18,8 +18,8 @@ const SIDE: usize = 512;
 
 /// A matrix in blocks of 32 full rows. Each element equals its row-major index.
 fn index_matrix(cluster: &Cluster, side: usize) -> Array<i64> {
-    let places = Array::arange(cluster, 0, side as i64, 1, Blocks::Auto);
-    (places.expand_dims(-1) * side as i64 + &places).rechunk([32, 0])
+    let indices = Array::arange(cluster, 0, side as i64, 1, Blocks::Auto);
+    (indices.expand_dims(-1) * side as i64 + &indices).rechunk([32, 0])
 }
 
 /// The elements of [`index_matrix`].
@@ -30,12 +30,12 @@ fn expected() -> ArrayD<i64> {
 /// Persists an array on the workers, and waits for it.
 async fn persist_and_wait(array: &Array<i64>) -> Array<i64> {
     let array = array.persist().await.unwrap();
-    tokio::time::timeout(PATIENCE, array.wait().unwrap()).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, array.wait().unwrap()).await.unwrap();
     array
 }
 
 async fn compute_array(array: &Array<i64>) -> ArrayD<i64> {
-    tokio::time::timeout(PATIENCE, array.compute()).await.unwrap().unwrap()
+    tokio::time::timeout(TEST_TIMEOUT, array.compute()).await.unwrap().unwrap()
 }
 
 fn signal(process: &ChildProcess, signal: Signal) {
@@ -141,7 +141,7 @@ async fn tasks_compute_arrays_while_holding_the_only_thread() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(1) }).await.unwrap();
     index_matrix(&cluster, 100).publish("numbers").await.unwrap();
     let both = [cluster.submit(sum_of_products::task(SIDE)), cluster.submit(largest_of::task("numbers".to_owned()))];
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&both)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&both)).await.unwrap().unwrap();
     assert_eq!(results, [(&expected() * &expected().t()).sum(), 9999]);
 }
 

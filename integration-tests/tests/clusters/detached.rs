@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ChildProcess, ProcessCluster, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -42,7 +42,7 @@ fn detach(processes: &ProcessCluster, task: &str, args: &str) -> String {
 
 /// Polls until the condition holds.
 fn eventually(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "the condition did not become true");
         std::thread::sleep(Duration::from_millis(50));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use starling::{Cluster, ConnectOptions, Future, JobId, NodeStatus};
-use starling_integration_tests::processes::{AutoCluster, ChildProcess, NodeLauncher, PATIENCE, reserve_addr};
+use starling_integration_tests::processes::{AutoCluster, ChildProcess, NodeLauncher, TEST_TIMEOUT, reserve_addr};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -26,7 +26,7 @@ fn problem(status: &NodeStatus) -> &str {
 /// Runs a small job on the rest of the cluster.
 async fn run_small_job(cluster: &Cluster) {
     let sums = cluster.map((0..40_i64).map(|x| tasks::add::task(x, 1)));
-    let sums = tokio::time::timeout(PATIENCE, cluster.gather(&sums)).await.unwrap().unwrap();
+    let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
     assert_eq!(sums, (1..=40).collect::<Vec<i64>>());
 }
 
@@ -34,10 +34,10 @@ async fn run_small_job(cluster: &Cluster) {
 fn expect_start_failure(command: &mut Command) -> String {
     let mut process = ChildProcess::start(command).unwrap();
     let status = process.wait().unwrap();
-    let said = process.output();
-    assert!(status.code().is_some_and(|code| code != 0), "{status}: {said}");
-    assert!(!said.contains("panicked"), "{said}");
-    said
+    let logged = process.output();
+    assert!(status.code().is_some_and(|code| code != 0), "{status}: {logged}");
+    assert!(!logged.contains("panicked"), "{logged}");
+    logged
 }
 
 /// Starts each node with its data directory on a small private mount, which disappears when the node exits.
@@ -128,7 +128,7 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     let without = |status: &NodeStatus| unavailable_voters(status).contains(&format!("node-{leader}"));
     let seen = auto.wait_for_status(other, without).await.unwrap();
     assert!(seen.members.iter().any(|member| member.name == format!("node-{leader}")), "{seen:?}");
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..150).collect::<Vec<i64>>());
     // It still runs tasks.
     cluster.wait_for_workers(4).await.unwrap();
@@ -138,8 +138,8 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     auto.wait_for_status(leader, |status| problem(status).is_empty() && status.leader.is_some()).await.unwrap();
     auto.wait_for_status(other, |status| unavailable_voters(status).is_empty()).await.unwrap();
     for number in 0..4 {
-        let said = auto.process(number).unwrap().output();
-        assert!(!said.contains("panicked"), "node {number}: {said}");
+        let logged = auto.process(number).unwrap().output();
+        assert!(!logged.contains("panicked"), "node {number}: {logged}");
     }
 }
 
@@ -200,35 +200,35 @@ async fn a_node_with_a_corrupt_log_names_the_file_and_fails_to_start_without_aff
     let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
     auto.kill(down).unwrap();
     let log = auto.data_dir(down).join("quorum/log");
-    let whole = std::fs::read(&log).unwrap();
+    let intact = std::fs::read(&log).unwrap();
     let changed_in_the_middle = {
-        let mut changed = whole.clone();
-        changed[whole.len() / 2] ^= 0x10;
+        let mut changed = intact.clone();
+        changed[intact.len() / 2] ^= 0x10;
         changed
     };
-    for damaged in [&whole[..whole.len() / 2], &whole[..whole.len() - 3], &changed_in_the_middle, &[]] {
+    for damaged in [&intact[..intact.len() / 2], &intact[..intact.len() - 3], &changed_in_the_middle, &[]] {
         std::fs::write(&log, damaged).unwrap();
-        let said = expect_start_failure(&mut auto.command(down));
-        assert!(said.contains(&format!("{} is damaged", log.display())), "{said}");
+        let logged = expect_start_failure(&mut auto.command(down));
+        assert!(logged.contains(&format!("{} is damaged", log.display())), "{logged}");
         assert!(
-            said.contains("restore the directory, or start the node as a new one with another --data-dir"),
-            "{said}"
+            logged.contains("restore the directory, or start the node as a new one with another --data-dir"),
+            "{logged}"
         );
         assert_eq!(std::fs::read(&log).unwrap(), damaged, "it was left alone");
     }
     std::fs::remove_file(&log).unwrap();
-    let said = expect_start_failure(&mut auto.command(down));
-    assert!(said.contains(&format!("{} is damaged (it is missing)", log.display())), "{said}");
+    let logged = expect_start_failure(&mut auto.command(down));
+    assert!(logged.contains(&format!("{} is damaged (it is missing)", log.display())), "{logged}");
     let cluster = auto.connect().await.unwrap();
     run_small_job(&cluster).await;
     let before = auto.wait_for_status(other, has_voters(3)).await.unwrap();
 
     // A crash may leave an incomplete record at the end, which the node removes.
-    std::fs::write(&log, [&whole[..], &[7; 5]].concat()).unwrap();
+    std::fs::write(&log, [&intact[..], &[7; 5]].concat()).unwrap();
     auto.start_one(down).unwrap();
-    let said = auto.process(down).unwrap().output();
-    let removed = said.lines().find(|line| line.contains("removed a record from the end of the log"));
-    assert!(removed.is_some_and(|line| line.contains(log.to_str().unwrap())), "{said}");
+    let logged = auto.process(down).unwrap().output();
+    let removed = logged.lines().find(|line| line.contains("removed a record from the end of the log"));
+    assert!(removed.is_some_and(|line| line.contains(log.to_str().unwrap())), "{logged}");
     let after = auto.wait_for_status(down, has_voters(3)).await.unwrap();
     assert_eq!((after.leader, after.term), (before.leader, before.term));
     cluster.wait_for_workers(3).await.unwrap();
@@ -246,9 +246,9 @@ async fn a_second_node_on_a_locked_data_directory_is_rejected() {
         let mut command = Command::new(NODE);
         command.args(role).args(["--listen", "/ip4/127.0.0.1/tcp/0", "--name", "second", "--join"]);
         command.arg(&auto.nodes[0].as_ref().unwrap().addr).arg("--secret-file").arg(auto.secret_file());
-        let said = expect_start_failure(command.arg("--data-dir").arg(&used));
+        let logged = expect_start_failure(command.arg("--data-dir").arg(&used));
         let expected = format!("the data directory {} is in use by another node", used.display());
-        assert!(said.contains(&expected), "{role:?}: {said}");
+        assert!(logged.contains(&expected), "{role:?}: {logged}");
         run_small_job(&cluster).await;
     }
     assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
@@ -265,9 +265,9 @@ fn released_home(port: u16) -> TempDir {
     let home = tempfile::tempdir().unwrap();
     let (config, data) = (".config/starling", format!(".local/state/starling/node-{port}"));
     let data = data.as_str();
-    let places = [("secret", config), ("node.toml", config), ("identity", data), ("run.log", ".")];
+    let locations = [("secret", config), ("node.toml", config), ("identity", data), ("run.log", ".")];
     let of_quorum = ["vote", "log", "snapshot"].map(|name| (name, "quorum"));
-    for (name, place) in places {
+    for (name, place) in locations {
         copy(&released.join(name), &home.path().join(place));
     }
     for (name, folder) in of_quorum {
@@ -325,12 +325,12 @@ async fn data_stored_by_the_first_release_opens_completely() {
     assert_eq!([found.get().await.unwrap(), found.get().await.unwrap()], ["a.csv", "b.csv"]);
 
     let replayed = Command::new(NODE).arg("replay").arg(home.path().join("run.log")).output().unwrap();
-    let told = String::from_utf8(replayed.stdout).unwrap();
+    let replay_output = String::from_utf8(replayed.stdout).unwrap();
     let lines = [
         "recorded: 22 events",
         "tasks:    2 submitted; at the end 2 forgotten",
         "attempts: 2 given to workers, 1 finished, 1 failed",
         "failed: record 7 is bad: the disk said no",
     ];
-    assert!(replayed.status.success() && lines.iter().all(|line| told.contains(line)), "{told}");
+    assert!(replayed.status.success() && lines.iter().all(|line| replay_output.contains(line)), "{replay_output}");
 }

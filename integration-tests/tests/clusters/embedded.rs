@@ -207,8 +207,8 @@ async fn every_node_answers_who_has() {
     large.wait().await.unwrap();
     let holders = cluster.who_has([&large]).await.unwrap()[0].1.clone();
     eventually("every node has heard", || {
-        let heard = cluster.nodes().iter().map(|node| node.who_has(large.task()));
-        heard.into_iter().all(|heard| heard.iter().map(|holder| holder.0).eq(holders.iter().copied()))
+        let replies = cluster.nodes().iter().map(|node| node.who_has(large.task()));
+        replies.into_iter().all(|replies| replies.iter().map(|holder| holder.0).eq(holders.iter().copied()))
     })
     .await;
     let task = large.task();

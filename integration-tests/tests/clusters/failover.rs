@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use starling::{Buffer, Cluster, ConnectOptions, DataName, DataSet, KeptName, NodeStatus, ScatterOptions, files};
-use starling_integration_tests::processes::{AutoCluster, PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{AutoCluster, ProcessCluster, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -37,7 +37,7 @@ async fn a_job_survives_a_killed_scheduler_with_the_same_results() {
     // There is no leader at this moment.
     let late = cluster.map((0..10_i64).map(|x| tasks::add::task(x, 1)));
     assert_eq!(
-        tokio::time::timeout(PATIENCE, cluster.gather(&late)).await.unwrap().unwrap(),
+        tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&late)).await.unwrap().unwrap(),
         (1..=10).collect::<Vec<i64>>()
     );
     eprintln!("the job went on {:?} after the kill", killed.elapsed());
@@ -69,7 +69,7 @@ async fn file_lookups_reach_all_nodes_during_failover() {
     let cluster = auto.connect().await.unwrap();
     let look_up = async || {
         let listing = files::list(&cluster, path.to_str().unwrap());
-        let listing = tokio::time::timeout(PATIENCE, listing).await.unwrap().unwrap();
+        let listing = tokio::time::timeout(TEST_TIMEOUT, listing).await.unwrap().unwrap();
         (listing.asked.len(), listing.files.iter().map(|file| file.copies.len()).collect::<Vec<_>>())
     };
     assert_eq!(look_up().await, (3, vec![3]));
@@ -94,7 +94,7 @@ async fn a_restarted_single_scheduler_resumes_the_job() {
     processes.scheduler.kill().unwrap();
     processes.restart_scheduler(&args).unwrap();
     assert_eq!(
-        tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap(),
+        tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap(),
         (0..100).collect::<Vec<i64>>()
     );
     // The workers have kept their outputs.
@@ -115,7 +115,7 @@ async fn a_client_waits_like_the_workers_for_a_gracefully_stopped_single_schedul
     // A client that did not retry would fail after its first attempt, which takes a second.
     assert!(tokio::time::timeout(Duration::from_secs(3), sum.wait()).await.is_err());
     processes.restart_scheduler(&args).unwrap();
-    assert_eq!(tokio::time::timeout(PATIENCE, sum.result()).await.unwrap().unwrap(), 42);
+    assert_eq!(tokio::time::timeout(TEST_TIMEOUT, sum.result()).await.unwrap().unwrap(), 42);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +132,7 @@ async fn a_fully_suspended_cluster_resumes() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         pids.iter().for_each(|pid| kill(*pid, Signal::SIGCONT).unwrap());
     }
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..150).collect::<Vec<i64>>());
     cluster.wait_for_workers(3).await.unwrap();
 }
@@ -154,9 +154,9 @@ async fn a_resumed_stale_leader_is_ignored() {
     assert!(after.term > before.term);
     // The client and the other workers have moved to the successor.
     let moved = cluster.submit(tasks::add::task(1, 1).priority(1));
-    assert_eq!(tokio::time::timeout(PATIENCE, moved.result()).await.unwrap().unwrap(), 2);
+    assert_eq!(tokio::time::timeout(TEST_TIMEOUT, moved.result()).await.unwrap().unwrap(), 2);
     kill(stopped, Signal::SIGCONT).unwrap();
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..120).collect::<Vec<i64>>());
     // The stopped leader has learned of its successor and works for it.
     let seen = auto.wait_for_status(leader, |status| status.leader == after.leader).await.unwrap();
@@ -173,7 +173,7 @@ async fn a_gracefully_stopped_first_node_rejoins_without_peer_addresses() {
     auto.stop(0).unwrap();
     auto.agreed_leader(&[1, 2]).await.unwrap();
     let numbers = cluster.map((0..20_i64).map(|x| tasks::add::task(x, 1)));
-    let numbers = tokio::time::timeout(PATIENCE, cluster.gather(&numbers)).await.unwrap().unwrap();
+    let numbers = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&numbers)).await.unwrap().unwrap();
     assert_eq!(numbers, (1..=20).collect::<Vec<i64>>());
 
     auto.start_alone(0).unwrap();
@@ -222,7 +222,7 @@ async fn without_a_leader_any_node_locates_data_and_results_come_from_replicas_u
         let name = DataName::Kept(KeptName::DataSet("parts".to_owned()));
         report.sets.into_iter().find(|set| set.name == name)
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let before = loop {
         let set = sets().await;
         let has_copies = |set: &DataSet| set.partitions.values().all(|partition| partition.holders.len() == 2);
@@ -237,6 +237,6 @@ async fn without_a_leader_any_node_locates_data_and_results_come_from_replicas_u
     assert_eq!(sets().await, Some(before));
     // Every worker has computed some of the results.
     processes.workers[0].kill().unwrap();
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&parts)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&parts)).await.unwrap().unwrap();
     assert!(results.iter().zip(20_000..).all(|(part, length)| part.len() == length));
 }

@@ -19,10 +19,10 @@ fn check(report: &str, expected: &Value) -> Result<()> {
         ensure!(found[key] == *value, "{key} is {} and not {value}", found[key]);
     }
     let at = |key: &String| report.find(&format!("\"{key}\":")).with_context(|| format!("no {key}"));
-    let mut places = expected.keys().map(at).collect::<Result<Vec<_>>>()?;
-    places.sort_unstable();
+    let mut offsets = expected.keys().map(at).collect::<Result<Vec<_>>>()?;
+    offsets.sort_unstable();
     let later = report.find("\"mean_score_by_post_type\":").context("no means")?;
-    ensure!(places.last() < Some(&later), "the keys of the truths do not come first");
+    ensure!(offsets.last() < Some(&later), "the keys of the truths do not come first");
     Ok(())
 }
 

@@ -19,7 +19,7 @@ const HOSTS: [(&str, &str); 3] = [("a", "10.12.0.10"), ("b", "10.12.0.11"), ("c"
 
 impl Hosts {
     /// Creates the hosts. Returns `None` and records a skip where the system does not allow it.
-    fn make() -> Result<Option<Hosts>> {
+    fn create() -> Result<Option<Hosts>> {
         let hosts = Hosts { prefix: format!("stl{}", std::process::id()) };
         if let Err(reason) = hosts.ip(&format!("netns add {}", hosts.name("s"))) {
             starling_testing::skip("network-namespaces", &format!("network namespaces cannot be made here: {reason}"));
@@ -75,7 +75,7 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         for host in ["a", "b", "c", "s"] {
-            // Some may not exist, if `make` has failed.
+            // Some may not exist, if `create` has failed.
             let _ = self.ip(&format!("netns del {}", self.name(host)));
         }
     }
@@ -84,17 +84,17 @@ impl Drop for Hosts {
 /// Creates a home directory with a copy of the cluster's secret in the default location.
 fn home_with_secret(folder: &Path, host: &str, secret: &Path) -> Result<PathBuf> {
     let home = folder.join(host);
-    let place = home.join(".config/starling");
-    std::fs::create_dir_all(&place)?;
+    let config_dir = home.join(".config/starling");
+    std::fs::create_dir_all(&config_dir)?;
     // The copy has the same mode.
-    std::fs::copy(secret, place.join("secret"))?;
+    std::fs::copy(secret, config_dir.join("secret"))?;
     Ok(home)
 }
 
 #[test]
 fn the_report_runs_on_three_hosts_with_one_behind_a_firewall() -> Result<()> {
     const NODE: &str = env!("CARGO_BIN_EXE_test-node");
-    let Some(hosts) = Hosts::make()? else { return Ok(()) };
+    let Some(hosts) = Hosts::create()? else { return Ok(()) };
     hosts.firewall("c", 8786)?;
     let folder = tempfile::tempdir()?;
     let secret = folder.path().join("secret");

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use starling::{Cluster, ConnectOptions, Future, NodeStatus};
 use starling_integration_tests::hosts::{HostLauncher, HostRuntime, Hosts};
-use starling_integration_tests::processes::{AutoCluster, PATIENCE, number_of};
+use starling_integration_tests::processes::{AutoCluster, TEST_TIMEOUT, number_of};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -19,7 +19,7 @@ const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 /// Starts `nodes` nodes, each on a host of its own, waits until they have chosen voters, and runs the test on the first
 /// of `clients` further hosts.
 fn on_hosts(nodes: usize, clients: usize, test: impl AsyncFnOnce(&Hosts, &AutoCluster) + Send) {
-    let Some(hosts) = Hosts::make(nodes + clients).unwrap() else { return };
+    let Some(hosts) = Hosts::create(nodes + clients).unwrap() else { return };
     hosts
         .run_on(nodes, async || {
             let auto = AutoCluster::start_at(HostLauncher { hosts: hosts.clone(), binary: NODE }, nodes).unwrap();
@@ -42,7 +42,7 @@ fn submit_recorded(cluster: &Cluster, notes: &Path, count: i64, millis: u64) -> 
 
 /// Waits for all results, which must be the numbers from 0.
 async fn expect_results(cluster: &Cluster, futures: &[Future<i64>]) {
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(futures)).await.unwrap().unwrap();
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(futures)).await.unwrap().unwrap();
     assert_eq!(results, (0..futures.len() as i64).collect::<Vec<_>>());
 }
 
@@ -55,7 +55,7 @@ fn repeated_runs(notes: &Path, count: i64) -> usize {
 
 /// Polls until the closure returns a value.
 async fn poll_until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(so) = condition().await {
             return so;
@@ -148,8 +148,8 @@ fn the_majority_side_finishes_its_job_and_the_minority_reports_no_quorum_and_com
         expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
         // A partition must not be logged at ERROR level.
         for node in 0..5 {
-            let said = auto.process(node).unwrap().output();
-            assert!(!said.contains("ERROR") && !said.contains("panicked"), "node {node}: {said}");
+            let logged = auto.process(node).unwrap().output();
+            assert!(!logged.contains("ERROR") && !logged.contains("panicked"), "node {node}: {logged}");
         }
     });
 }
@@ -164,16 +164,16 @@ fn run_with_one_way_partition(name: &str, cut: fn(&Hosts, usize, usize)) {
         let cluster = auto.connect().await.unwrap();
         let job = submit_recorded(&cluster, &notes, 200, 20);
         job[3].wait().await.unwrap();
-        let begun = Instant::now();
+        let start_time = Instant::now();
         (0..4).filter(|host| *host != leader).for_each(|host| cut(hosts, leader, host));
 
         let is_another = |status: &NodeStatus| status.leader.is_some() && status.term.is_some_and(|now| now > term);
         auto.wait_for_status(others[0], is_another).await.unwrap();
-        eprintln!("{name}: another leads {:?} after the cut", begun.elapsed());
+        eprintln!("{name}: another leads {:?} after the cut", start_time.elapsed());
         expect_results(&cluster, &job).await;
         eprintln!(
             "{name}: the job is finished {:?} after it; {} ran again",
-            begun.elapsed(),
+            start_time.elapsed(),
             repeated_runs(&notes, 200)
         );
         let (now, _) = auto.agreed_leader(&others).await.unwrap();
@@ -192,12 +192,12 @@ fn run_with_one_way_partition(name: &str, cut: fn(&Hosts, usize, usize)) {
 
 #[test]
 fn a_leader_that_cannot_send_is_replaced() {
-    run_with_one_way_partition("not heard", |hosts, leader, host| hosts.deafen(host, leader).unwrap());
+    run_with_one_way_partition("not heard", |hosts, leader, host| hosts.block_inbound(host, leader).unwrap());
 }
 
 #[test]
 fn a_leader_that_cannot_receive_is_replaced() {
-    run_with_one_way_partition("deaf", |hosts, leader, host| hosts.deafen(leader, host).unwrap());
+    run_with_one_way_partition("deaf", |hosts, leader, host| hosts.block_inbound(leader, host).unwrap());
 }
 
 #[test]
@@ -208,13 +208,13 @@ fn a_job_finishes_over_a_slow_and_lossy_link() {
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let slow = (before.0 + 1) % 3;
         let cluster = auto.connect().await.unwrap();
-        let impairment = match hosts.worsen(slow) {
+        let impairment = match hosts.impair_link(slow) {
             Ok(impairment) => impairment,
             Err(reason) => {
                 return starling_testing::skip("traffic-control", &format!("a link cannot be slowed: {reason}"));
             }
         };
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let small = submit_recorded(&cluster, &notes, 100, 20);
         let at = |number: usize| format!("at-{number}");
         // The sums need data from both sides of the slow link.
@@ -225,9 +225,9 @@ fn a_job_finishes_over_a_slow_and_lossy_link() {
             .flat_map(|n| [slow, before.0].map(|on| tasks::sum_bytes::task(&there[n], &here[n]).resource(at(on), 1.0)));
         let sums = cluster.map(sums);
         expect_results(&cluster, &small).await;
-        let sums = tokio::time::timeout(PATIENCE, cluster.gather(&sums)).await.unwrap().unwrap();
+        let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
         assert_eq!(sums, (0..8).map(|n| 20_000 * (2 * (n / 2) + 4)).collect::<Vec<u64>>());
-        eprintln!("{impairment}: {:?}, {} ran again", begun.elapsed(), repeated_runs(&notes, 100));
+        eprintln!("{impairment}: {:?}, {} ran again", start_time.elapsed(), repeated_runs(&notes, 100));
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });
 }
@@ -274,7 +274,7 @@ fn a_suspended_worker_rejoins_with_its_data() {
 
         // Data that no other node has is used again.
         let sums = cluster.map((0..4).map(|n| tasks::sum_bytes::task(&own[n], &own[3 - n])));
-        let sums = tokio::time::timeout(PATIENCE, cluster.gather(&sums)).await.unwrap().unwrap();
+        let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
         assert_eq!(sums, [120_000; 4]);
         eprintln!("its data was used {:?} after it went on", continued.elapsed());
         assert_eq!(tasks::runs(&own_notes).unwrap(), (0..4).map(|value| (value, 1)).collect());
@@ -283,7 +283,7 @@ fn a_suspended_worker_rejoins_with_its_data() {
         assert!(last.iter().flatten().all(|node| *node != paused), "{last:?}");
         let expected = was_there.iter().zip(0..).map(|(was_there, value)| (value, if *was_there { 2 } else { 1 }));
         assert_eq!(tasks::runs(&notes).unwrap(), expected.collect());
-        let values = tokio::time::timeout(PATIENCE, cluster.gather(&parts)).await.unwrap().unwrap();
+        let values = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&parts)).await.unwrap().unwrap();
         for (value, bytes) in (0..12_u8).zip(&values) {
             assert!(bytes.len() == 40_000 && bytes.iter().all(|byte| *byte == value));
         }
@@ -300,8 +300,8 @@ fn a_briefly_partitioned_client_gets_its_results_without_recomputation() {
         let cluster = auto.connect().await.unwrap();
         let job = submit_recorded(&cluster, &notes, 240, 50);
         job[3].wait().await.unwrap();
-        hosts.deafen(before.0, 3).unwrap();
-        hosts.deafen(3, before.0).unwrap();
+        hosts.block_inbound(before.0, 3).unwrap();
+        hosts.block_inbound(3, before.0).unwrap();
         // The tasks take more than four seconds.
         poll_until("all have run", async || (tasks::runs(&notes).unwrap().len() == 240).then_some(())).await;
         hosts.heal().unwrap();
@@ -358,7 +358,7 @@ fn a_fetch_reconnects_when_an_idle_connection_was_silently_dropped() {
             let there = cluster.submit(tasks::bytes::task(300_000_u64, value).resource(at(holder), 1.0));
             let here = cluster.submit(tasks::bytes::task(1_u64, 0_u8).resource(at(taker), 1.0));
             let sum = cluster.submit(tasks::sum_bytes::task(&there, &here).resource(at(taker), 1.0));
-            tokio::time::timeout(PATIENCE, sum.result()).await.unwrap().unwrap()
+            tokio::time::timeout(TEST_TIMEOUT, sum.result()).await.unwrap().unwrap()
         };
         let control = hosts.connections(taker, holder).unwrap();
         assert_eq!(fetched(1).await, 300_000);

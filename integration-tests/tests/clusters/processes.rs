@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use starling::{Buffer, ClientError, ConnectOptions, Future};
-use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster, eventually};
+use starling_integration_tests::processes::{ChildProcess, ProcessCluster, TEST_TIMEOUT, eventually};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -63,7 +63,7 @@ async fn an_unresponsive_worker_is_detected_and_its_tasks_are_rescheduled() {
     let silent = Pid::from_raw(processes.workers[0].id() as i32);
     // The connections of a stopped process stay open, so only membership can notice.
     kill(silent, Signal::SIGSTOP).unwrap();
-    let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await;
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await;
     kill(silent, Signal::SIGCONT).unwrap();
     assert_eq!(results.expect("the silent worker was noticed").unwrap(), (0..40).collect::<Vec<i64>>());
 }
@@ -177,9 +177,9 @@ async fn a_second_sigterm_does_not_cut_a_graceful_shutdown_short() {
     let folder = tempfile::tempdir().unwrap();
     let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
     let worker = &mut processes.workers[0];
-    for said in ["leaving, once other workers hold all of this worker's outputs", "leaving already"] {
+    for logged in ["leaving, once other workers hold all of this worker's outputs", "leaving already"] {
         kill(Pid::from_raw(worker.id() as i32), Signal::SIGTERM).unwrap();
-        wait_for_log(worker, said);
+        wait_for_log(worker, logged);
     }
     std::fs::write(folder.path().join("gate"), "").unwrap();
     worker.wait().unwrap();

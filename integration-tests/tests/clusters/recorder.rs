@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster, eventually};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT, eventually};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -18,15 +18,15 @@ fn replay(file: &Path, task: Option<&str>) -> Output {
 
 /// Replays the record until the output contains `text`. Returns the output.
 fn replayed_text(file: &Path, task: Option<&str>, text: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let output = replay(file, task);
-        let said = String::from_utf8(output.stdout).unwrap();
-        if output.status.success() && said.contains(text) {
-            return said;
+        let logged = String::from_utf8(output.stdout).unwrap();
+        if output.status.success() && logged.contains(text) {
+            return logged;
         }
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{said}\n{errors}");
+        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{logged}\n{errors}");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }
@@ -66,7 +66,7 @@ async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
         story.starts_with(&format!("task starling_integration_tests::tasks::touch_and_wait ({task})\n")),
         "{story}"
     );
-    let told_in_order = [
+    let expected_in_order = [
         "client 0 submitted 1 task",
         "-> processing on",
         "(worker 0), attempt 1",
@@ -80,7 +80,7 @@ async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
         "without an end marker",
     ];
     let mut rest = story.as_str();
-    for text in told_in_order {
+    for text in expected_in_order {
         rest = rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is not in its place in:\n{story}")).1;
     }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ChildProcess, ProcessCluster, TEST_TIMEOUT};
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
@@ -21,7 +21,7 @@ fn node(args: &[&str]) -> Command {
 
 fn manager(folder: &Path) -> UnixDatagram {
     let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     socket
 }
 
@@ -46,8 +46,8 @@ fn the_service_manager_is_notified_when_a_scheduler_is_ready() {
     let manager = manager(folder.path());
     let mut command = node(&["--role", "scheduler"]);
     let _scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", folder.path().join("notify"))).unwrap();
-    let said = next_notification(&manager);
-    assert!(said.starts_with("READY=1\nSTATUS=scheduler "), "{said}");
+    let logged = next_notification(&manager);
+    assert!(logged.starts_with("READY=1\nSTATUS=scheduler "), "{logged}");
 }
 
 #[test]

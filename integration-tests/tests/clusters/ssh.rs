@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use starling::{Cluster, ConnectOptions};
-use starling_integration_tests::processes::{ChildProcess, PATIENCE};
+use starling_integration_tests::processes::{ChildProcess, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -97,7 +97,7 @@ fn no_node_is_left_running_when_the_command_is_killed() {
     let mut ssh = machines.ssh(&["alpha", "beta"]);
     address_of(&ssh);
     ssh.kill().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let live = || ["alpha", "beta"].into_iter().find(|host| !machines.command_line(host).is_empty());
     while live().is_some() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(10));
@@ -139,6 +139,6 @@ fn a_worker_exit_is_reported() {
     address_of(&ssh);
     let pid = std::fs::read_to_string(machines.folder.path().join("gamma.pid")).unwrap();
     kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
-    let told = ssh.wait_for_line(|line| line.starts_with("the worker on gamma has ended").then_some(()));
-    assert!(told.is_ok());
+    let reported = ssh.wait_for_line(|line| line.starts_with("the worker on gamma has ended").then_some(()));
+    assert!(reported.is_ok());
 }

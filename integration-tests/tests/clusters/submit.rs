@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT};
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
@@ -58,7 +58,7 @@ fn ctrl_c_cancels_the_task_and_reports_it() {
     let args = serde_json::to_string(&(&file, 600_000)).unwrap();
     let mut command = submission(&processes, &["touch_and_sleep", &args]);
     let running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !file.exists() {
         assert!(Instant::now() < deadline, "the task did not begin");
         std::thread::sleep(Duration::from_millis(10));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use serde_json::Value;
 use starling::ConnectOptions;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -38,7 +38,7 @@ impl Collector {
     fn wait_for(&self, count: usize) -> Vec<Value> {
         let (spans, changed) = &*self.spans;
         let are_few = |spans: &mut Vec<Value>| spans.len() < count;
-        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), PATIENCE, are_few).unwrap();
+        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), TEST_TIMEOUT, are_few).unwrap();
         assert!(!waited.timed_out(), "{count} spans did not come, only {spans:#?}");
         spans.clone()
     }

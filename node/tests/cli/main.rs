@@ -82,10 +82,10 @@ impl Running {
         Running::from_output(child, texts.map(|text| String::from_utf8_lossy(&text).into_owned()))
     }
 
-    fn from_output(child: Child, said: impl Iterator<Item = String> + Send + 'static) -> Running {
+    fn from_output(child: Child, logged: impl Iterator<Item = String> + Send + 'static) -> Running {
         let (tx, lines) = sync_channel(10_000);
         std::thread::spawn(move || {
-            for line in said {
+            for line in logged {
                 let _ = tx.try_send(line);
             }
         });

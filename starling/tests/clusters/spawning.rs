@@ -425,10 +425,10 @@ async fn spawning_beyond_the_actor_limit_of_a_node_is_an_error() {
     const ACTORS_MAX: u64 = 1024;
     let nodes = services(&["a"]).await;
     let spawn = |number: u64| nodes[1].spawn::<Counter>(format!("counter-{number}"), 1_000 + number).into_future();
-    let begun = std::time::Instant::now();
+    let start_time = std::time::Instant::now();
     let counters: Vec<_> =
         futures::stream::iter(0..ACTORS_MAX).map(spawn).buffer_unordered(32).try_collect().await.unwrap();
-    eprintln!("{ACTORS_MAX} actors were spawned in {:?}", begun.elapsed());
+    eprintln!("{ACTORS_MAX} actors were spawned in {:?}", start_time.elapsed());
     assert!(counters.iter().all(|counter| counter.node() == nodes[1].id()));
     let totals = futures::future::join_all(counters.iter().map(|counter| counter.send(Add(1)).into_future()));
     let mut totals: Vec<u64> = in_time(totals).await.into_iter().map(Result::unwrap).collect();

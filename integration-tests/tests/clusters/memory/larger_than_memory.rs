@@ -14,7 +14,7 @@ use datafusion::arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use starling::frame::{Frames, TableSource};
 use starling::{Cluster, MemoryConfig};
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -125,27 +125,27 @@ async fn queries_finish_within(limit: u64) {
         ("a hash join", "SELECT count(*), sum(length(a.t)) FROM d a JOIN d b ON a.t = b.t", [count, text_bytes]),
     ];
     for (name, query, expected) in cases {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let batches =
             frames.sql(query).await.unwrap().collect().await.unwrap_or_else(|error| panic!("{name}: {error}"));
         let answer = [0, 1].map(|column| batches[0].column(column).as_primitive::<Int64Type>().value(0));
         assert_eq!(answer, expected, "{name}");
-        peak.print_peak(name, begun);
+        peak.print_peak(name, start_time);
     }
 
-    let begun = Instant::now();
+    let start_time = Instant::now();
     assert_eq!(count_sorted_rows(&frames).await, rows);
-    peak.print_peak("a sort", begun);
+    peak.print_peak("a sort", start_time);
     worker.assert_no_spill_files().await;
 }
 
 async fn groupby_finishes_within(limit: u64) {
     let worker = LimitedWorker::start(limit).await;
-    let (rows, peak, begun) = (4 * limit / ROW_BYTES, worker.peak(), Instant::now());
+    let (rows, peak, start_time) = (4 * limit / ROW_BYTES, worker.peak(), Instant::now());
     let groups = tasks::group_texts(&worker.cluster, rows, FILES as usize, ROW_BYTES).await.unwrap();
     assert_eq!(groups.len() as u64, tasks::GROUPS);
     assert!(groups.iter().all(|group| *group == (group.0, rows / tasks::GROUPS, rows / tasks::GROUPS * ROW_BYTES)));
-    peak.print_peak("a bag's groupby", begun);
+    peak.print_peak("a bag's groupby", start_time);
     worker.assert_no_spill_files().await;
 }
 
@@ -187,7 +187,7 @@ fn write_rows(folder: &Path, rows: u64) {
 
 /// Returns true once no spilled file is left.
 async fn is_empty_soon(cluster: &Cluster, spilled: &Path) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     // The worker removes files when a task ends.
     while !super::spilled_files(spilled).is_empty() {
         if Instant::now() > deadline {
@@ -223,9 +223,9 @@ impl PeakMemory {
     }
 
     /// Prints the peak since the last call.
-    fn print_peak(&self, what: &str, begun: Instant) {
+    fn print_peak(&self, what: &str, start_time: Instant) {
         let peak = self.bytes.swap(0, Ordering::Relaxed);
-        eprintln!("{what}: {:.1} s, at most {} MiB", begun.elapsed().as_secs_f64(), peak / MIB);
+        eprintln!("{what}: {:.1} s, at most {} MiB", start_time.elapsed().as_secs_f64(), peak / MIB);
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use starling::{Buffer, ClientError, Cluster, FailureCause, LocalOptions, MemoryConfig};
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster, eventually};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT, eventually};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -126,7 +126,7 @@ async fn a_worker_pauses_under_memory_pressure_and_resumes() {
     let (cluster, _folder) = cluster(1, MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(MIB) }).await;
     let mut tries = 0;
     let mut large = cluster.submit(tasks::bytes::task(900_000_u64, 1_u8));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let waiting = loop {
         let task = cluster.submit(tasks::add::task(1, 1));
         if cluster.explain(&task).await.unwrap().to_string().contains("is paused") {
