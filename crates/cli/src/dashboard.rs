@@ -80,12 +80,12 @@ impl DashboardOptions {
     pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
         let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
         let in_file = file.dashboard_address.as_deref().map(parse_address).transpose().map_err(wrong)?;
-        let place = self.dashboard_address.or(in_file);
+        let requested = self.dashboard_address.or(in_file);
         let is_off = self.no_dashboard || (file.no_dashboard && self.dashboard_address.is_none());
         let own = node.listen.iter().find_map(ip_of);
-        let ip = place.and_then(|place| place.ip).or(own);
-        let ip = ip.or(place.map(|_| IpAddr::V4(Ipv4Addr::LOCALHOST))).filter(|_| !is_off);
-        let port = place.map_or(PORT_DEFAULT, |place| place.port);
+        let ip = requested.and_then(|requested| requested.ip).or(own);
+        let ip = ip.or(requested.map(|_| IpAddr::V4(Ipv4Addr::LOCALHOST))).filter(|_| !is_off);
+        let port = requested.map_or(PORT_DEFAULT, |requested| requested.port);
         Ok(DashboardPlan { listen: ip.map(|ip| SocketAddr::new(ip, port)), secret: node.secret.clone() })
     }
 }

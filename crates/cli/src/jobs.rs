@@ -148,9 +148,9 @@ pub(super) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> 
 pub(super) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let told = forget_job(&cluster, options.job).await;
+        let message = forget_job(&cluster, options.job).await;
         cluster.shutdown().await;
-        print(format_args!("{}", told?))
+        print(format_args!("{}", message?))
     })
 }
 
@@ -455,9 +455,9 @@ mod tests {
     #[tokio::test]
     async fn a_detached_job_prints_its_id_and_can_be_forgotten() {
         let cluster = FakeCluster::default();
-        let (printed, told) = detach(&cluster, Call::from_json("tests::doubled", "[2]").unwrap()).await.unwrap();
+        let (printed, message) = detach(&cluster, Call::from_json("tests::doubled", "[2]").unwrap()).await.unwrap();
         assert_eq!(printed, "7");
-        assert_eq!(told, "job 7 continues without this client; its result: node result 7 --wait");
+        assert_eq!(message, "job 7 continues without this client; its result: node result 7 --wait");
         assert_eq!(*cluster.asked.borrow(), [DOUBLED]);
         assert_eq!(forget_job(&cluster, JobId(7)).await.unwrap(), "job 7 is forgotten");
     }

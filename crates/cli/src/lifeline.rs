@@ -29,8 +29,8 @@ impl Lifeline {
         if !is_used {
             return Lifeline { keep_alives: None, node: Arc::default() };
         }
-        let (heard, guarded) = sync_channel(1);
-        let lifeline = Lifeline::read(std::io::stdin(), heard);
+        let (sender, guarded) = sync_channel(1);
+        let lifeline = Lifeline::read(std::io::stdin(), sender);
         let node = Arc::downgrade(&lifeline.node);
         std::thread::spawn(move || {
             if is_stuck(&guarded, &node, KEEP_ALIVE_TIMEOUT, SHUTDOWN_TIMEOUT) {
@@ -41,7 +41,7 @@ impl Lifeline {
     }
 
     /// Reads the input until EOF on a dedicated thread, which may stay blocked until the process exits.
-    fn read(mut input: impl Read + Send + 'static, heard: SyncSender<()>) -> Lifeline {
+    fn read(mut input: impl Read + Send + 'static, sender: SyncSender<()>) -> Lifeline {
         let (keep_alives, received) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut bytes = [0; 64];
@@ -51,7 +51,7 @@ impl Lifeline {
                     // If a keep-alive is already pending, this one can be dropped.
                     Ok(_) => {
                         let _ = keep_alives.try_send(());
-                        let _ = heard.try_send(());
+                        let _ = sender.try_send(());
                     }
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
                     Err(_) => return,
@@ -72,8 +72,8 @@ impl Lifeline {
 
 /// Waits until the input closes or times out, and then for the shutdown timeout. Returns true if the node is still
 /// running.
-fn is_stuck(heard: &Receiver<()>, node: &Weak<()>, silence_max: Duration, leaving_max: Duration) -> bool {
-    while heard.recv_timeout(silence_max).is_ok() {}
+fn is_stuck(receiver: &Receiver<()>, node: &Weak<()>, silence_max: Duration, leaving_max: Duration) -> bool {
+    while receiver.recv_timeout(silence_max).is_ok() {}
     std::thread::sleep(leaving_max);
     node.strong_count() > 0
 }
@@ -103,13 +103,13 @@ mod tests {
 
     #[test]
     fn a_node_still_running_after_the_shutdown_timeout_is_stuck() {
-        let (node, heard) = (Arc::new(()), sync_channel(1).1);
-        assert!(is_stuck(&heard, &Arc::downgrade(&node), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
+        let (node, receiver) = (Arc::new(()), sync_channel(1).1);
+        assert!(is_stuck(&receiver, &Arc::downgrade(&node), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
     }
 
     #[test]
     fn a_node_that_has_left_is_not_stuck() {
-        let heard = sync_channel(1).1;
-        assert!(!is_stuck(&heard, &Weak::new(), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
+        let receiver = sync_channel(1).1;
+        assert!(!is_stuck(&receiver, &Weak::new(), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
     }
 }

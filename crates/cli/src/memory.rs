@@ -67,7 +67,7 @@ impl fmt::Display for WorkerMemory {
             Some((bytes, by)) if bytes < self.config.limit => {
                 write!(
                     f,
-                    "warning: memory limit {size}, which is more than {by} ({}): the node is killed at that limit",
+                    "warning: memory limit {size}, which is more than {by} ({}): the node is killed if it uses more",
                     units::bytes(bytes)
                 )
             }
@@ -118,12 +118,12 @@ mod tests {
 
     #[test]
     fn the_limit_is_printed_with_its_source() {
-        let told = |limit, system| WorkerMemory { config: MemoryConfig::limited(limit), system }.to_string();
-        assert_eq!(told(4 << 30, None), "memory limit 4.0 GiB");
-        assert_eq!(told(0, None), "no memory limit: nothing goes to disk");
-        let found = told(12_300 << 20, Some((12_300 << 20, LimitedBy::Machine)));
+        let message = |limit, system| WorkerMemory { config: MemoryConfig::limited(limit), system }.to_string();
+        assert_eq!(message(4 << 30, None), "memory limit 4.0 GiB");
+        assert_eq!(message(0, None), "no memory limit: nothing goes to disk");
+        let found = message(12_300 << 20, Some((12_300 << 20, LimitedBy::Machine)));
         assert_eq!(found, "memory limit 12.0 GiB, by the machine's memory; --memory-limit sets another");
-        let above = told(4 << 30, Some((2 << 30, LimitedBy::ControlGroup)));
+        let above = message(4 << 30, Some((2 << 30, LimitedBy::ControlGroup)));
         assert!(above.starts_with("warning: memory limit 4.0 GiB, which is more than the cgroup's"), "{above}");
     }
 

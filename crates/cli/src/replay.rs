@@ -72,7 +72,7 @@ fn print_summary(reader: Reader<impl io::Read>, out: &mut impl Write) -> io::Res
     Ok(end)
 }
 
-/// The outer error says that the record does not have the task, the inner one that the output cannot be written.
+/// The outer error means that the task is not in the record, and the inner one that writing the output failed.
 fn print_task_history(
     reader: Reader<impl io::Read>,
     task: TaskId,

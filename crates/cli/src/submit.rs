@@ -139,14 +139,14 @@ mod tests {
 
     #[test]
     fn an_invalid_name_or_argument_is_a_usage_error_before_connecting() {
-        for (args, told) in [
+        for (args, message) in [
             (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
             (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::submit::tests::lengths("),
             (["lengths", "{}"], "are not a JSON array"),
         ] {
             let error = submit(&options(&args)).unwrap_err();
-            assert!(error.to_string().contains(told), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
             assert_eq!(error.exit_code(), USAGE);
         }
         let error = submit(&options(&["lengths", r#"[["a"], 1]"#, "--config", "/dev/null"])).unwrap_err();

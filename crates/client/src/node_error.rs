@@ -19,7 +19,7 @@ pub enum NodeError {
     /// A thread could not be started.
     #[error("a thread could not be started: {0}")]
     Thread(#[from] std::io::Error),
-    /// Nobody leads the mesh that was joined at this address.
+    /// The mesh that was joined at this address has no leader.
     #[error(
         "joined the mesh at {0}, but nobody leads it: start a scheduler with `{command} --role scheduler`, or \
          restart the voters that `{command} status` shows as down",

@@ -63,10 +63,10 @@ fn worker_metrics(overview: &Overview, out: &mut MetricsWriter) {
         ("starling_worker_spilled_bytes", "The size of the outputs on disk", |worker| worker.on_disk),
         ("starling_worker_memory_limit_bytes", "The worker's memory limit; 0 for none", |worker| worker.memory_limit),
     ];
-    for (name, help, figure) in families {
+    for (name, help, metric) in families {
         out.family(name, "gauge", help);
         for worker in overview.workers.values() {
-            out.value(name, &[("node", worker.node.as_str()), ("name", worker.name.as_str())], figure(worker));
+            out.value(name, &[("node", worker.node.as_str()), ("name", worker.name.as_str())], metric(worker));
         }
     }
 }
@@ -127,10 +127,10 @@ fn vitals_metrics(overview: &Overview, out: &mut MetricsWriter) {
             Some(own.run_us as f64 / 1e6)
         }),
     ];
-    for (name, kind, help, figure) in families {
+    for (name, kind, help, metric) in families {
         out.family(name, kind, help);
         for worker in overview.workers.values() {
-            let Some(value) = worker.vitals.as_ref().and_then(figure) else { continue };
+            let Some(value) = worker.vitals.as_ref().and_then(metric) else { continue };
             out.value(name, &[("node", worker.node.as_str()), ("name", worker.name.as_str())], value);
         }
     }

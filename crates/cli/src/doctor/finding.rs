@@ -17,30 +17,30 @@ enum Severity {
 /// The result of one check. Unless the check passed, the text includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
-    verdict: Severity,
+    severity: Severity,
     pub(super) about: &'static str,
     pub(super) text: String,
 }
 
 impl Finding {
     pub(super) fn good(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Severity::Good, about, text: text.into() }
+        Finding { severity: Severity::Good, about, text: text.into() }
     }
 
     pub(super) fn note(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Severity::Note, about, text: text.into() }
+        Finding { severity: Severity::Note, about, text: text.into() }
     }
 
     pub(super) fn wrong(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Severity::Wrong, about, text: text.into() }
+        Finding { severity: Severity::Wrong, about, text: text.into() }
     }
 
     pub(super) fn is_good(&self) -> bool {
-        self.verdict == Severity::Good
+        self.severity == Severity::Good
     }
 
     pub(super) fn is_wrong(&self) -> bool {
-        self.verdict == Severity::Wrong
+        self.severity == Severity::Wrong
     }
 }
 
@@ -55,12 +55,12 @@ pub(super) fn text(findings: &[Finding]) -> String {
     let rows: Vec<[String; 3]> = findings
         .iter()
         .map(|finding| {
-            let verdict = match finding.verdict {
+            let severity = match finding.severity {
                 Severity::Good => "ok",
                 Severity::Note => "note",
                 Severity::Wrong => "WRONG",
             };
-            [verdict.to_owned(), finding.about.to_owned(), finding.text.clone()]
+            [severity.to_owned(), finding.about.to_owned(), finding.text.clone()]
         })
         .collect();
     table([("RESULT", Align::Left), ("SUBJECT", Align::Left), ("FINDING", Align::Left)], &rows)

@@ -118,12 +118,12 @@ pub(super) fn launch(
         if parse_addrs(&listen)?.iter().any(|addr| *addr != with_ephemeral_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let place = NodePlacement::of(given)?;
+        let placement = NodePlacement::of(given)?;
         // The workers would not notice options that conflict with a ticket.
-        place.connection.ticket_in_join(&place.file)?;
+        placement.connection.ticket_in_join(&placement.file)?;
         let (own, ticket) = take_from_args(std::env::args_os().skip(1));
         let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
-        return workers::serve(place.args_of_workers(count, &own)?, secret.as_deref());
+        return workers::serve(placement.args_of_workers(count, &own)?, secret.as_deref());
     }
     if options.death_timeout.is_some() && NodePlacement::of(given)?.is_first()? {
         return Err(CliError::NoCluster);
@@ -242,7 +242,7 @@ mod tests {
     use super::super::USAGE;
     use super::*;
 
-    fn place(args: &[&str]) -> NodePlacement {
+    fn placement(args: &[&str]) -> NodePlacement {
         NodePlacement::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
     }
 
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn workers_share_the_cores_unless_told_otherwise() {
         let own = ["--join", "a", "--threads", "2", "--nworkers", "1"];
-        let args = place(&own).args_of_workers(1, &own.map(OsString::from)).unwrap();
+        let args = placement(&own).args_of_workers(1, &own.map(OsString::from)).unwrap();
         assert_eq!(args[0].iter().filter(|arg| *arg == "--threads").count(), 1);
     }
 
@@ -265,8 +265,8 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let own = ["--join", "a", "--nworkers", "2"];
         let args = ["node", "--config", file.path().to_str().unwrap()];
-        let place = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
-        let workers = place.args_of_workers(2, &own.map(OsString::from)).unwrap();
+        let placement = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
+        let workers = placement.args_of_workers(2, &own.map(OsString::from)).unwrap();
         [0, 1].map(|worker: usize| {
             let at = workers[worker].iter().position(|arg| arg == option)?;
             Some(workers[worker][at + 1].to_str().unwrap().to_owned())
@@ -287,17 +287,17 @@ mod tests {
 
     #[test]
     fn nworkers_without_a_cluster_is_a_usage_error() {
-        assert_eq!(place(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
+        assert_eq!(placement(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
     }
 
     #[test]
     fn an_interface_of_a_worker_has_a_free_port() {
-        assert_eq!(place(&["--join", "a"]).port().unwrap(), 0);
+        assert_eq!(placement(&["--join", "a"]).port().unwrap(), 0);
     }
 
     #[test]
     fn an_interface_of_a_first_node_has_the_known_port() {
-        assert_eq!(place(&[]).port().unwrap(), DEFAULT_PORT);
+        assert_eq!(placement(&[]).port().unwrap(), DEFAULT_PORT);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::statements::StatementText;
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct SqlDiagnostic {
     message: String,
-    place: Option<SourceLocation>,
+    location: Option<SourceLocation>,
     hints: Vec<String>,
     source: FrameError,
 }
@@ -36,7 +36,7 @@ impl SqlDiagnostic {
     /// Extracts the message, location and hints from an error of `statement`.
     pub(super) fn of(source: FrameError, statement: &StatementText, names: &SessionNames) -> SqlDiagnostic {
         let FrameError::Query(error) = &source else {
-            return SqlDiagnostic { message: source.to_string(), place: None, hints: Vec::new(), source };
+            return SqlDiagnostic { message: source.to_string(), location: None, hints: Vec::new(), source };
         };
         let diagnostic = error.diagnostic().cloned();
         let root = error.find_root();
@@ -57,8 +57,8 @@ impl SqlDiagnostic {
             (_, None) => (without_report_request(&error.strip_backtrace()).to_owned(), None),
         };
         let hints = hints(root, diagnostic.as_ref(), &message, names);
-        let place = at.and_then(|(line, column, len)| SourceLocation::of(statement, line, column, len));
-        SqlDiagnostic { message, place, hints, source }
+        let location = at.and_then(|(line, column, len)| SourceLocation::of(statement, line, column, len));
+        SqlDiagnostic { message, location, hints, source }
     }
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for SqlDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.message)?;
         let mut margin = 0;
-        if let Some(SourceLocation { line, column, text, before, len }) = &self.place {
+        if let Some(SourceLocation { line, column, text, before, len }) = &self.location {
             let number = line.to_string();
             margin = number.len();
             // Tabs are kept, so that the marker lines up whatever the tab width.
@@ -87,7 +87,7 @@ impl SourceLocation {
         let text = statement.text.lines().nth(line.checked_sub(1)?)?.to_owned();
         let before = column.checked_sub(1)?.min(text.chars().count());
         let len = len.min(text.chars().count() - before).max(1);
-        let (line, column) = statement.place(line, column);
+        let (line, column) = statement.location(line, column);
         Some(SourceLocation { line, column, text, before, len })
     }
 }
@@ -270,11 +270,11 @@ mod tests {
     #[test]
     fn the_marker_is_aligned_after_tabs_and_wide_characters() {
         let statement = StatementText { text: "\tSELECT ü, x".to_owned(), line: 10, column: 4 };
-        let place = SourceLocation::of(&statement, 1, 12, 1).unwrap();
-        assert_eq!((place.line, place.column, place.before, place.len), (10, 15, 11, 1));
+        let location = SourceLocation::of(&statement, 1, 12, 1).unwrap();
+        assert_eq!((location.line, location.column, location.before, location.len), (10, 15, 11, 1));
         let problem = SqlDiagnostic {
             message: "no".to_owned(),
-            place: Some(place),
+            location: Some(location),
             hints: vec!["hint: yes".to_owned()],
             source: FrameError::Query(DataFusionError::Plan(String::new())),
         };

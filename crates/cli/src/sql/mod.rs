@@ -536,9 +536,9 @@ mod tests {
 
     #[test]
     fn timing_shows_rows_and_seconds() {
-        let told = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
-        assert_eq!(told(Some(3)), "3 rows in 1.500 s");
-        assert_eq!(told(Some(1)), "1 row in 1.500 s");
-        assert_eq!(told(None), "done in 1.500 s");
+        let message = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
+        assert_eq!(message(Some(3)), "3 rows in 1.500 s");
+        assert_eq!(message(Some(1)), "1 row in 1.500 s");
+        assert_eq!(message(None), "done in 1.500 s");
     }
 }

@@ -12,7 +12,7 @@ pub(super) struct StatementText {
 
 impl StatementText {
     /// Converts a line and column of the statement, counted from 1, to those of the whole text.
-    pub(super) fn place(&self, line: usize, column: usize) -> (usize, usize) {
+    pub(super) fn location(&self, line: usize, column: usize) -> (usize, usize) {
         let column = if line == 1 { self.column + column - 1 } else { column };
         (self.line + line - 1, column)
     }
@@ -189,7 +189,7 @@ mod tests {
     fn a_statement_records_its_position() {
         let all = split("SELECT 1;\n\n  SELECT ü,\n x").all();
         assert_eq!((all[1].line, all[1].column), (3, 3));
-        assert_eq!(all[1].place(1, 8), (3, 10));
-        assert_eq!(all[1].place(2, 2), (4, 2));
+        assert_eq!(all[1].location(1, 8), (3, 10));
+        assert_eq!(all[1].location(2, 2), (4, 2));
     }
 }

@@ -82,19 +82,19 @@ async fn copy(path: &Path, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()>
 
 /// Describes why a remote command exited, from its status and its last line of standard error.
 pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String {
-    let said = last_line.trim().trim_start_matches("error: ");
+    let last_line = last_line.trim().trim_start_matches("error: ");
     let code = status.and_then(|status| status.code());
     // The shell could not find the program, or the loader could not find a library.
-    if matches!(code, Some(126 | 127)) || said.contains("GLIBC") {
+    if matches!(code, Some(126 | 127)) || last_line.contains("GLIBC") {
         return format!(
-            "{said}: the program does not run on that machine; build it there, or for its system, and name it with --program \
+            "{last_line}: the program does not run on that machine; build it there, or for its system, and name it with --program \
              PATH"
         );
     }
-    match (said, status) {
+    match (last_line, status) {
         ("", Some(status)) => format!("it ended with {status}"),
         ("", None) => "its connection ended".to_owned(),
-        (said, _) => said.to_owned(),
+        (last_line, _) => last_line.to_owned(),
     }
 }
 
@@ -125,8 +125,8 @@ pub(super) mod tests {
     async fn quoting_round_trips_through_the_shell() {
         let homes = tempfile::tempdir().unwrap();
         let word = "it's $HOME `id` \"*\" \\ ; | &";
-        let said = stand_in(&homes).run("alpha", &format!("printf %s {}", shell_quote(word)), None).await.unwrap();
-        assert_eq!(said, word);
+        let printed = stand_in(&homes).run("alpha", &format!("printf %s {}", shell_quote(word)), None).await.unwrap();
+        assert_eq!(printed, word);
     }
 
     #[tokio::test]

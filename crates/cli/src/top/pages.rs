@@ -145,8 +145,8 @@ fn workers(overview: &Overview, colours: Colours) -> PageParts {
     functions.sort_by_key(|(_, function)| Reverse(function.run_us));
     let notes = functions.into_iter().take(NOTES_MAX).map(|(id, function)| {
         let mean = units::duration(function.run_us / (function.finished + function.failed).max(1));
-        let figures = format!(" {}: {} finished, {mean} each", sanitize(&function.name), function.finished);
-        Line::from(vec![Span::styled("█", colours.of_function(*id)), Span::raw(figures)])
+        let metrics = format!(" {}: {} finished, {mean} each", sanitize(&function.name), function.finished);
+        Line::from(vec![Span::styled("█", colours.of_function(*id)), Span::raw(metrics)])
     });
     (columns, entries.collect(), notes.collect())
 }

@@ -78,9 +78,9 @@ impl View {
         self.scroll = 0;
     }
 
-    /// Clamps the scroll offset, given `rows` rows of which `room` are visible.
-    pub(super) fn clamp_scroll(&mut self, rows: usize, room: usize) {
-        self.scroll = self.scroll.min(rows.saturating_sub(room));
+    /// Clamps the scroll offset, given `rows` rows of which `visible` fit on the screen.
+    pub(super) fn clamp_scroll(&mut self, rows: usize, visible: usize) {
+        self.scroll = self.scroll.min(rows.saturating_sub(visible));
     }
 }
 

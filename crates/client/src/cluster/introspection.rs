@@ -151,7 +151,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// An error of the call itself. An error on one worker is in that worker's place: [`ClientError::NoSuchWorker`] if
+    /// An error of the call itself. An error on one worker is that worker's result: [`ClientError::NoSuchWorker`] if
     /// the worker is lost, and its node does not come back within 15 seconds.
     pub async fn run<R: Data>(&self, call: Call<R>) -> Result<BTreeMap<NodeId, Result<R, ClientError>>, ClientError> {
         self.run_at(call, self.client.workers().into_values().collect()).await

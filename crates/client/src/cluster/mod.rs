@@ -267,10 +267,10 @@ impl Cluster {
         graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Vec<Future<T>>, ClientError> {
-        let (tasks, places) = self.submit_named(graph, wanted.into_iter().map(Into::into).collect())?;
+        let (tasks, indices) = self.submit_named(graph, wanted.into_iter().map(Into::into).collect())?;
         // Each task gets one hold, even if its name is wanted several times.
         let futures: Vec<Future<T>> = tasks.into_iter().map(|task| Future::new(task, self.source())).collect();
-        Ok(places.into_iter().filter_map(|place| futures.get(place).cloned()).collect())
+        Ok(indices.into_iter().filter_map(|index| futures.get(index).cloned()).collect())
     }
 
     /// Submits a graph. Returns the distinct wanted tasks, and for each wanted name the index of its task.

@@ -11,7 +11,7 @@ use super::CoordinationError;
 use super::session::ClientSession;
 use crate::cluster::Cluster;
 
-/// The time after which a lease ends if the scheduler has not heard from its client. The default is 30 s.
+/// How long a lease lasts after the scheduler's last message from its client. The default is 30 s.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A lock of the cluster, which has one holder at a time: [`Cluster::lock`].

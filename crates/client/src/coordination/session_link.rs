@@ -126,13 +126,13 @@ async fn serve(session: &ClientSession, opened: OpenedLink, is_new: &mut bool, r
             return LinkEnd::Session(CoordinationError::SchedulerLost("the client has left".to_owned()));
         }
         tokio::select! {
-            heard = messages.recv(link.peer) => {
-                let heard = match heard {
-                    Ok(Some(heard)) => heard,
+            received = messages.recv(link.peer) => {
+                let received = match received {
+                    Ok(Some(received)) => received,
                     Ok(None) => return LinkEnd::Link("its link is closed".to_owned()),
                     Err(error) => return LinkEnd::Link(error.to_string()),
                 };
-                for message in heard {
+                for message in received {
                     if message == ToSession::Opened && !is_open {
                         (is_open, *is_new) = (true, false);
                         session.link_opened(asked_at);

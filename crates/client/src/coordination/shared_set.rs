@@ -153,7 +153,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
 
     fn path_of(&self, text: &str) -> Path {
         let mut path = self.path();
-        path.extend(split_chunks(text, CHUNK_BYTES).map(|piece| format!("{CHUNK_PREFIX}{piece}")));
+        path.extend(split_chunks(text, CHUNK_BYTES).map(|chunk| format!("{CHUNK_PREFIX}{chunk}")));
         path.push(TERMINATOR.to_owned());
         path
     }
@@ -186,9 +186,9 @@ fn split_chunks(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
         while !rest.is_char_boundary(end) {
             end -= 1;
         }
-        let (piece, behind) = rest.split_at(end);
+        let (chunk, behind) = rest.split_at(end);
         rest = behind;
-        (!piece.is_empty()).then_some(piece)
+        (!chunk.is_empty()).then_some(chunk)
     })
 }
 
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(all.concat(), text);
         assert!(
             all.iter()
-                .all(|piece| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&piece.len()) || piece == &all[all.len() - 1])
+                .all(|chunk| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&chunk.len()) || chunk == &all[all.len() - 1])
         );
         assert_eq!(split_chunks("", 4).count(), 0);
     }

@@ -58,7 +58,7 @@ impl JobClient {
     }
 
     pub(super) async fn fetch(&self, origin: FutureOrigin, task: TaskId) -> Result<Value, ClientError> {
-        /// The number of tries after which an output counts as unreachable.
+        /// The number of attempts after which an output counts as unreachable.
         const FETCH_ATTEMPTS_MAX: usize = 20;
         for _ in 0..FETCH_ATTEMPTS_MAX {
             let result = self.settled(origin, task).await?;

@@ -48,13 +48,13 @@ impl TaskLabels {
         kind
     }
 
-    /// The message that has to go before further tasks; `None` if the scheduler knows all labels.
+    /// The message that must precede further tasks; `None` if the scheduler knows all labels.
     pub(super) fn take_unsent(&mut self) -> Option<FromClient> {
         let labels = std::mem::take(&mut self.unsent);
         (!labels.is_empty()).then_some(FromClient::Labels { labels })
     }
 
-    /// The message that has to go before all tasks after a reconnect; `None` if there are no labels.
+    /// The message that must precede all tasks after a reconnect; `None` if there are no labels.
     pub(super) fn take_all(&mut self) -> Option<FromClient> {
         self.unsent = self.all.values().cloned().collect();
         self.take_unsent()

@@ -111,7 +111,7 @@ pub struct JobClient {
     /// Notified when a worker joins or leaves.
     workers_changed: Notify,
     /// Limits concurrent registry lookups of output locations.
-    asking: Semaphore,
+    lookup_permits: Semaphore,
     /// The client itself, for futures that have to keep it alive.
     own: Weak<JobClient>,
     /// The tasks and nodes that end with the client.
@@ -236,7 +236,7 @@ impl JobClient {
             state: Mutex::default(),
             queued: Arc::default(),
             workers_changed: Notify::new(),
-            asking: Semaphore::new(registry_lookup::CONCURRENT_LOOKUPS_MAX),
+            lookup_permits: Semaphore::new(registry_lookup::CONCURRENT_LOOKUPS_MAX),
             own: own.clone(),
             connection: OnceLock::new(),
             warning_listener: OnceLock::new(),
@@ -577,8 +577,8 @@ impl JobState {
     }
 
     fn answer(&mut self, token: u64, reply: ClientReply) {
-        if let Some(question) = self.answers.remove(&token) {
-            self.notifications.answer(question.answer, reply);
+        if let Some(pending) = self.answers.remove(&token) {
+            self.notifications.answer(pending.answer, reply);
         }
     }
 

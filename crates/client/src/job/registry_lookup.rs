@@ -39,11 +39,11 @@ impl JobClient {
             }
         }
         // If too many lookups are in flight, the caller falls back to the scheduler.
-        let asking = timeout(ANSWER_TIMEOUT, self.asking.acquire()).await.ok()?.ok()?;
+        let permit = timeout(ANSWER_TIMEOUT, self.lookup_permits.acquire()).await.ok()?.ok()?;
         for node in asked {
             let answer = timeout(ANSWER_TIMEOUT, ask_holders(&self.mesh, node, task, attempt)).await;
             if let Ok(Ok(mut holders)) = answer {
-                drop(asking);
+                drop(permit);
                 holders.retain(|holder| !tried.contains(holder));
                 holders.truncate(HOLDERS_TRIED_MAX);
                 // The registry of another node would name the same holders.

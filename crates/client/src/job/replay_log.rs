@@ -171,14 +171,14 @@ impl ReplayLog {
 pub(super) fn split_batches(tasks: impl Iterator<Item = TaskSpec>) -> impl Iterator<Item = Vec<TaskSpec>> {
     let mut tasks = tasks.peekable();
     std::iter::from_fn(move || {
-        let mut piece = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
-        while piece.len() < BATCH_TASKS && bytes < BATCH_BYTES {
+        while batch.len() < BATCH_TASKS && bytes < BATCH_BYTES {
             let Some(spec) = tasks.next() else { break };
             bytes += spec.payload.len();
-            piece.push(spec);
+            batch.push(spec);
         }
-        (!piece.is_empty()).then_some(piece)
+        (!batch.is_empty()).then_some(batch)
     })
 }
 

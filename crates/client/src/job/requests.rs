@@ -29,9 +29,9 @@ struct RequestGuard<'a> {
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        let question = self.client.lock().answers.remove(&self.token);
+        let pending = self.client.lock().answers.remove(&self.token);
         // Dropped outside the lock, because dropping the request may wake a task.
-        drop(question);
+        drop(pending);
     }
 }
 

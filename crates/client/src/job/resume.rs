@@ -19,8 +19,8 @@ impl JobClient {
         let messages = {
             let mut state = self.lock();
             // On the new link these ids may belong to other workers.
-            let there = std::mem::take(&mut state.workers);
-            state.missing_nodes.extend(there.into_values().map(|info| info.node));
+            let previous = std::mem::take(&mut state.workers);
+            state.missing_nodes.extend(previous.into_values().map(|info| info.node));
             state.forget_locations();
             state.forget_resending(self.job);
             let mut messages: Vec<ClientMessage> = state.labels.take_all().into_iter().map(Into::into).collect();
@@ -99,12 +99,12 @@ impl JobState {
     /// Requeues all pending requests, after the other messages.
     fn requeue_requests(&mut self) {
         let is_question = |queued: &Queued| match queued {
-            Queued::Message(message) => self.answers.values().any(|question| question.message == *message),
+            Queued::Message(message) => self.answers.values().any(|request| request.message == *message),
             _ => false,
         };
         let mut queue = std::mem::take(&mut self.queue);
         queue.retain(|queued| !is_question(queued));
-        queue.extend(self.answers.values().map(|question| Queued::Message(question.message.clone())));
+        queue.extend(self.answers.values().map(|request| Queued::Message(request.message.clone())));
         self.queue = queue;
     }
 

@@ -47,9 +47,9 @@ impl JobClient {
 
     /// Unregisters an abandoned page request.
     pub(crate) fn forget_page(&self, page: &PendingPage) {
-        let question = self.lock().answers.remove(&page.token);
+        let pending = self.lock().answers.remove(&page.token);
         // Dropped outside the lock, because dropping the request may wake a task.
-        drop(question);
+        drop(pending);
     }
 
     pub(crate) fn begin_recording(&self) {

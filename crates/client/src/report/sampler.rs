@@ -13,7 +13,7 @@ use starling_link::background::spawn_on;
 /// A background task that polls the workers. Dropping this stops it.
 pub(super) struct VitalsSampler {
     goes_on: oneshot::Sender<()>,
-    past: oneshot::Receiver<RecordedVitals>,
+    history: oneshot::Receiver<RecordedVitals>,
 }
 
 impl VitalsSampler {
@@ -21,28 +21,28 @@ impl VitalsSampler {
     pub(super) async fn start(cluster: &Cluster) -> VitalsSampler {
         let (begins, has_begun) = oneshot::channel::<()>();
         let (goes_on, mut ended) = oneshot::channel::<()>();
-        let (tell, past) = oneshot::channel();
+        let (sender, history) = oneshot::channel();
         let (route, cluster) = (cluster.route(), cluster.clone());
         let sampler = async move {
-            let mut past = RecordedVitals::default();
-            poll_vitals(&cluster, &mut past).await;
+            let mut history = RecordedVitals::default();
+            poll_vitals(&cluster, &mut history).await;
             drop(begins);
             loop {
                 let is_last = tokio::select! {
-                    () = sleep(Duration::from_millis(past.pause_ms())) => false,
+                    () = sleep(Duration::from_millis(history.pause_ms())) => false,
                     _ = &mut ended => true,
                 };
-                if tell.is_closed() {
+                if sender.is_closed() {
                     return;
                 }
-                poll_vitals(&cluster, &mut past).await;
+                poll_vitals(&cluster, &mut history).await;
                 if is_last {
                     break;
                 }
             }
             // The caller may end the client as soon as it has the answer.
             drop(cluster);
-            let _ = tell.send(past);
+            let _ = sender.send(history);
         };
         // On the client's runtime, the task also runs while the work blocks its thread.
         match route {
@@ -50,19 +50,19 @@ impl VitalsSampler {
             None => drop(sampler),
         }
         let _ = has_begun.await;
-        VitalsSampler { goes_on, past }
+        VitalsSampler { goes_on, history }
     }
 
     /// Takes a final sample.
     pub(super) async fn finish(self) -> RecordedVitals {
         drop(self.goes_on);
-        self.past.await.unwrap_or_default()
+        self.history.await.unwrap_or_default()
     }
 }
 
-async fn poll_vitals(cluster: &Cluster, past: &mut RecordedVitals) {
+async fn poll_vitals(cluster: &Cluster, history: &mut RecordedVitals) {
     // If the client has lost its cluster, the recording of tasks gives the error.
     let Ok(answers) = cluster.vitals().await else { return };
-    past.know(cluster.worker_ids());
-    past.add(unix_time::now_ms(), answers);
+    history.know(cluster.worker_ids());
+    history.add(unix_time::now_ms(), answers);
 }

@@ -113,7 +113,7 @@ impl ActorEnv {
     /// connects when it is used for the first time.
     ///
     /// # Errors
-    /// [`ClusterError::NoScheduler`] if nobody leads the cluster, or another error of connecting.
+    /// [`ClusterError::NoScheduler`] if the cluster has no leader, or another error of connecting.
     pub async fn cluster(&self) -> Result<Cluster, ClusterError> {
         self.node_client.cluster().await
     }

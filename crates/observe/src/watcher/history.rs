@@ -60,19 +60,19 @@ mod tests {
 
     #[test]
     fn bars_count_from_the_time_of_the_first() {
-        let mut past = RecentHistory::default();
+        let mut recent = RecentHistory::default();
         for from_ms in [1_000, 1_500] {
             let rows = vec![Bar(0, 0, 7, 1, 0, 1, 1, 0)];
-            past.add(Sample::default(), &[], &Bars { from_ms, rows, forgotten: 0 });
+            recent.add(Sample::default(), &[], &Bars { from_ms, rows, forgotten: 0 });
         }
-        let begins: Vec<i64> = past.bars.rows.iter().map(|bar| bar.2).collect();
+        let begins: Vec<i64> = recent.bars.rows.iter().map(|bar| bar.2).collect();
         assert_eq!(begins, [7, 500_007]);
     }
 
     #[test]
     fn the_history_is_bounded() {
-        let mut past = RecentHistory::default();
-        (0..10 * SAMPLES_MAX).for_each(|_| past.add(Sample::default(), &[], &Bars::default()));
-        assert!(past.history.len() <= SAMPLES_MAX + SAMPLES_MAX / 10);
+        let mut recent = RecentHistory::default();
+        (0..10 * SAMPLES_MAX).for_each(|_| recent.add(Sample::default(), &[], &Bars::default()));
+        assert!(recent.history.len() <= SAMPLES_MAX + SAMPLES_MAX / 10);
     }
 }

@@ -13,7 +13,7 @@ use crate::vitals::RecordedVitals;
 const SAMPLES: u64 = 300;
 
 /// Builds the report data for a task stream that ended at this time, in milliseconds since 1970.
-pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recorded {
+pub fn build(stream: &TaskStream, vitals_history: &RecordedVitals, ended_ms: u64) -> Recorded {
     let mut functions: BTreeMap<&str, FunctionView> = BTreeMap::new();
     let mut by_worker: BTreeMap<u32, FunctionView> = BTreeMap::new();
     for (worker, info) in &stream.workers {
@@ -32,12 +32,12 @@ pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recor
     let wall_us = stream.ended_us.saturating_sub(stream.began_us);
     let from_ms = ended_ms.saturating_sub(wall_us / 1_000);
     let workers = stream.workers.iter().map(|(worker, info)| {
-        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..past.view(*worker) };
+        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..vitals_history.view(*worker) };
         (worker.0, view)
     });
     let mut history = history(&rows, from_ms, wall_us, stream.workers.values().map(|worker| worker.nthreads).sum());
-    past.add_memory_to(&mut history);
-    let mut events: Vec<EventView> = failures(stream, from_ms).chain(past.events().iter().cloned()).collect();
+    vitals_history.add_memory_to(&mut history);
+    let mut events: Vec<EventView> = failures(stream, from_ms).chain(vitals_history.events().iter().cloned()).collect();
     events.sort_by_key(|event| event.at_ms);
     let overview = Overview {
         at_ms: ended_ms,
@@ -46,11 +46,11 @@ pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recor
         functions: (0..).zip(functions.into_values()).collect(),
         history,
         events,
-        transfers: past.transfers(wall_us / 1_000),
+        transfers: vitals_history.transfers(wall_us / 1_000),
         bars: Bars { from_ms, rows, forgotten: stream.forgotten },
         ..Overview::default()
     };
-    let moves = stream.workers.keys().map(|worker| (worker.0, past.moves(*worker))).collect();
+    let moves = stream.workers.keys().map(|worker| (worker.0, vitals_history.moves(*worker))).collect();
     Recorded { overview, by_worker, moves, is_partial: stream.is_partial }
 }
 

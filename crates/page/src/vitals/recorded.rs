@@ -285,10 +285,10 @@ mod tests {
 
     /// The history of replies that are one second apart.
     fn history_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
-        let mut past = RecordedVitals::default();
-        past.know([(ALPHA, alpha().node)]);
-        (1..).zip(answers).for_each(|(second, answers)| past.add(second * 1_000, answers));
-        past
+        let mut vitals_history = RecordedVitals::default();
+        vitals_history.know([(ALPHA, alpha().node)]);
+        (1..).zip(answers).for_each(|(second, answers)| vitals_history.add(second * 1_000, answers));
+        vitals_history
     }
 
     fn using(sizes: &[u64]) -> RecordedVitals {
@@ -324,8 +324,8 @@ mod tests {
         let short = WorkerVitals { memory_outputs: 900, spilled: 1, ..alpha() };
         let shorter = WorkerVitals { spilled: 2, ..short.clone() };
         let answers = [vec![alpha()], vec![short, beta()], vec![shorter.clone()], vec![shorter]];
-        let past = history_of(answers);
-        let texts: Vec<&str> = past.events().iter().map(|event| event.text.as_str()).collect();
+        let vitals_history = history_of(answers);
+        let texts: Vec<&str> = vitals_history.events().iter().map(|event| event.text.as_str()).collect();
         let expected = [
             "worker alpha begins to spill outputs to disk",
             "worker alpha pauses, because its memory is low",
@@ -342,8 +342,8 @@ mod tests {
 
     #[test]
     fn a_day_is_downsampled_without_losing_bytes() {
-        let past = history_of((0..=86_400).map(fetching));
-        assert!(past.memory.len().max(past.moves(ALPHA).len()) < 1_000);
-        assert_eq!(past.of(ALPHA).unwrap().moved.iter().map(|moved| moved.fetched).sum::<u64>(), 86_400);
+        let vitals_history = history_of((0..=86_400).map(fetching));
+        assert!(vitals_history.memory.len().max(vitals_history.moves(ALPHA).len()) < 1_000);
+        assert_eq!(vitals_history.of(ALPHA).unwrap().moved.iter().map(|moved| moved.fetched).sum::<u64>(), 86_400);
     }
 }

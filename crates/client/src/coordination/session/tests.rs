@@ -50,12 +50,12 @@ fn poll<F: Future>(future: std::pin::Pin<&mut F>) -> Poll<F::Output> {
 #[test]
 fn a_reply_reaches_its_caller_and_the_next_request_acknowledges_it() {
     let session = opened(Duration::ZERO);
-    let mut asking = Box::pin(session.ask(get(), None));
-    assert!(poll(asking.as_mut()).is_pending());
+    let mut pending = Box::pin(session.ask(get(), None));
+    assert!(poll(pending.as_mut()).is_pending());
     assert_eq!(queued_messages(&session), [request(1, 0, get())]);
     session.handle_message(answer(1, Outcome::Value(Bytes::from_static(b"x")))).unwrap();
-    assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Value(_)))));
-    drop(asking);
+    assert!(matches!(poll(pending.as_mut()), Poll::Ready(Ok(Outcome::Value(_)))));
+    drop(pending);
     session.send_one_way(Change::SetEvent("e".to_owned()));
     assert_eq!(queued_messages(&session), [request(2, 1, Ask::Change(Change::SetEvent("e".to_owned())))]);
 }
@@ -68,9 +68,9 @@ fn a_grant_to_an_abandoned_request_is_released() {
     let release = Change::Release { of: of(), token: 7 };
     for (ask, outcome, back) in [(get(), Outcome::Value(value), put_back), (acquire(), Outcome::Granted(7), release)] {
         // The caller stops waiting before the answer comes.
-        let mut asking = Box::pin(session.ask(ask.clone(), None));
-        assert!(poll(asking.as_mut()).is_pending());
-        drop(asking);
+        let mut pending = Box::pin(session.ask(ask.clone(), None));
+        assert!(poll(pending.as_mut()).is_pending());
+        drop(pending);
         let number = session.lock().next_number;
         assert_eq!(queued_messages(&session).last(), Some(&FromSession::Cancel { number }));
         session.handle_message(answer(number, outcome.clone())).unwrap();
@@ -80,11 +80,11 @@ fn a_grant_to_an_abandoned_request_is_released() {
             "{given:?}"
         );
         // The caller stops waiting after the answer has come.
-        let mut asking = Box::pin(session.ask(ask, None));
-        assert!(poll(asking.as_mut()).is_pending());
+        let mut pending = Box::pin(session.ask(ask, None));
+        assert!(poll(pending.as_mut()).is_pending());
         let number = session.lock().next_number;
         session.handle_message(answer(number, outcome)).unwrap();
-        drop(asking);
+        drop(pending);
         let given = queued_messages(&session);
         assert!(
             matches!(&given[..], [_, FromSession::Request { ask: Ask::Change(change), .. }] if *change == back),
@@ -100,11 +100,11 @@ fn a_lease_runs_from_the_last_acknowledgement_and_is_pinged_three_times_per_peri
     session.send_one_way(Change::Acquire { of: of(), limit: 1, lease_ms: LEASE.as_millis() as u32 });
     let (_, idle) = session.take_queue();
     session.lock().open.clear();
-    let mut asking = Box::pin(session.ask(acquire(), None));
-    assert!(poll(asking.as_mut()).is_pending());
+    let mut pending = Box::pin(session.ask(acquire(), None));
+    assert!(poll(pending.as_mut()).is_pending());
     let number = session.lock().next_number;
     session.handle_message(answer(number, Outcome::Granted(7))).unwrap();
-    assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
+    assert!(matches!(poll(pending.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
     assert!(session.holds(7) && !*session.watch_lease(7).borrow());
     let (_, next) = session.take_queue();
     assert!(next <= idle && next <= Instant::now() + LEASE / 3);
@@ -129,11 +129,11 @@ fn an_expired_lease_is_not_revived_by_later_messages() {
 #[test]
 fn a_lease_whose_loss_comes_with_its_grant_is_not_held() {
     let session = opened(Duration::ZERO);
-    let mut asking = Box::pin(session.ask(acquire(), None));
-    assert!(poll(asking.as_mut()).is_pending());
+    let mut pending = Box::pin(session.ask(acquire(), None));
+    assert!(poll(pending.as_mut()).is_pending());
     session.handle_message(answer(1, Outcome::Granted(7))).unwrap();
     session.handle_message(ToSession::Lost { token: 7 }).unwrap();
-    assert!(matches!(poll(asking.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
+    assert!(matches!(poll(pending.as_mut()), Poll::Ready(Ok(Outcome::Granted(7)))));
     assert!(!session.holds(7) && *session.watch_lease(7).borrow());
 }
 
@@ -157,13 +157,13 @@ fn only_unanswered_requests_are_resent_after_a_reconnect() {
 #[test]
 fn ending_the_session_notifies_all_waiters() {
     let session = opened(Duration::ZERO);
-    let mut asking = Box::pin(session.ask(get(), None));
-    assert!(poll(asking.as_mut()).is_pending());
+    let mut pending = Box::pin(session.ask(get(), None));
+    assert!(poll(pending.as_mut()).is_pending());
     session.lock().leases.insert(7, HeldLease { of: of(), length: LEASE, lost: watch::Sender::new(false) });
     let lost = session.watch_lease(7);
     let Err(error) = session.handle_message(ToSession::NotOpened(Refused::Expired)) else { panic!("it goes on") };
     session.end(error);
-    let told = poll(asking.as_mut());
+    let told = poll(pending.as_mut());
     assert!(matches!(told, Poll::Ready(Err(CoordinationError::Refused(Refused::Expired)))), "{told:?}");
     assert!(*lost.borrow());
     let next = poll(Box::pin(session.ask(get(), None)).as_mut());

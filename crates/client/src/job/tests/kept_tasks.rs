@@ -65,14 +65,14 @@ fn indices(tasks: &[TaskSpec]) -> Vec<u32> {
     tasks.iter().map(|spec| spec.task.index).collect()
 }
 
-/// The pieces in which a detached job was sent: their tokens and numbers of tasks.
+/// The batches in which a detached job was sent: their tokens and task counts.
 fn batches_of(messages: &[FromClient]) -> Vec<(u64, usize)> {
-    let piece = |message: &FromClient| match message {
+    let batch = |message: &FromClient| match message {
         FromClient::Submit { job: DETACHED, token, tasks, .. }
         | FromClient::Restore { job: DETACHED, token, tasks, .. } => (*token, indices(tasks).len()),
         other => panic!("{other:?}"),
     };
-    messages.iter().map(piece).collect()
+    messages.iter().map(batch).collect()
 }
 
 fn accept(client: &JobClient, tokens: impl IntoIterator<Item = u64>) {
@@ -102,7 +102,7 @@ async fn a_detached_job_is_opened_sent_in_batches_kept_and_then_released() {
     assert_eq!(queued_messages(&client), []);
     accept(&client, [first, first]);
     let token = keep_token(&queued_messages(&client), 3_000);
-    // The client ignores answers to other questions, and outcomes of tasks that it does not wait for.
+    // The client ignores replies to other requests, and outcomes of tasks that it is not waiting for.
     done(&client, token + 1, "no");
     let task = TaskId::new(DETACHED, 5);
     client.handle(vec![ToClient::Finished { task, nbytes: 1, result: ResultAt::Workers(smallvec![WorkerId(1)]) }]);
@@ -228,17 +228,17 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
     let of_detached: Vec<FromClient> =
         again.into_iter().filter(|message| !matches!(message, FromClient::Restore { job: JOB, .. })).collect();
     assert!(matches!(&of_detached[0], FromClient::Resume { job: DETACHED, name, .. } if name == "client"));
-    let pieces = batches_of(&of_detached[1..]);
-    assert_eq!(pieces.iter().map(|piece| piece.1).collect::<Vec<_>>(), [2048, 952, 0]);
+    let batches = batches_of(&of_detached[1..]);
+    assert_eq!(batches.iter().map(|batch| batch.1).collect::<Vec<_>>(), [2048, 952, 0]);
     assert!(matches!(of_detached.last(), Some(FromClient::Restore { end: Some(3_000), .. })));
-    accept(&client, pieces.iter().map(|piece| piece.0));
+    accept(&client, batches.iter().map(|batch| batch.0));
     keep_token(&queued_messages(&client), 3_000);
 
     // The request to keep the job was sent. The job and the request are sent again.
     let once_more = super::resume(&client, Vec::new());
-    let pieces = batches_of(&once_more[2..]);
+    let batches = batches_of(&once_more[2..]);
     assert_eq!(queued_messages(&client), []);
-    accept(&client, pieces.iter().map(|piece| piece.0));
+    accept(&client, batches.iter().map(|batch| batch.0));
     done(&client, keep_token(&queued_messages(&client), 3_000), "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
     assert_eq!(super::resume(&client, Vec::new()).len(), 1);
@@ -263,12 +263,12 @@ async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
 
 /// Creates a future of a kept task.
 pub(super) async fn watched(client: &Arc<JobClient>, task: TaskId) -> Future<u64> {
-    let asking = ask(client, move |cluster| async move { cluster.detached::<u64>(task.job).await });
+    let pending = ask(client, move |cluster| async move { cluster.detached::<u64>(task.job).await });
     let message = next_message(client).await;
     let FromClient::Kept { token, name } = message else { panic!("{message:?}") };
     assert_eq!(name, KeptName::Job(task.job));
     client.handle(vec![ToClient::Kept { token, tasks: Some(vec![task]) }]);
-    let future = asking.await.unwrap().unwrap().pop().unwrap();
+    let future = pending.await.unwrap().unwrap().pop().unwrap();
     assert_eq!(queued_messages(client), [FromClient::Watch { tasks: vec![task] }]);
     future
 }
@@ -429,11 +429,11 @@ async fn data_sets_are_listed_by_name_and_a_missing_one_is_an_error() {
     client.handle(vec![ToClient::Jobs { token, jobs: vec![of(&["c", "a"]), of(&[]), of(&["b"])] }]);
     assert_eq!(listing.await.unwrap().unwrap(), ["a", "b", "c"]);
 
-    let asking = ask(&client, |cluster| async move { cluster.data_set::<u64>("d").await.map(|all| all.len()) });
+    let pending = ask(&client, |cluster| async move { cluster.data_set::<u64>("d").await.map(|all| all.len()) });
     let FromClient::Kept { token, name } = next_message(&client).await else { panic!("another question") };
     assert_eq!(name, KeptName::DataSet("d".to_owned()));
     client.handle(vec![ToClient::Kept { token, tasks: None }]);
-    assert_eq!(asking.await.unwrap(), Err(ClientError::NoSuchDataSet("d".to_owned())));
+    assert_eq!(pending.await.unwrap(), Err(ClientError::NoSuchDataSet("d".to_owned())));
 }
 
 #[tokio::test]
@@ -445,7 +445,7 @@ async fn forgetting_an_already_forgotten_job_succeeds() {
         (true, "there is no job 70", false, Ok(())),
         (true, "no quorum", true, Err(ClientError::NotForgotten("no quorum".to_owned()))),
     ] {
-        let asking = ask(&client, |cluster| async move { cluster.forget(DETACHED).await });
+        let pending = ask(&client, |cluster| async move { cluster.forget(DETACHED).await });
         let answer_kept = async |is_there: bool| {
             let message = next_message(&client).await;
             let FromClient::Kept { token, .. } = message else { panic!("{message:?}") };
@@ -460,7 +460,7 @@ async fn forgetting_an_already_forgotten_job_succeeds() {
                 answer_kept(is_there_then).await;
             }
         }
-        assert_eq!(asking.await.unwrap(), expected);
+        assert_eq!(pending.await.unwrap(), expected);
     }
 }
 

@@ -14,9 +14,9 @@ impl EndListener for RecordingListener {
 }
 
 fn listen(client: &JobClient, future: &Future<u64>) -> Arc<RecordingListener> {
-    let heard = Arc::new(RecordingListener::default());
-    client.listen(future.task(), Arc::<RecordingListener>::clone(&heard), 9);
-    heard
+    let listener = Arc::new(RecordingListener::default());
+    client.listen(future.task(), Arc::<RecordingListener>::clone(&listener), 9);
+    listener
 }
 
 fn fail(client: &JobClient, task: TaskId) {
@@ -28,10 +28,10 @@ fn fail(client: &JobClient, task: TaskId) {
 async fn a_listener_is_notified_once() {
     let client = client().await;
     let future = submit(&client, call());
-    let heard = listen(&client, &future);
+    let listener = listen(&client, &future);
     fail(&client, future.task());
     fail(&client, future.task());
-    assert_eq!(*heard.0.lock().unwrap(), [(9, true)]);
+    assert_eq!(*listener.0.lock().unwrap(), [(9, true)]);
 }
 
 #[tokio::test]
@@ -46,14 +46,14 @@ async fn a_listener_is_notified_of_an_already_finished_task() {
 async fn a_listener_is_notified_when_the_scheduler_is_lost() {
     let client = client().await;
     let future = submit(&client, call());
-    let heard = listen(&client, &future);
+    let listener = listen(&client, &future);
     client.lose("gone");
-    assert_eq!(*heard.0.lock().unwrap(), [(9, true)]);
+    assert_eq!(*listener.0.lock().unwrap(), [(9, true)]);
 }
 
 #[tokio::test]
 async fn a_released_task_keeps_no_listener() {
     let client = client().await;
-    let heard = listen(&client, &submit(&client, call()));
-    assert_eq!(Arc::strong_count(&heard), 1);
+    let listener = listen(&client, &submit(&client, call()));
+    assert_eq!(Arc::strong_count(&listener), 1);
 }

@@ -91,7 +91,7 @@ fn is_lost<T: std::fmt::Debug>(outcome: Result<T, ClientError>) -> bool {
 async fn a_reply_is_matched_to_its_request_by_token() {
     let client = client().await;
     let task = TaskId::new(JobId(1), 2);
-    let asking = tokio::spawn({
+    let pending = tokio::spawn({
         let client = Arc::clone(&client);
         async move { client.explain(task).await }
     });
@@ -103,7 +103,7 @@ async fn a_reply_is_matched_to_its_request_by_token() {
         ToClient::Explained { token, explanation: explanation("right") },
         ToClient::Explained { token, explanation: explanation("doubled") },
     ]);
-    assert_eq!(asking.await.unwrap(), Ok(explanation("right")));
+    assert_eq!(pending.await.unwrap(), Ok(explanation("right")));
     assert!(client.lock().answers.is_empty());
 }
 
@@ -137,13 +137,13 @@ async fn waking_a_waiter_may_drop_the_last_future() {
 #[tokio::test]
 async fn a_reply_of_the_wrong_type_is_an_error() {
     let client = client().await;
-    let asking = tokio::spawn({
+    let pending = tokio::spawn({
         let client = Arc::clone(&client);
         async move { client.rebalance().await }
     });
     let FromClient::Rebalance { token } = next_message(&client).await else { panic!("another question") };
     client.handle(vec![ToClient::WhoHas { token, holders: Vec::new() }]);
-    assert!(matches!(asking.await.unwrap(), Err(ClientError::SchedulerLost(_))));
+    assert!(matches!(pending.await.unwrap(), Err(ClientError::SchedulerLost(_))));
 }
 
 #[tokio::test]
@@ -158,13 +158,13 @@ async fn an_abandoned_request_is_unregistered() {
 #[tokio::test]
 async fn requests_fail_when_the_scheduler_is_lost() {
     let client = client().await;
-    let asking = tokio::spawn({
+    let pending = tokio::spawn({
         let client = Arc::clone(&client);
         async move { client.replicate(&[TaskId::new(JOB, 0)], 2).await }
     });
     next_message(&client).await;
     client.lose("gone");
-    assert!(is_lost(asking.await.unwrap()));
+    assert!(is_lost(pending.await.unwrap()));
     assert!(is_lost(client.explain(TaskId::new(JOB, 0)).await));
     client.cancel_job();
     assert_eq!(queued_messages(&client), []);
@@ -196,14 +196,14 @@ async fn retiring_an_unknown_worker_sends_nothing() {
     assert_eq!(queued_messages(&client), []);
 
     client.handle(vec![ToClient::Worker { worker: WorkerId(4), info: named("one") }]);
-    let asking = tokio::spawn({
+    let pending = tokio::spawn({
         let client = Arc::clone(&client);
         async move { client.retire(&["one".to_owned()]).await }
     });
     let FromClient::Retire { token, workers } = next_message(&client).await else { panic!("another order") };
     assert_eq!(workers, [WorkerId(4)]);
     client.handle(vec![ToClient::Done { token, moved: 2, problem: String::new() }]);
-    assert_eq!(asking.await.unwrap(), Ok(2));
+    assert_eq!(pending.await.unwrap(), Ok(2));
 }
 
 fn named(name: &str) -> starling_core::wire::WorkerInfo {
@@ -222,14 +222,14 @@ async fn cancellation_is_sent_in_bounded_messages_and_shows_in_the_result() {
     future.cancel();
     client.cancel_tasks((0..IDS_MAX as u32 + 1).map(|index| TaskId::new(JOB, index)));
     client.cancel_job();
-    let said = queued_messages(&client);
-    let lengths = said.iter().map(|message| match message {
+    let sent = queued_messages(&client);
+    let lengths = sent.iter().map(|message| match message {
         FromClient::Cancel { tasks } => tasks.len(),
         FromClient::CancelJob { job: JOB } => 0,
         other => panic!("{other:?}"),
     });
     assert_eq!(lengths.collect::<Vec<_>>(), [1, IDS_MAX, 1, 0]);
-    assert_eq!(said[0], FromClient::Cancel { tasks: vec![future.task()] });
+    assert_eq!(sent[0], FromClient::Cancel { tasks: vec![future.task()] });
 
     let failure =
         TaskFailure { task: future.task(), name: DEF.name.into(), node: None, cause: FailureCause::Cancelled };
@@ -261,12 +261,12 @@ async fn intermediate_tasks_are_released_after_the_whole_graph_is_sent() {
     graph.add("a", call()).unwrap();
     client.submit_graph(graph, &["b".to_owned()], 0).unwrap();
     let state = client.lock();
-    let said = state.queue.iter().map(|queued| match queued {
+    let sent = state.queue.iter().map(|queued| match queued {
         Queued::Task(spec) => (spec.task.index, spec.options.wanted),
         Queued::Release(task) => (task.index, false),
         _ => panic!("nothing else was queued"),
     });
-    assert_eq!(said.collect::<Vec<_>>(), [(0, true), (1, true), (0, false)]);
+    assert_eq!(sent.collect::<Vec<_>>(), [(0, true), (1, true), (0, false)]);
 }
 
 #[tokio::test]
@@ -338,11 +338,11 @@ async fn backpressure_stalls_the_queue_but_not_cancellation() {
     assert_eq!(sends(&client), None);
 
     // Takes all notifications that the writer has not received yet.
-    let is_told = || futures::FutureExt::now_or_never(client.queued.notified()).is_some();
-    while is_told() {}
+    let is_notified = || futures::FutureExt::now_or_never(client.queued.notified()).is_some();
+    while is_notified() {}
     client.lock().submissions.insert(1, 5);
     client.handle(vec![ToClient::Accepted { token: 1 }]);
-    assert!(is_told());
+    assert!(is_notified());
     assert_eq!(sends(&client), Some((10, vec![cancel.clone()])));
     // If nothing waits, the message is sent once, in its turn.
     client.cancel_job();

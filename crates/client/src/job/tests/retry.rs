@@ -112,8 +112,8 @@ fn a_fire_and_forget_failure_goes_to_stderr_without_a_log_subscriber() {
     // The harness leaves out the crate's name.
     let (_, name) = concat!(module_path!(), "::fires_what_fails").split_once("::").unwrap();
     let output = alone.args(["--exact", name, "--ignored"]).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("a fire-and-forget task has failed: "), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("a fire-and-forget task has failed: "), "{stderr}");
 }
 
 #[tokio::test]
