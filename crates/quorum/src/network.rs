@@ -1,5 +1,6 @@
 //! The Raft RPC client, and openraft's network traits on top of a [`Transport`].
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ pub(crate) struct QuorumRpc {
     pub(crate) request_timeout: Duration,
     /// The pause before an unreachable node is tried again.
     pub(crate) retry_pause: Duration,
-    /// The latest problem with another node, and when it came up.
-    pub(crate) problem: Mutex<Option<(Instant, String)>>,
+    /// Recent problems with other nodes, each with the time when it last occurred.
+    pub(crate) problems: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The reason why a request got no answer.
@@ -49,6 +50,12 @@ pub(crate) enum CallError {
     TimedOut(Duration),
     Failed(String),
 }
+
+/// How long a problem is shown after it last occurred.
+const PROBLEM_TTL: Duration = Duration::from_secs(60);
+
+/// The most problems that are kept. Further ones are dropped until one expires.
+const PROBLEMS_MAX: usize = 8;
 
 /// The lowest bandwidth that a request's timeout allows for.
 const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
@@ -93,16 +100,24 @@ impl QuorumRpc {
         self.report_problem(text);
     }
 
-    /// Records a problem for the operator, and logs it if it is new. A problem that recurs with each heartbeat is not
-    /// replaced, so that two alternating problems do not flood the log.
+    /// Records a problem for the operator, and logs it if it is new.
     pub(crate) fn report_problem(&self, text: String) {
-        let mut problem = self.problem.lock();
-        match &*problem {
-            Some((_, last)) if *last == text => {}
-            Some((at, _)) if at.elapsed() < self.request_timeout * 2 => return,
-            _ => tracing::warn!("{text}"),
+        let now = Instant::now();
+        let mut problems = self.problems.lock();
+        problems.retain(|_, at| now.saturating_duration_since(*at) < PROBLEM_TTL);
+        if let Some(at) = problems.get_mut(&text) {
+            *at = now;
+        } else if problems.len() < PROBLEMS_MAX {
+            tracing::warn!("{text}");
+            problems.insert(text, now);
         }
-        *problem = Some((Instant::now(), text));
+    }
+
+    /// The problems that have not expired.
+    pub(crate) fn recent_problems(&self, now: Instant) -> Vec<String> {
+        let problems = self.problems.lock();
+        let recent = problems.iter().filter(|(_, at)| now.saturating_duration_since(**at) < PROBLEM_TTL);
+        recent.map(|(text, _)| text.clone()).collect()
     }
 }
 

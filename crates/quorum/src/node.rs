@@ -103,7 +103,7 @@ impl Quorum {
             lease: LeaderLease::new(Instant::now()),
             request_timeout: timeouts.heartbeat * 2,
             retry_pause: timeouts.heartbeat,
-            problem: Mutex::new(None),
+            problems: Mutex::default(),
         });
         let machine = LedgerMachine { store: Arc::clone(&store), applied: Arc::clone(&applied) };
         let raft = Raft::new(

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::ServerState;
 use parking_lot::Mutex;
@@ -20,9 +19,6 @@ use crate::node::configs;
 use crate::raft::{Metrics, Raft};
 use crate::store::QuorumStore;
 use crate::view::View;
-
-/// The time for which a problem with another node is shown.
-const PROBLEM_TTL: Duration = Duration::from_secs(60);
 
 /// The state that the handles of a node share with its driver.
 pub(crate) struct QuorumShared {
@@ -185,9 +181,12 @@ impl QuorumShared {
         let has_quorum = stopped.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };
         let leader = if follows { metrics.current_leader } else { leads.map(|_| self.config.node) };
         let is_lost = !has_quorum && voters.contains(&self.config.node);
-        let without_quorum =
-            || is_lost.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
-        let problem = stopped.or_else(|| self.recent_problem(now)).or_else(without_quorum);
+        let problem = stopped.or_else(|| {
+            let no_quorum =
+                is_lost.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
+            let problems: Vec<String> = no_quorum.into_iter().chain(self.rpc.recent_problems(now)).collect();
+            (!problems.is_empty()).then(|| problems.join("; "))
+        });
         View {
             term: Term(metrics.current_term),
             leader,
@@ -197,12 +196,6 @@ impl QuorumShared {
             learners,
             problem,
         }
-    }
-
-    fn recent_problem(&self, now: Instant) -> Option<String> {
-        let problem = self.rpc.problem.lock();
-        let recent = problem.as_ref().filter(|(since, _)| now.saturating_duration_since(*since) < PROBLEM_TTL);
-        recent.map(|(_, text)| text.clone())
     }
 
     fn describe_lost_quorum(
