@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 use std::thread::{Builder, JoinHandle};
 
@@ -80,13 +81,29 @@ pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
     }
     // A value that was measured, encoded or decoded has needed no more stack than this.
     let has_enough_stack = stacker::remaining_stack().is_some_and(|bytes| bytes >= *DEEP_STACK_BYTES / 2);
-    if has_enough_stack || !can_map_deep_stack() { run() } else { stacker::grow(*DEEP_STACK_BYTES, run) }
+    static IS_LIMITED: LazyLock<bool> = LazyLock::new(|| memory::address_space_left().is_some());
+    if has_enough_stack {
+        run()
+    } else if *IS_LIMITED {
+        grow_if_possible(run)
+    } else {
+        stacker::grow(*DEEP_STACK_BYTES, run)
+    }
 }
 
-/// `stacker` panics if it cannot map a stack. The margin is for threads that map memory at the same time.
-fn can_map_deep_stack() -> bool {
-    static IS_LIMITED: LazyLock<bool> = LazyLock::new(|| memory::address_space_left().is_some());
-    !*IS_LIMITED || memory::address_space_left().is_none_or(|bytes| bytes >= 3 * *DEEP_STACK_BYTES as u64)
+/// Runs `run` on a deep stack if one can be mapped, and otherwise on the current one.
+fn grow_if_possible<R>(run: impl FnOnce() -> R) -> R {
+    if memory::address_space_left().is_some_and(|bytes| bytes <= *DEEP_STACK_BYTES as u64) {
+        return run();
+    }
+    // Other threads may use up the address space after the check. `stacker` then panics, before it calls `run`.
+    let mut pending = Some(run);
+    let grown = catch_unwind(AssertUnwindSafe(|| stacker::grow(*DEEP_STACK_BYTES, || pending.take().map(|run| run()))));
+    match (grown, pending) {
+        (_, Some(run)) => run(),
+        (Ok(result), None) => result.expect("the closure was taken and called"),
+        (Err(panic), None) => resume_unwind(panic),
+    }
 }
 
 /// A value nests so deeply that no stack is large enough for it.
