@@ -1,12 +1,12 @@
-//! Large stacks for code whose depth its users determine: nested values and generated expressions.
+//! Stack overflow protection for recursion whose depth the user controls: nested values and generated expressions.
 //!
-//! An overflowing stack ends the whole process. So a thread that runs tasks gets a stack of up to 256 MiB, of which
-//! only the used pages take memory. The codec and the size estimate check how much of the stack is left while they walk
-//! a value. If it runs out, they start again on a larger stack; a value that is too deep even for that is refused
-//! ([`TooDeep`]).
+//! A stack overflow aborts the process, so task threads get a stack of up to 256 MiB, of which only the touched pages
+//! use memory. The codec and the size estimator check the remaining stack as they recurse. If it runs out, they retry
+//! on a larger stack, and fail with [`TooDeep`] if that is not enough either.
 
 use std::cell::Cell;
 use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 use std::thread::{Builder, JoinHandle};
 
@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::memory;
-use crate::message::Appending;
+use crate::message::AppendFlavor;
 
 /// The stack sizes in bytes that are tried for a task's thread, the largest first. The process may lack the address
 /// space for the larger ones.
@@ -24,15 +24,14 @@ const TASK_STACK_BYTES: [usize; 3] = [256 << 20, 32 << 20, STACK_BYTES_MIN];
 /// The smallest stack of a thread, in bytes.
 const STACK_BYTES_MIN: usize = 2 << 20;
 
-/// The divisor that gives a stack's largest share of the memory that `ulimit` allows the process, if there are many
-/// such threads. The limit counts whole stacks, used or not.
-pub(crate) const PART_IF_MANY: u64 = 32;
+/// For a pool of threads, each stack gets at most the `ulimit` on memory divided by this. The limit counts entire
+/// stacks, used or not.
+pub(crate) const POOL_STACK_DIVISOR: u64 = 32;
 
-/// The divisor, used in the same way, for a thread of which each worker has one.
-pub(crate) const PART_IF_SINGLE: u64 = 4;
+/// The same divisor for a thread that exists once per worker.
+pub(crate) const SINGLE_STACK_DIVISOR: u64 = 4;
 
-/// The size in bytes of the stack on which a value is handled again after the thread's own stack did not suffice.
-/// No thread has a larger one.
+/// The size in bytes of the fallback stack, used when the thread's own stack is too small. No thread has a larger one.
 static DEEP_STACK_BYTES: LazyLock<usize> = LazyLock::new(|| deep_stack_bytes(memory::address_space_left()));
 
 /// The address space in bytes from which a limited process can afford the largest stacks for all its threads.
@@ -48,11 +47,11 @@ const RESERVE_BYTES: usize = 128 << 10;
 
 /// A value whose encoding has at most this many bytes does not nest deeply enough to need a deep stack when it is
 /// dropped.
-const DROPPED_BYTES: u64 = 8192;
+const SHALLOW_DROP_BYTES: u64 = 8192;
 
 /// A value whose encoding has at most this many bytes is decoded without stack checks. Decoding takes more stack for
 /// each level than dropping.
-const DECODED_BYTES: usize = 512;
+const SHALLOW_DECODE_BYTES: usize = 512;
 
 /// Starts a thread with as large a stack as a task may need, but no more than 1/`part` of the memory that `ulimit`
 /// allows the process.
@@ -73,22 +72,38 @@ fn stack_bytes(limit: Option<u64>, part: u64) -> impl Iterator<Item = usize> {
     TASK_STACK_BYTES.into_iter().filter(move |bytes| *bytes == STACK_BYTES_MIN || *bytes as u64 <= max)
 }
 
-/// Runs `run`, which handles (for instance drops) a value of about `nbytes` bytes, with enough stack for a deeply
-/// nested value. If the address space has no room for another stack, it runs on the current one, which suffices for all
-/// but very deep values.
+/// Calls `run`, which processes (for instance drops) a value of about `nbytes` bytes, with enough stack for deep
+/// nesting. If no address space is left for another stack, the current one is used, which suffices for all but very
+/// deep values.
 pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
-    if nbytes <= DROPPED_BYTES {
+    if nbytes <= SHALLOW_DROP_BYTES {
         return run();
     }
     // A value that was measured, encoded or decoded has needed no more stack than this.
     let has_enough_stack = stacker::remaining_stack().is_some_and(|bytes| bytes >= *DEEP_STACK_BYTES / 2);
-    if has_enough_stack || !can_map_deep_stack() { run() } else { stacker::grow(*DEEP_STACK_BYTES, run) }
+    static IS_LIMITED: LazyLock<bool> = LazyLock::new(|| memory::address_space_left().is_some());
+    if has_enough_stack {
+        run()
+    } else if *IS_LIMITED {
+        grow_if_possible(run)
+    } else {
+        stacker::grow(*DEEP_STACK_BYTES, run)
+    }
 }
 
-/// `stacker` panics if it cannot map a stack. The margin is for threads that map memory at the same time.
-fn can_map_deep_stack() -> bool {
-    static IS_LIMITED: LazyLock<bool> = LazyLock::new(|| memory::address_space_left().is_some());
-    !*IS_LIMITED || memory::address_space_left().is_none_or(|bytes| bytes >= 3 * *DEEP_STACK_BYTES as u64)
+/// Runs `run` on a deep stack if one can be mapped, and otherwise on the current one.
+fn grow_if_possible<R>(run: impl FnOnce() -> R) -> R {
+    if memory::address_space_left().is_some_and(|bytes| bytes <= *DEEP_STACK_BYTES as u64) {
+        return run();
+    }
+    // Other threads may use up the address space after the check. `stacker` then panics, before it calls `run`.
+    let mut pending = Some(run);
+    let grown = catch_unwind(AssertUnwindSafe(|| stacker::grow(*DEEP_STACK_BYTES, || pending.take().map(|run| run()))));
+    match (grown, pending) {
+        (_, Some(run)) => run(),
+        (Ok(result), None) => result.expect("the closure was taken and called"),
+        (Err(panic), None) => resume_unwind(panic),
+    }
 }
 
 /// A value nests so deeply that no stack is large enough for it.
@@ -122,7 +137,7 @@ impl StackFloor {
         StackFloor(stack_position().saturating_sub(left.saturating_sub(RESERVE_BYTES) / share))
     }
 
-    /// True if the stack has grown past the floor. The caller then has to end with an error.
+    /// True if the stack has grown past the floor. The caller must then return an error.
     #[inline(always)]
     pub(crate) fn is_reached(self) -> bool {
         let is_reached = stack_position() < self.0;
@@ -153,18 +168,18 @@ pub(crate) fn with_retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>) -> Res
 }
 
 /// A postcard flavor that stops with an error when the stack reaches the floor.
-struct Guarded<F> {
+struct StackGuardFlavor<F> {
     storage: F,
     floor: StackFloor,
 }
 
-impl<F> Guarded<F> {
-    fn new(storage: F) -> Guarded<F> {
-        Guarded { storage, floor: StackFloor::new() }
+impl<F> StackGuardFlavor<F> {
+    fn new(storage: F) -> StackGuardFlavor<F> {
+        StackGuardFlavor { storage, floor: StackFloor::new() }
     }
 }
 
-impl<F: ser_flavors::Flavor> ser_flavors::Flavor for Guarded<F> {
+impl<F: ser_flavors::Flavor> ser_flavors::Flavor for StackGuardFlavor<F> {
     type Output = F::Output;
 
     #[inline(always)]
@@ -182,7 +197,7 @@ impl<F: ser_flavors::Flavor> ser_flavors::Flavor for Guarded<F> {
     }
 }
 
-impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for Guarded<F> {
+impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for StackGuardFlavor<F> {
     type Remainder = F::Remainder;
     type Source = F::Source;
 
@@ -209,7 +224,7 @@ impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for Guarded<F> {
 /// Appends the encoding of `value` to `bytes`. An error leaves `bytes` unchanged.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> postcard::Result<()> {
     let before = bytes.len();
-    let appended = postcard::serialize_with_flavor(value, Guarded::new(Appending(bytes)));
+    let appended = postcard::serialize_with_flavor(value, StackGuardFlavor::new(AppendFlavor(bytes)));
     if appended.is_err() {
         bytes.truncate(before);
     }
@@ -224,15 +239,15 @@ pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> postcard::Result<Vec<u
 
 /// Writes the encoding of `value` to `out`.
 pub(crate) fn to_io<T: Serialize + ?Sized>(value: &T, out: impl Write) -> postcard::Result<()> {
-    postcard::serialize_with_flavor(value, Guarded::new(ser_flavors::io::WriteFlavor::new(out))).map(drop)
+    postcard::serialize_with_flavor(value, StackGuardFlavor::new(ser_flavors::io::WriteFlavor::new(out))).map(drop)
 }
 
 /// The value that `bytes` encode.
 pub(crate) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<T> {
-    if bytes.len() <= DECODED_BYTES {
+    if bytes.len() <= SHALLOW_DECODE_BYTES {
         return postcard::from_bytes(bytes);
     }
-    let mut deserializer = postcard::Deserializer::from_flavor(Guarded::new(de_flavors::Slice::new(bytes)));
+    let mut deserializer = postcard::Deserializer::from_flavor(StackGuardFlavor::new(de_flavors::Slice::new(bytes)));
     T::deserialize(&mut deserializer)
 }
 
@@ -248,11 +263,14 @@ mod tests {
     #[test]
     fn stacks_leave_most_of_a_limited_process_to_values() {
         let largest = |limit, part| stack_bytes(limit, part).next().unwrap() >> 20;
-        assert_eq!((largest(None, PART_IF_MANY), largest(None, PART_IF_SINGLE)), (256, 256));
+        assert_eq!((largest(None, POOL_STACK_DIVISOR), largest(None, SINGLE_STACK_DIVISOR)), (256, 256));
         assert_eq!(
-            (largest(Some(2_000_000_000), PART_IF_MANY), largest(Some(2_000_000_000), PART_IF_SINGLE)),
+            (largest(Some(2_000_000_000), POOL_STACK_DIVISOR), largest(Some(2_000_000_000), SINGLE_STACK_DIVISOR)),
             (32, 256)
         );
-        assert_eq!((largest(Some(100_000_000), PART_IF_MANY), largest(Some(100_000_000), PART_IF_SINGLE)), (2, 2));
+        assert_eq!(
+            (largest(Some(100_000_000), POOL_STACK_DIVISOR), largest(Some(100_000_000), SINGLE_STACK_DIVISOR)),
+            (2, 2)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! `bench slt`: runs files of sqllogictest on an embedded cluster, and compares each record with plain DataFusion.
+//! `bench slt`: runs sqllogictest files on an embedded cluster, and compares each record with plain DataFusion.
 //!
 //! A record that plain DataFusion passes under this runner must pass on the cluster too. A record that plain DataFusion
 //! fails counts as unsupported, since it says nothing of the cluster: a function, a file or a setting is missing. So
@@ -17,7 +17,7 @@ use sqllogictest::{Record, RecordOutput, Runner, parse_file, strict_column_valid
 use starling::Cluster;
 use starling::frame::Frames;
 
-use crate::measure::Measured;
+use crate::measure::Measurements;
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
 mod engine;
@@ -144,7 +144,7 @@ async fn run_records(
             Ok(RecordOutput::Nothing) => RecordOutcome::Nothing,
             Ok(_) if !is_counted => RecordOutcome::Nothing,
             Ok(_) => RecordOutcome::Pass,
-            Err(error) => RecordOutcome::Fail(shortened(&error.to_string())),
+            Err(error) => RecordOutcome::Fail(truncate_line(&error.to_string())),
         });
     }
     runner.shutdown_async().await;
@@ -182,7 +182,7 @@ fn sql_of(record: &Record<ColumnKind>) -> &str {
 }
 
 /// The text on one line, cut off at the limit.
-fn shortened(text: &str) -> String {
+fn truncate_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(FAILURE_CHARS) {
         Some((end, _)) => format!("{} ...", &line[..end]),
@@ -209,7 +209,7 @@ impl RecordCounts {
     /// Counts the records with these statements by their outcomes on plain DataFusion and on the cluster.
     fn of(sqls: &[&str], plain: &[RecordOutcome], own: &[RecordOutcome], explained: &ExplainedRecords) -> RecordCounts {
         let mut counts = RecordCounts::default();
-        let mut is_needed = vec![false; explained.pieces().len()];
+        let mut is_needed = vec![false; explained.fragments().len()];
         for ((sql, plain), own) in sqls.iter().zip(plain).zip(own) {
             match (plain, own) {
                 (RecordOutcome::Nothing, _) | (_, RecordOutcome::Nothing) => {}
@@ -229,8 +229,8 @@ impl RecordCounts {
                 },
             }
         }
-        for (piece, _) in explained.pieces().iter().zip(is_needed).filter(|(_, is_needed)| !is_needed) {
-            eprint_line(format_args!("  listed as explained, but nothing with it fails: {piece}"));
+        for (fragment, _) in explained.fragments().iter().zip(is_needed).filter(|(_, is_needed)| !is_needed) {
+            eprint_line(format_args!("  listed as explained, but nothing with it fails: {fragment}"));
         }
         counts
     }
@@ -243,7 +243,7 @@ impl RecordCounts {
     }
 
     fn line(&self, case: String, system: &str) -> ResultLine {
-        let measured = Measured { values: vec![f64::from(self.pass)], ..Measured::default() };
+        let measured = Measurements { values: vec![f64::from(self.pass)], ..Measurements::default() };
         ResultLine::new(BENCH, case, system, UNIT, &measured)
             .without_usage()
             .wrong(self.fail > 0)

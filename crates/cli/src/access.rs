@@ -1,4 +1,4 @@
-//! `node ticket`, `node ticket revoke` and `node secret rotate`, which decide who may join a cluster.
+//! Access control commands: `node ticket`, `node ticket revoke` and `node secret rotate`.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -11,9 +11,9 @@ use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, Tic
 
 use super::ask::resolve_connection;
 use super::connection::{ConnectionOptions, secret};
-use super::listing::printable;
 use super::parse::{parse_addrs, parse_duration};
-use super::running::is_loopback;
+use super::run_loop::is_loopback;
+use super::table_format::sanitize;
 use super::{CliError, block_on, eprint_line, print, scheduler_file, units};
 
 const ISSUING: &str = "issuing a ticket";
@@ -34,8 +34,8 @@ pub(super) struct TicketOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "12h")]
     expires: Duration,
 
-    /// The address at which the holder reaches the cluster, such as a DNS name or the outside of a NAT. May be given up
-    /// to 8 times. The cluster is then not asked, and need not run.
+    /// The address at which the holder reaches the cluster, such as a DNS name or the public side of a NAT. May be
+    /// given up to 8 times. With this option the cluster is not contacted, and need not be running.
     #[arg(long, value_name = "ADDRESS")]
     address: Vec<String>,
 
@@ -51,7 +51,7 @@ enum TicketCommand {
 
 #[derive(Debug, Args)]
 struct RevokeOptions {
-    /// The ticket, or the id that `node ticket` has printed beside it.
+    /// The ticket, or the id that `node ticket` printed with it.
     #[arg(value_name = "TICKET|ID")]
     ticket: String,
 
@@ -62,8 +62,8 @@ struct RevokeOptions {
 /// The subcommands of `node secret`.
 #[derive(Debug, Subcommand)]
 pub(super) enum SecretCommand {
-    /// Replace the secret of a running cluster. Connected nodes and clients stay; the old secret and all other tickets
-    /// are refused.
+    /// Replace the secret of a running cluster. Connected nodes and clients stay connected; the old secret and all
+    /// other tickets are rejected.
     Rotate(RotateOptions),
 }
 
@@ -73,7 +73,7 @@ pub(super) struct RotateOptions {
     #[arg(long, value_name = "FILE")]
     new_secret_file: Option<PathBuf>,
 
-    /// Rotate even if nodes cannot be reached. They are shut out until they get the new secret.
+    /// Rotate even if some nodes are unreachable. They are locked out until they get the new secret.
     #[arg(long)]
     force: bool,
 
@@ -122,13 +122,13 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
         if id.expires_at() <= SystemTime::now() {
             return print(format_args!("ticket {id} has expired already"));
         }
-        print(format_args!("ticket {id} is revoked on {}", counted(&confirmation)))?;
+        print(format_args!("ticket {id} is revoked on {}", format_confirmed(&confirmation)))?;
         if !access.stores_revocations() {
             warn(
                 "no running node has a data directory, so the ticket may be valid again after the nodes with the secret have restarted",
             );
         }
-        warn_of(&confirmation.not_saved, "check the files of these nodes before they restart");
+        warn_about_members(&confirmation.not_saved, "check the files of these nodes before they restart");
         check_confirmed(&confirmation, "run this command again once they answer")
     })
 }
@@ -142,25 +142,25 @@ pub(super) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> 
     with_cluster(&options.connection, "rotating the secret", async |access| {
         let rotation = access.rotate_secret(rotate).await?;
         let file = rotation.file.display();
-        print(format_args!("the secret is rotated on {}", counted(&rotation.confirmation)))?;
+        print(format_args!("the secret is rotated on {}", format_confirmed(&rotation.confirmation)))?;
         if rotation.is_in_place {
             print(format_args!("the new secret is in {file}, and the old one beside it in a file named *.previous"))?;
         } else {
             print(format_args!("the new secret is in {file}: put it wherever the old one came from"))?;
         }
         let remedy = "give these nodes the new secret, or a new ticket, before they restart";
-        warn_of(&rotation.confirmation.not_saved, remedy);
+        warn_about_members(&rotation.confirmation.not_saved, remedy);
         check_confirmed(&rotation.confirmation, "restart them with the new secret, or a new ticket")
     })
 }
 
-/// Joins the cluster that the options name, or else that of this machine, for work that needs the secret.
+/// Joins the cluster that the options specify, or else this machine's cluster, and runs work that needs the secret.
 fn with_cluster<T>(
     connection: &ConnectionOptions,
     what: &'static str,
     work: impl AsyncFnOnce(&AccessControl) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    // Each member is asked over a connection of its own.
+    // Each member is queried over a separate connection.
     raise_open_files();
     block_on(async {
         let (addrs, connect) = match resolve_connection(connection, scheduler_file::WAIT_TIMEOUT).await {
@@ -178,26 +178,26 @@ fn with_cluster<T>(
     })
 }
 
-/// Fails for `--insecure`, and for a ticket in the place of the secret.
+/// Fails with `--insecure`, or if there is only a ticket instead of the secret.
 fn require_secret<'a>(secret: Option<&'a ClusterSecret>, what: &'static str) -> Result<&'a ClusterSecret, CliError> {
     let secret = secret.ok_or(AccessError::Mesh(MeshError::Insecure { what }))?;
     if secret.ticket().is_some() { Err(CliError::NeedsSecret(what)) } else { Ok(secret) }
 }
 
-fn counted(confirmation: &Confirmation) -> String {
+fn format_confirmed(confirmation: &Confirmation) -> String {
     format!("{} of {} nodes", confirmation.confirmed, confirmation.confirmed + confirmation.unconfirmed.len())
 }
 
 fn check_confirmed(confirmation: &Confirmation, remedy: &'static str) -> Result<(), CliError> {
     match &confirmation.unconfirmed[..] {
         [] => Ok(()),
-        members => Err(CliError::Unconfirmed { members: printable(&MemberProblem::list(members)), remedy }),
+        members => Err(CliError::Unconfirmed { members: sanitize(&MemberProblem::list(members)), remedy }),
     }
 }
 
-fn warn_of(members: &[MemberProblem], what: &str) {
+fn warn_about_members(members: &[MemberProblem], what: &str) {
     if !members.is_empty() {
-        warn(&format!("{what}: {}", printable(&MemberProblem::list(members))));
+        warn(&format!("{what}: {}", sanitize(&MemberProblem::list(members))));
     }
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use starling_actors::{Cluster, ConnectOptions};
 use starling_core::ids::TaskId;
 
-use super::connection::{ConnectionOptions, Entry, secret};
+use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::parse::{parse_addrs, parse_task};
 use super::scheduler_file;
 use super::{CliError, block_on, print};
@@ -64,8 +64,8 @@ pub(super) async fn connect_as(options: &ConnectionOptions, name: Option<String>
     Ok(Cluster::connect_any(&parse_addrs(&addrs)?, ConnectOptions { name, ..options }).await?)
 }
 
-/// The addresses of the cluster, at least one, and the options to connect with, from the command line and the
-/// configuration file. If a scheduler file names the cluster, waits for it as long as `file_timeout` allows.
+/// Resolves the cluster's addresses (at least one) and connection options from the command line and the configuration
+/// file. If a scheduler file is specified, waits up to `file_timeout` for it.
 pub(super) async fn resolve_connection(
     options: &ConnectionOptions,
     file_timeout: Duration,
@@ -75,8 +75,8 @@ pub(super) async fn resolve_connection(
     let secret = secret(options, &file, false)?;
     let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
     let addrs = match entry {
-        Entry::Addresses(addrs) => addrs,
-        Entry::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
+        JoinTarget::Addresses(addrs) => addrs,
+        JoinTarget::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
     };
     Ok((addrs, connect))
 }

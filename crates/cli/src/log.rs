@@ -1,4 +1,4 @@
-//! The log and the messages of the command on standard error, as text or as JSON.
+//! Logging and user-facing messages on standard error, as text or JSON.
 
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -13,16 +13,16 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::progress::{StderrAside, aside};
+use super::progress::{SuspendingStderr, suspend_bar};
 use super::terminal::{EscapingWriter, escape_controls};
 
-/// The environment variable that chooses the form of the log: `text`, the default, or `json`.
+/// The environment variable that selects the log format: `text` (the default) or `json`.
 const FORMAT_ENV: &str = "STARLING_LOG_FORMAT";
 
-/// The form of the log, as the process was started.
+/// The log format, set once at startup.
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
-/// A form of the log and of the command's messages.
+/// The format of the log and of the command's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum LogFormat {
     Text,
@@ -30,25 +30,25 @@ pub(super) enum LogFormat {
 }
 
 impl LogFormat {
-    /// The form that a value of the environment variable names. Unknown ones are text.
+    /// Parses the environment variable's value. Unknown values select text.
     fn named(value: Option<&str>) -> LogFormat {
         if value.is_some_and(|value| value.eq_ignore_ascii_case("json")) { LogFormat::Json } else { LogFormat::Text }
     }
 }
 
-/// Lets the command's own messages into a log in JSON, whatever `STARLING_LOG` says. Plain text is printed in any case.
+/// Enables the command's own messages in a JSON log, regardless of `STARLING_LOG`. As text they are always printed.
 const OWN_MESSAGES: &str = "starling_cli::log=info";
 
-/// The importance of a message, which its first word tells.
+/// The level of a message, derived from its first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Importance {
+enum MessageLevel {
     Error,
     Warning,
     Info,
 }
 
-/// Targets of the log that stand for other crates, too.
-const PARTS: [(&str, &str); 8] = [
+/// Log targets that also cover other crates.
+const TARGET_ALIASES: [(&str, &str); 8] = [
     ("starling_actors::client", "starling_client"),
     ("starling_actors::link", "starling_link"),
     ("starling_collections::bag", "starling_bag"),
@@ -59,13 +59,13 @@ const PARTS: [(&str, &str); 8] = [
     ("starling::cli", "starling_cli"),
 ];
 
-/// Repeats the directives of a filter for the [`PARTS`] of their targets. The repetitions come first, so that a directive
-/// for a part itself overrides them.
-fn with_parts(filter: &str) -> String {
+/// Repeats each filter directive for its target's [`TARGET_ALIASES`]. The copies come first, so that an explicit
+/// directive for an alias overrides them.
+fn expand_aliases(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (path, part) in PARTS {
+        for (path, part) in TARGET_ALIASES {
             if let Some(module) = target.strip_prefix(path) {
                 directives.push(format!("{part}{module}{level}"));
             } else if path.split_once("::").is_some_and(|(whole, _)| whole == target) {
@@ -77,24 +77,24 @@ fn with_parts(filter: &str) -> String {
     directives.join(",")
 }
 
-/// Logs to standard error, in the `given` form or that of the environment. `STARLING_LOG` chooses the content, as
-/// `RUST_LOG` does elsewhere.
+/// Initializes logging to standard error, in the `given` format or the environment's. `STARLING_LOG` sets the filter,
+/// with the syntax of `RUST_LOG`.
 pub(super) fn init(default: &str, given: Option<LogFormat>) {
     if let Some(format) = given {
-        // A program that runs several commands keeps the first form, as it keeps the first log.
+        // A program that runs several commands keeps the first format, just as it keeps the first subscriber.
         let _ = FORMAT.set(format);
     }
-    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(with_parts(&chosen)).ok());
-    let filter = chosen.unwrap_or_else(|| EnvFilter::new(with_parts(default)));
-    // A failed write would be reported on standard error, too, with a panic. The log may be full, or its terminal gone.
-    let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| StderrAside).with_target(false);
+    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(expand_aliases(&chosen)).ok());
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(expand_aliases(default)));
+    // Otherwise a failed write (full disk, closed terminal) would be reported on standard error too, and panic.
+    let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| SuspendingStderr).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
         let filter = match OWN_MESSAGES.parse() {
             Ok(own) => filter.add_directive(own),
             Err(_) => filter,
         };
-        let log = log.with_writer(|| EscapingWriter::new(StderrAside));
+        let log = log.with_writer(|| EscapingWriter::new(SuspendingStderr));
         log.json().with_env_filter(filter).finish().with(KeepWarnings).try_init()
     } else {
         let log = log.fmt_fields(EscapedFields);
@@ -102,7 +102,8 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
     };
 }
 
-/// Writes the fields of an event without control characters. Further lines are indented, so that none passes for an event.
+/// Formats event fields without control characters. Continuation lines are indented, so that they cannot forge an
+/// event.
 struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
@@ -113,16 +114,16 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Keeps the warnings and errors of the log for dashboards.
+/// A layer that retains warnings and errors for the dashboard.
 struct KeepWarnings;
 
 impl<S: Subscriber> Layer<S> for KeepWarnings {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         if level <= Level::WARN {
-            let mut line = Line::default();
+            let mut line = EventText::default();
             event.record(&mut line);
-            let Line { message, fields } = line;
+            let EventText { message, fields } = line;
             let text = if fields.is_empty() { message } else { format!("{message} ({})", fields.join(", ")) };
             NodeLog::keep(level == Level::ERROR, &text);
         }
@@ -131,12 +132,12 @@ impl<S: Subscriber> Layer<S> for KeepWarnings {
 
 /// The text of an event.
 #[derive(Default)]
-struct Line {
+struct EventText {
     message: String,
     fields: Vec<String>,
 }
 
-impl Visit for Line {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         match field.name() {
             "message" => self.message = format!("{value:?}"),
@@ -149,30 +150,30 @@ fn is_json() -> bool {
     *FORMAT.get_or_init(|| LogFormat::named(std::env::var(FORMAT_ENV).ok().as_deref())) == LogFormat::Json
 }
 
-/// Tells something to people, or to the program that reads the log.
+/// Prints a user-facing message, as text or as a JSON log event.
 pub(super) fn say(text: std::fmt::Arguments<'_>) {
     let whole = text.to_string();
-    let (importance, text) = importance(&whole);
+    let (importance, text) = split_level(&whole);
     if !is_json() {
-        if importance != Importance::Info {
-            NodeLog::keep(importance == Importance::Error, text);
+        if importance != MessageLevel::Info {
+            NodeLog::keep(importance == MessageLevel::Error, text);
         }
         // A closed terminal is no reason to stop a node.
-        let _ = aside(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
+        let _ = suspend_bar(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
         return;
     }
     match importance {
-        Importance::Error => tracing::error!("{text}"),
-        Importance::Warning => tracing::warn!("{text}"),
-        Importance::Info => tracing::info!("{text}"),
+        MessageLevel::Error => tracing::error!("{text}"),
+        MessageLevel::Warning => tracing::warn!("{text}"),
+        MessageLevel::Info => tracing::info!("{text}"),
     }
 }
 
-/// The importance of a message, and the rest of it.
-fn importance(text: &str) -> (Importance, &str) {
-    let marks = [("error: ", Importance::Error), ("warning: ", Importance::Warning)];
+/// Splits a message into its level and the remaining text.
+fn split_level(text: &str) -> (MessageLevel, &str) {
+    let marks = [("error: ", MessageLevel::Error), ("warning: ", MessageLevel::Warning)];
     let marked = marks.into_iter().find_map(|(mark, importance)| Some((importance, text.strip_prefix(mark)?)));
-    marked.unwrap_or((Importance::Info, text))
+    marked.unwrap_or((MessageLevel::Info, text))
 }
 
 #[cfg(test)]
@@ -181,30 +182,30 @@ mod tests {
 
     #[test]
     fn the_first_word_of_a_message_is_its_level() {
-        assert_eq!(importance("warning: no secret"), (Importance::Warning, "no secret"));
+        assert_eq!(split_level("warning: no secret"), (MessageLevel::Warning, "no secret"));
     }
 
     #[test]
-    fn the_environment_names_a_form_in_any_case() {
+    fn the_log_format_variable_is_case_insensitive() {
         assert_eq!(LogFormat::named(Some("JSON")), LogFormat::Json);
     }
 
     #[test]
-    fn other_messages_are_for_information() {
-        assert_eq!(importance("node 7 is ready"), (Importance::Info, "node 7 is ready"));
+    fn other_messages_have_the_info_level() {
+        assert_eq!(split_level("node 7 is ready"), (MessageLevel::Info, "node 7 is ready"));
     }
 
     #[test]
-    fn a_target_stands_for_its_parts_unless_they_have_a_level_of_their_own() {
-        let filter = with_parts("warn,starling_actors=debug,starling_link=off");
+    fn a_directive_covers_its_aliases_unless_they_have_their_own() {
+        let filter = expand_aliases("warn,starling_actors=debug,starling_link=off");
         assert_eq!(filter, "starling_client=debug,starling_link=debug,warn,starling_actors=debug,starling_link=off");
-        assert!(with_parts("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
+        assert!(expand_aliases("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
         let read = EnvFilter::try_new(filter).unwrap().to_string();
         assert!(read.contains("starling_link=off") && !read.contains("starling_link=debug"), "{read}");
     }
 
     #[test]
-    fn own_messages_have_a_filter_that_is_understood() {
+    fn the_filter_for_own_messages_parses() {
         assert!(OWN_MESSAGES.parse::<tracing_subscriber::filter::Directive>().is_ok());
     }
 }

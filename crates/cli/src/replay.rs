@@ -1,4 +1,4 @@
-//! `node replay`, which prints what a scheduler's record holds.
+//! `node replay`, which prints the contents of a scheduler's event record.
 
 use std::fmt;
 use std::fs::File;
@@ -16,7 +16,7 @@ use super::CliError;
 use super::parse::parse_task;
 use super::terminal::EscapingWriter;
 
-/// The largest number of workers, jobs and failures in each list. The others are counted.
+/// The maximum number of workers, jobs and failures in each list. The others are counted.
 const LISTED_MAX: usize = 50;
 
 /// The options of `node replay`.
@@ -72,7 +72,7 @@ fn print_summary(reader: Reader<impl io::Read>, out: &mut impl Write) -> io::Res
     Ok(end)
 }
 
-/// The outer error says that the record does not have the task, the inner one that the output cannot be written.
+/// The outer error means that the task is not in the record, and the inner one that writing the output failed.
 fn print_task_history(
     reader: Reader<impl io::Read>,
     task: TaskId,
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_shown_as_a_date() {
+    fn a_timestamp_is_formatted_as_a_date() {
         for (millis, date) in [
             (0, "1970-01-01 00:00:00 UTC"),
             (951_782_399_999, "2000-02-28 23:59:59 UTC"),

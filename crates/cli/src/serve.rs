@@ -1,4 +1,4 @@
-//! The options of the command without a subcommand, which runs one node of a cluster.
+//! The default command, which runs one node: its options, and how they become a node configuration.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
 use super::config::ConfigFile;
-use super::connection::{ConnectionOptions, Entry, secret};
+use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::dashboard::DashboardOptions;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
-use super::running::{Ended, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
+use super::run_loop::{ExitReason, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
 use super::scheduler_file::cluster_label;
 use super::ticket_text::addresses;
 use super::traces::TraceOptions;
@@ -25,23 +25,23 @@ use super::{CliError, block_on, eprint_line};
 /// The options of a node.
 #[derive(Debug, Args)]
 pub(super) struct NodeOptions {
-    /// The node's role: `scheduler` only schedules, and leads before all others; `worker` only runs tasks; `auto` runs
+    /// The node's role: `scheduler` only schedules, and is preferred as leader; `worker` only runs tasks; `auto` runs
     /// tasks, and schedules if it is elected. The default is auto, or worker in a cluster that has a node of the role
     /// scheduler.
     #[arg(long, value_enum)]
     role: Option<RoleOption>,
 
     /// The directory in which a node that may schedule keeps its identity, its part of the cluster's log and the
-    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and the
-    /// scheduler file.
+    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and
+    /// the scheduler file.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 
-    /// Keep nothing for the next start. A scheduler that is started again has forgotten detached jobs and data sets.
+    /// Do not persist state. A restarted scheduler loses detached jobs and data sets.
     #[arg(long, conflicts_with = "data_dir")]
     no_data_dir: bool,
 
-    /// The largest number of nodes that vote on the leader: 1, 3 or 5. The default is 3.
+    /// The maximum number of nodes that vote on the leader: 1, 3 or 5. The default is 3.
     #[arg(long, value_name = "N", value_parser = parse_voters)]
     voters: Option<usize>,
 
@@ -57,7 +57,7 @@ pub(super) struct NodeOptions {
     #[arg(long, conflicts_with = "listen")]
     no_listen: bool,
 
-    /// The largest number of nodes and clients that are connected with this node. A scheduler is connected with all.
+    /// The maximum number of nodes and clients that are connected with this node. A scheduler is connected with all.
     /// `node config` shows the default.
     #[arg(long, value_name = "N")]
     peers_max: Option<NonZeroUsize>,
@@ -91,7 +91,7 @@ pub(super) struct NodeOptions {
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=60_000))]
     saturation_ms: Option<u64>,
 
-    /// The largest number of tasks that the scheduler holds at a time, at about 300 bytes each; further submissions
+    /// The maximum number of tasks that the scheduler holds at a time, at about 300 bytes each; further submissions
     /// wait. 0 is for no limit. The default is 20 million.
     #[arg(long, value_name = "N")]
     tasks_max: Option<u64>,
@@ -108,8 +108,8 @@ pub(super) struct NodeOptions {
     #[arg(long)]
     name: Option<String>,
 
-    /// Exit when standard input ends, or when nothing comes from there for a minute. The nodes of `node ssh` end with
-    /// their connection this way.
+    /// Exit when standard input closes or is silent for a minute. The nodes of `node ssh` use this to stop with their
+    /// connection.
     #[arg(long)]
     attached: bool,
 
@@ -129,13 +129,13 @@ pub(super) enum RoleOption {
 }
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
-pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
+pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
     let scheduler_file = scheduler_file(options, &file, &config)?;
     let mut mesh = MeshOptions::default();
-    // A directory that was named may be on a volume that moves between machines. The default one belongs to this
-    // machine, and to one cluster.
+    // An explicit directory may be on a volume that moves between machines. The default directory is specific to this
+    // machine and to one cluster.
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
         mesh = mesh.default_data_dir_of(scheduler_file.as_ref().map(|file| cluster_label(file.path())));
@@ -165,7 +165,7 @@ fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> 
     Some(starling_pyhost::host(interpreter, config.nthreads as usize))
 }
 
-/// The use that the node makes of a scheduler file, if one is named.
+/// Whether the node writes or reads the scheduler file, if one is specified.
 fn scheduler_file(
     options: &NodeOptions,
     file: &ConfigFile,
@@ -173,7 +173,7 @@ fn scheduler_file(
 ) -> Result<Option<SchedulerFileUse>, CliError> {
     if config.role != NodeRole::Scheduler {
         return Ok(match options.connection.entry(file)? {
-            Some(Entry::SchedulerFile(path)) => Some(SchedulerFileUse::Join(path.to_owned())),
+            Some(JoinTarget::SchedulerFile(path)) => Some(SchedulerFileUse::Join(path.to_owned())),
             _ => None,
         });
     }
@@ -183,7 +183,7 @@ fn scheduler_file(
     }
 }
 
-/// The interpreter for Python tasks. A client of Python can run any code, and so only members may be one.
+/// The interpreter for Python tasks. Python clients can run arbitrary code, so they must be authenticated members.
 fn python(options: &NodeOptions, file: &ConfigFile, config: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
     let is_open = config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback);
     match options.python.as_ref().or(file.python.as_ref()) {
@@ -197,13 +197,13 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     let role = options.role.or(file.role);
     let entry = match role {
         // A scheduler writes the scheduler file, and joins others only by their addresses.
-        Some(RoleOption::Scheduler) => Some(Entry::Addresses(addresses(options.connection.join_or(file))?)),
+        Some(RoleOption::Scheduler) => Some(JoinTarget::Addresses(addresses(options.connection.join_or(file))?)),
         _ => options.connection.entry(file)?,
     };
     let (join, is_first) = match entry {
-        Some(Entry::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
+        Some(JoinTarget::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
         // The addresses are read when the node starts.
-        Some(Entry::SchedulerFile(_)) => (Vec::new(), false),
+        Some(JoinTarget::SchedulerFile(_)) => (Vec::new(), false),
         None => (Vec::new(), true),
     };
     let role = match role {
@@ -290,8 +290,8 @@ fn parse_voters(text: &str) -> Result<usize, String> {
     }
 }
 
-/// The default data directory, in the user's directory for state. It is named by the port. A node whose port the system
-/// chooses takes the first directory that no other node uses.
+/// The default data directory, named after the port, in the user's state directory. A node with an ephemeral port uses
+/// the first directory that no other node is using.
 fn default_data_dir(listen: &[Multiaddr]) -> Option<DataDir> {
     let port = listen.iter().flat_map(|addr| addr.iter()).find_map(|part| match part {
         Protocol::Tcp(port) if port > 0 => Some(port),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_options_are_read_checked_and_go_before_the_file() {
+    fn memory_options_are_validated_and_override_the_file() {
         let memory = |args: &[&'static str], text: &str| {
             let all = ["node", "--insecure", "--join", "10.12.0.10"].into_iter().chain(args.iter().copied());
             node_config(&options(all), &file(text)).map(|config| config.memory)
@@ -418,14 +418,14 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_without_a_node_to_join_is_a_wrong_use() {
+    fn a_worker_without_a_join_address_is_a_usage_error() {
         let options = options(["node", "--insecure", "--role", "worker"]);
         let error = node_config(&options, &ConfigFile::default()).unwrap_err();
         assert_eq!(error.exit_code(), USAGE);
     }
 
     #[test]
-    fn a_scheduler_file_is_joined_by_everybody_but_a_scheduler() {
+    fn every_role_but_scheduler_joins_through_the_scheduler_file() {
         let role = |args: &[&'static str]| {
             let all =
                 ["node", "--insecure", "--scheduler-file", "cluster.json"].into_iter().chain(args.iter().copied());
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_of_the_other_role_has_is_refused_on_the_command_line_and_passed_over_in_a_file() {
+    fn options_of_another_role_are_rejected_as_arguments_but_ignored_in_the_file() {
         let error = |args: &[&str]| {
             let mut all = vec!["node", "--insecure"];
             all.extend(args);
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_goes_before_the_file() {
+    fn the_command_line_overrides_the_file() {
         let file = file("insecure = true\nallowed-failures = 7\nrecord = 'log'\nrecord-limit = '1GiB'\n");
         let args =
             ["node", "--saturation-ms", "3", "--allowed-failures", "0", "--record", "other", "--record-limit", "2MiB"];

@@ -13,7 +13,7 @@ use super::connection::ConnectionOptions;
 use super::parse::parse_job_name;
 use super::{CliError, block_on, eprint_line, jobs, print};
 
-/// The longest wait for the cluster's confirmation that a task is cancelled.
+/// The timeout for the cluster's confirmation that a task is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of `node submit`.
@@ -42,7 +42,7 @@ pub(super) struct SubmitOptions {
 
 /// Runs `node submit`.
 pub(super) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
-    // Mistakes in the arguments are found before a connection is made.
+    // Validate the arguments before connecting.
     let call = Call::from_json(&options.task, &options.args)?;
     block_on(async {
         let cluster = connect_as(&options.connection, options.name.clone()).await?;
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_stands_alone_or_with_its_arguments() {
+    fn arguments_are_optional() {
         let alone = options(&["my::count"]);
         assert_eq!((alone.task.as_str(), alone.args.as_str(), alone.name), ("my::count", "[]", None));
         assert!(!alone.detach);
@@ -138,15 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_name_or_argument_is_a_wrong_use_and_told_before_a_cluster_is_looked_for() {
-        for (args, told) in [
+    fn an_invalid_name_or_argument_is_a_usage_error_before_connecting() {
+        for (args, message) in [
             (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
             (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::submit::tests::lengths("),
             (["lengths", "{}"], "are not a JSON array"),
         ] {
             let error = submit(&options(&args)).unwrap_err();
-            assert!(error.to_string().contains(told), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
             assert_eq!(error.exit_code(), USAGE);
         }
         let error = submit(&options(&["lengths", r#"[["a"], 1]"#, "--config", "/dev/null"])).unwrap_err();
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn ctrl_c_gives_the_task_up_and_says_so() {
+    async fn ctrl_c_cancels_the_task_and_reports_it() {
         let cluster = Cluster::local(1).await.unwrap();
         let outcome = run(&cluster, Call::from_json("long", "[]").unwrap(), BEGUN.notified()).await;
         assert!(matches!(outcome, Err(CliError::Interrupted)), "{outcome:?}");
         *MAY_END.0.lock().unwrap() = true;
         MAY_END.1.notify_all();
-        // The cluster goes on.
+        // The cluster still works.
         let after = run(&cluster, Call::from_json("lengths", r#"[["a"], 1]"#).unwrap(), pending()).await;
         assert_eq!(after.unwrap(), "[1]");
         cluster.shutdown().await;

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
-use super::connect::{MeshHold, RECONNECT_TIMEOUT, open};
+use super::connect::{MeshOwnership, RECONNECT_TIMEOUT, open};
 use super::job::JobClient;
 use super::pinning::PinListener;
 use starling_link::background::spawn_on;
@@ -58,12 +58,12 @@ impl NodeClient {
         NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener, worker_info }
     }
 
-    /// Sets the function that hears of the pins of the node's tasks. It must not block.
+    /// Sets the callback for pin changes by the node's tasks. It must not block.
     pub fn on_pin_change(&self, listener: impl Fn(PinChange) + Send + Sync + 'static) {
         self.pin_listener.get_or_init(|| Arc::new(listener));
     }
 
-    /// Lets the node's tasks see how their worker describes itself.
+    /// Makes the worker's description available to the node's tasks.
     pub fn set_worker_info(&self, info: &WorkerInfo) {
         self.worker_info.get_or_init(|| info.clone());
     }
@@ -79,8 +79,9 @@ impl NodeClient {
         let actors = self.actors.clone();
         spawn_on(&self.runtime, async move {
             // The caller waits for this message.
-            let _ = sender
-                .send(open(&mesh, &leaders, &actors, MeshHold::Nodes, String::new(), name, RECONNECT_TIMEOUT).await);
+            let _ = sender.send(
+                open(&mesh, &leaders, &actors, MeshOwnership::Nodes, String::new(), name, RECONNECT_TIMEOUT).await,
+            );
         });
         let client = receiver.recv().map_err(|_| ClusterError::Mesh(MeshError::Closed))??;
         let lost = connected.replace(Arc::clone(&client));
@@ -112,12 +113,12 @@ impl NodeClient {
         self.slots.get_or_init(OnceLock::new)
     }
 
-    /// The client's name, for people.
+    /// The client's display name.
     pub(crate) fn label(&self) -> String {
         format!("tasks on {}", self.name)
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -142,20 +143,22 @@ impl CurrentNode {
         self.0.client()
     }
 
-    /// As [`Cluster::current`], on any thread that may block.
+    /// Like [`Cluster::current`], on any thread that may block.
     #[doc(hidden)]
     pub fn cluster(&self) -> Result<Cluster, ClusterError> {
         Ok(Cluster::of_node(self.client()?, self.0.label(), 0))
     }
 
-    /// A client for a short errand. Unlike the shared one, it leaves with its last handle.
+    /// Connects a separate, short-lived client. Unlike the shared client, it disconnects when its last handle is
+    /// dropped.
     #[doc(hidden)]
     #[inline(never)]
     pub fn connect_apart(&self) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
         Box::pin(async move {
             let NodeClient { mesh, leaders, actors, .. } = &*self.0;
             let client =
-                open(mesh, leaders, actors, MeshHold::Nodes, String::new(), self.0.label(), RECONNECT_TIMEOUT).await?;
+                open(mesh, leaders, actors, MeshOwnership::Nodes, String::new(), self.0.label(), RECONNECT_TIMEOUT)
+                    .await?;
             Ok(Cluster::of_node(client, self.0.label(), 0))
         })
     }
@@ -165,7 +168,7 @@ impl CurrentNode {
         self.0.mesh.node()
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.0.name

@@ -1,4 +1,4 @@
-//! A client's mesh without a job, for requests that need no scheduler.
+//! Joins a mesh as a client without opening a job, for requests that need no scheduler.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use starling_runtime::secret::ClusterSecret;
 use crate::cluster_error::ClusterError;
 
 /// A mesh that has joined a cluster. Its owner shuts it down.
-pub(crate) struct Visit {
+pub(crate) struct JoinedMesh {
     pub(crate) mesh: Mesh,
     /// The node that has answered.
     pub(crate) node: NodeId,
@@ -21,20 +21,20 @@ pub(crate) struct Visit {
 
 /// Joins at the first address that answers. The error is a refusal if there was one, and otherwise that of the first
 /// address.
-pub(crate) async fn visit(
+pub(crate) async fn join_mesh(
     addrs: &[Multiaddr],
     secret: Option<ClusterSecret>,
     name: &str,
-) -> Result<Visit, ClusterError> {
+) -> Result<JoinedMesh, ClusterError> {
     let member = MemberInfo { name: name.to_owned(), role: Role::Client, room: 0, keeps: false };
     let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
     let (mesh, mut events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-    // This ends with the mesh.
+    // This task exits when the mesh shuts down.
     spawn(async move { while events.recv().await.is_some() {} });
     let mut errors = Vec::new();
     for addr in addrs {
         match mesh.join(addr).await {
-            Ok(node) => return Ok(Visit { mesh, node, addr: addr.clone() }),
+            Ok(node) => return Ok(JoinedMesh { mesh, node, addr: addr.clone() }),
             Err(error) => errors.push(error),
         }
     }

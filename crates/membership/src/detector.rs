@@ -1,54 +1,54 @@
-//! The timeouts of failure detection: when a silent member is probed, when it is suspected, and when a suspect is down.
-//! All times are the node's own (see `health`).
+//! The failure detector: when a silent member is probed, when it is suspected, and when a suspect is declared down. All
+//! times are in the node's own time, which excludes stalls (see `health`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::ids::NodeId;
 
-use crate::health::stretch;
+use crate::health::scale_timeout;
 use crate::{Departure, State};
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The silence after which a peer is probed through others.
+/// The silence after which a peer is probed indirectly.
 const PROBE_AFTER: Duration = Duration::from_millis(1400);
 
 /// The silence after which a peer is suspected.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(2400);
 
-/// The factor on both for a member that is not connected, and so sends no heartbeats.
+/// The multiplier on both timeouts for a member that is not connected, and so sends no heartbeats.
 const UNCONNECTED_FACTOR: u32 = 3;
 
 /// The time that a suspect has to refute a confirmed suspicion, in a mesh of up to ten nodes.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same for a suspect that has hung up.
+/// The suspicion timeout for a member that has closed its connection.
 const HANG_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// The number of accusers that confirm a suspicion. Each one that is lacking adds the timeout once more.
+/// The number of accusers that confirm a suspicion. Each missing accuser adds one more timeout.
 const ACCUSERS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct FailureDetector {
-    watches: BTreeMap<NodeId, Watch>,
-    /// Has only live members, and holds for their present versions.
+    watches: BTreeMap<NodeId, MonitoredMember>,
+    /// Suspicions of live members only, valid for their current versions.
     suspicions: BTreeMap<NodeId, Suspicion>,
 }
 
-/// A member from which this node expects to hear.
-struct Watch {
+/// A member that this node monitors.
+struct MonitoredMember {
     heard_at: Duration,
     probed_at: Duration,
-    /// As in the member's last heartbeat.
+    /// The slowness in the member's last heartbeat.
     slowness: u8,
-    /// The silence that does not count.
+    /// Additional silence that is tolerated.
     grace: Duration,
 }
 
-impl Watch {
-    fn new(now: Duration) -> Watch {
-        Watch { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
+impl MonitoredMember {
+    fn new(now: Duration) -> MonitoredMember {
+        MonitoredMember { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
     }
 
     fn silent_since(&self) -> Duration {
@@ -61,15 +61,15 @@ struct Suspicion {
     /// Never empty.
     accusers: Vec<u64>,
     hung_up: bool,
-    /// The highest that any accuser knows of the suspect.
+    /// The highest slowness that any accuser reports for the suspect.
     slowness: u8,
-    /// True if no other accuser is waited for.
+    /// True if the suspicion needs no further accusers.
     is_conclusive: bool,
 }
 
 /// The watched members that have been silent for too long.
 #[derive(Default)]
-pub(crate) struct Overdue {
+pub(crate) struct OverdueMembers {
     pub(crate) to_probe: Vec<NodeId>,
     pub(crate) to_suspect: Vec<NodeId>,
     /// The number of peers whose heartbeat is late.
@@ -77,11 +77,14 @@ pub(crate) struct Overdue {
 }
 
 impl FailureDetector {
-    /// Watches these members, each with its grace, and no others.
+    /// Replaces the set of monitored members, each with its grace period.
     pub(crate) fn watch(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
         let mut before = std::mem::take(&mut self.watches);
         for (node, grace) in nodes {
-            self.watches.entry(node).or_insert_with(|| before.remove(&node).unwrap_or(Watch::new(now))).grace = grace;
+            self.watches
+                .entry(node)
+                .or_insert_with(|| before.remove(&node).unwrap_or(MonitoredMember::new(now)))
+                .grace = grace;
         }
     }
 
@@ -89,8 +92,8 @@ impl FailureDetector {
         self.watches.contains_key(&node)
     }
 
-    /// Notes a message of a member. That does not refute a suspicion, but starts its timeout again.
-    pub(crate) fn hear(&mut self, now: Duration, node: NodeId) {
+    /// Records a message from a member. This restarts the timeout of a suspicion, but does not refute it.
+    pub(crate) fn record_message(&mut self, now: Duration, node: NodeId) {
         if let Some(watch) = self.watches.get_mut(&node) {
             watch.heard_at = now;
         }
@@ -103,12 +106,12 @@ impl FailureDetector {
         self.watches.get(&node).map_or(0, |watch| watch.slowness)
     }
 
-    /// Notes the slowness of a peer, which is watched from now on if it was not.
+    /// Records a peer's slowness, and starts monitoring the peer if necessary.
     pub(crate) fn set_slowness(&mut self, now: Duration, node: NodeId, slowness: u8) {
-        self.watches.entry(node).or_insert(Watch::new(now)).slowness = slowness;
+        self.watches.entry(node).or_insert(MonitoredMember::new(now)).slowness = slowness;
     }
 
-    /// Begins or confirms a suspicion. Returns true if that is news for others.
+    /// Starts or confirms a suspicion. Returns true if the change should be gossiped.
     pub(crate) fn accuse(&mut self, now: Duration, node: NodeId, accuser: u64, hung_up: bool, slowness: u8) -> bool {
         let new = Suspicion { since: now, accusers: Vec::new(), hung_up, slowness, is_conclusive: false };
         let suspicion = self.suspicions.entry(node).or_insert(new);
@@ -121,8 +124,8 @@ impl FailureDetector {
         is_news
     }
 
-    /// Lets a suspicion do without further accusers.
-    pub(crate) fn conclude(&mut self, node: NodeId) {
+    /// Marks a suspicion as needing no further accusers.
+    pub(crate) fn mark_conclusive(&mut self, node: NodeId) {
         if let Some(suspicion) = self.suspicions.get_mut(&node) {
             suspicion.is_conclusive = true;
         }
@@ -142,34 +145,34 @@ impl FailureDetector {
         })
     }
 
-    pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
-        let mut overdue = Overdue::default();
+    pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> OverdueMembers {
+        let mut overdue = OverdueMembers::default();
         for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.silent_since() + PROBE_AFTER) {
             overdue.late_peers +=
-                usize::from(is_peer(node) && now >= watch.silent_since() + stretch(PROBE_AFTER, watch.slowness));
+                usize::from(is_peer(node) && now >= watch.silent_since() + scale_timeout(PROBE_AFTER, watch.slowness));
             let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
             let slowness = slowness.max(watch.slowness);
-            if now >= watch.silent_since().max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {
+            if now >= watch.silent_since().max(watch.probed_at) + scale_timeout(PROBE_AFTER * factor, slowness) {
                 watch.probed_at = now;
                 overdue.to_probe.push(node);
             }
-            if now >= watch.silent_since() + stretch(SUSPECT_AFTER * factor, slowness) {
+            if now >= watch.silent_since() + scale_timeout(SUSPECT_AFTER * factor, slowness) {
                 overdue.to_suspect.push(node);
             }
         }
         overdue
     }
 
-    /// The suspects whose time is over, in a mesh of `nodes` nodes.
+    /// The suspects whose timeout has expired, in a mesh of `nodes` nodes.
     pub(crate) fn expired(&self, now: Duration, slowness: u8, nodes: usize) -> Vec<(NodeId, Departure)> {
         let size_factor = (nodes as f64).log10().max(1.0);
         let accusers_expected = ACCUSERS_MAX.min(nodes.saturating_sub(1));
         let verdict = |(&node, suspicion): (&NodeId, &Suspicion)| {
             let (timeout, departure) = if suspicion.hung_up {
-                (stretch(HANG_UP_TIMEOUT, slowness), Departure::Ended)
+                (scale_timeout(HANG_UP_TIMEOUT, slowness), Departure::Ended)
             } else {
                 let theirs = self.slowness_of(node).max(suspicion.slowness);
-                (stretch(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
+                (scale_timeout(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
             };
             let lacking =
                 if suspicion.is_conclusive { 0 } else { accusers_expected.saturating_sub(suspicion.accusers.len()) };

@@ -1,4 +1,4 @@
-//! The members that a node knows, itself included, and their checksums.
+//! The member table, including this node, with bucketed checksums for anti-entropy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use starling_core::splitmix::mix;
 use crate::hash::hash_node;
 use crate::{Departure, Digest, Ident, Profile, Report, State};
 
-/// The largest number of members that are remembered, those that went down lately included, and also the largest
-/// number of clients. Reports about more are ignored.
+/// The maximum number of members in the table, including those recently down. The same limit applies separately to
+/// clients. Reports beyond it are ignored.
 pub const MEMBERS_MAX: usize = 32_768;
 
 /// The number of checksums in a digest.
 const BUCKETS: usize = 64;
 
-/// The time for which a node that is down is remembered, and so is dialed after a cut.
-const NODE_REMEMBERED: Duration = Duration::from_secs(600);
+/// How long a down node stays in the table, so that it is redialed after a network partition.
+const NODE_RETENTION: Duration = Duration::from_secs(600);
 
-/// The time for which a client that is down is remembered: until its last messages have arrived.
-const CLIENT_REMEMBERED: Duration = Duration::from_secs(5);
+/// How long a down client stays in the table: long enough for its last messages to arrive.
+const CLIENT_RETENTION: Duration = Duration::from_secs(5);
 
 pub(crate) struct MemberTable<P> {
-    entries: BTreeMap<NodeId, Entry<P>>,
+    entries: BTreeMap<NodeId, MemberEntry<P>>,
     /// All and only the members that are down.
     forget_at: BTreeMap<NodeId, Duration>,
     /// The XOR of the hashes of each bucket's live nodes.
@@ -33,7 +33,7 @@ pub(crate) struct MemberTable<P> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Entry<P> {
+pub(crate) struct MemberEntry<P> {
     pub(crate) ident: Ident<P>,
     pub(crate) version: u32,
     /// `None` while the member is alive or suspect.
@@ -46,11 +46,11 @@ impl<P: Profile> MemberTable<P> {
         MemberTable { entries, forget_at, buckets: [0; BUCKETS], live_nodes: 0, clients: 0 }
     }
 
-    pub(crate) fn get(&self, node: NodeId) -> Option<&Entry<P>> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&MemberEntry<P>> {
         self.entries.get(&node)
     }
 
-    pub(crate) fn get_live(&self, node: NodeId) -> Option<&Entry<P>> {
+    pub(crate) fn get_live(&self, node: NodeId) -> Option<&MemberEntry<P>> {
         self.get(node).filter(|entry| entry.departure.is_none())
     }
 
@@ -58,7 +58,7 @@ impl<P: Profile> MemberTable<P> {
         self.entries.values().filter(|entry| entry.departure.is_none()).map(|entry| &entry.ident)
     }
 
-    /// The members that went down without a farewell.
+    /// The members that went down without a leave message.
     pub(crate) fn lost(&self) -> impl Iterator<Item = &Ident<P>> {
         let down = self.forget_at.keys().filter_map(|node| self.get(*node));
         down.filter(|entry| entry.departure != Some(Departure::Left)).map(|entry| &entry.ident)
@@ -70,17 +70,17 @@ impl<P: Profile> MemberTable<P> {
     }
 
     pub(crate) fn nbytes(&self) -> usize {
-        self.entries.len() * (size_of::<(NodeId, Entry<P>)>() + size_of::<(NodeId, u64, P)>())
+        self.entries.len() * (size_of::<(NodeId, MemberEntry<P>)>() + size_of::<(NodeId, u64, P)>())
     }
 
-    pub(crate) fn has_room_for(&self, ident: &Ident<P>) -> bool {
+    pub(crate) fn has_capacity_for(&self, ident: &Ident<P>) -> bool {
         let alike = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
         alike < MEMBERS_MAX
     }
 
-    pub(crate) fn insert(&mut self, now: Duration, entry: Entry<P>) {
+    pub(crate) fn insert(&mut self, now: Duration, entry: MemberEntry<P>) {
         let node = entry.ident.node();
-        let remembered = if entry.ident.is_client() { CLIENT_REMEMBERED } else { NODE_REMEMBERED };
+        let remembered = if entry.ident.is_client() { CLIENT_RETENTION } else { NODE_RETENTION };
         match entry.departure {
             Some(_) => self.forget_at.insert(node, now + remembered),
             None => self.forget_at.remove(&node),
@@ -98,7 +98,7 @@ impl<P: Profile> MemberTable<P> {
         }
     }
 
-    fn count(&mut self, entry: &Entry<P>, change: isize) {
+    fn count(&mut self, entry: &MemberEntry<P>, change: isize) {
         if entry.ident.is_client() {
             self.clients = self.clients.saturating_add_signed(change);
         } else if entry.departure.is_none() {
@@ -109,7 +109,7 @@ impl<P: Profile> MemberTable<P> {
         }
     }
 
-    /// Forgets the members that have been down for long. Returns true if there were any.
+    /// Removes the members that have been down past their retention time. Returns true if there were any.
     pub(crate) fn forget_expired(&mut self, now: Duration) -> bool {
         let expired: Vec<_> = self.forget_at.iter().filter(|(_, at)| **at <= now).map(|(node, _)| *node).collect();
         expired.iter().for_each(|node| self.remove(*node));
@@ -125,14 +125,14 @@ impl<P: Profile> MemberTable<P> {
     }
 
     /// The live nodes of the buckets in which another table differs.
-    pub(crate) fn differing(&self, other: &Digest) -> impl Iterator<Item = &Entry<P>> {
+    pub(crate) fn differing_members(&self, other: &Digest) -> impl Iterator<Item = &MemberEntry<P>> {
         let differs = move |bucket: usize| other.0.get(bucket) != Some(&self.buckets[bucket]);
         let entries = self.entries.iter().filter(move |(node, _)| differs(bucket_of(**node))).map(|(_, entry)| entry);
         entries.filter(|entry| entry.departure.is_none() && !entry.ident.is_client())
     }
 }
 
-impl<P: Profile> Entry<P> {
+impl<P: Profile> MemberEntry<P> {
     pub(crate) fn stamp(&self) -> (u64, u32) {
         (self.ident.incarnation(), self.version)
     }

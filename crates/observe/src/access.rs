@@ -1,12 +1,13 @@
-//! Who may look: everybody on this machine, and others with a token. A private dashboard asks everybody for it.
+//! Dashboard authentication. Local requests are allowed, and remote requests need a token. A private dashboard always
+//! needs the token.
 //!
-//! In a cluster without a secret, everybody may look, but no page of another site. Such a page could point its own name
-//! to this machine, so a request must name the machine by an address or by its own name.
+//! A cluster without a secret allows all requests except cross-site ones. To prevent DNS rebinding, the `Host` header
+//! must then be an IP address or one of this machine's names.
 //!
-//! The token is derived from the cluster's secret, so every node knows it, and the secret cannot be computed from it. It
-//! only lets people look, and changes with the secret. The holder of a ticket gets a token of its own, which begins with
-//! the ticket's id and ends with the ticket. The page gets it behind the `#` of its address, which browsers send to nobody, and exchanges
-//! it for a cookie.
+//! The token is derived from the cluster's secret with an HMAC, so every node knows it and it does not reveal the
+//! secret. It grants read-only access, and changes with the secret. A ticket holder gets a separate token, which starts
+//! with the ticket's id and expires with the ticket. The page receives the token in the URL fragment, which browsers
+//! never send, and exchanges it for a cookie.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,15 +21,15 @@ use starling_runtime::mesh::Mesh;
 use starling_runtime::secret::{ClusterSecret, TicketId};
 use tokio::sync::Semaphore;
 
-/// The time that a wrong token costs.
+/// The delay before a wrong token is rejected.
 const WRONG_TOKEN_DELAY: Duration = Duration::from_secs(1);
-/// The number of wrong tokens that are refused in that time. Others wait for their turn.
+/// The number of wrong tokens that are rejected per delay. Further ones are queued.
 const WRONG_TOKENS_AT_ONCE: usize = 16;
 
 /// The length of a [`Token`] as text.
 const TOKEN_DIGITS: usize = 64;
 
-/// A token that lets its owner look at a cluster's dashboards.
+/// A token that grants read access to a cluster's dashboards.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token([u8; 32]);
 
@@ -39,7 +40,7 @@ impl fmt::Debug for Token {
 }
 
 impl fmt::Display for Token {
-    /// Writes the token as it stands in links.
+    /// Formats the token as it appears in URLs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -61,19 +62,19 @@ impl Token {
 
 /// The source of a dashboard's tokens.
 #[derive(Clone, Debug)]
-pub(crate) enum Tokens {
+pub(crate) enum TokenSource {
     /// A secret that never changes.
     Fixed(ClusterSecret),
-    /// The present secret of a mesh, which also knows the revoked tickets.
+    /// The current secret of a mesh, which also knows the revoked tickets.
     OfMesh(Mesh),
 }
 
-impl Tokens {
-    /// The token for the holder of a ticket, or else for those of the secret. `None` if the ticket has ended.
+impl TokenSource {
+    /// The token for a ticket holder, or else for holders of the secret. `None` if the ticket is no longer valid.
     pub(crate) fn text_for(&self, ticket: Option<TicketId>) -> Option<String> {
         let secret = match self {
-            Tokens::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
-            Tokens::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
+            TokenSource::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
+            TokenSource::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
         }?;
         Some(match ticket {
             Some(id) => format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of ticket {id}"))),
@@ -81,7 +82,7 @@ impl Tokens {
         })
     }
 
-    /// True if `text` is a valid token. The time does not tell how much of it is right.
+    /// True if `text` is a valid token. The comparison takes constant time.
     fn accept(&self, text: &str) -> bool {
         let ticket = text.len().checked_sub(TOKEN_DIGITS).and_then(|end| text.get(..end)?.parse().ok());
         self.text_for(ticket).is_some_and(|own| {
@@ -90,57 +91,61 @@ impl Tokens {
     }
 }
 
-/// The answer to a request for something that not everybody may see.
+/// The authorization decision for a protected route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AccessDecision {
     Admitted,
     /// There is no token.
     NoToken,
     WrongToken,
-    /// A page of another site has sent the request.
-    OtherSite,
-    /// The request names a host that may belong to another site.
-    OtherName,
+    /// The request is cross-site.
+    CrossSite,
+    /// The `Host` header is not one of this machine's names, which may be DNS rebinding.
+    UnknownHost,
 }
 
-/// Decides who may look.
+/// The access policy of a dashboard.
 #[derive(Debug)]
 pub(crate) struct Access {
-    /// `None` in a cluster without a secret, where everybody may do everything.
-    tokens: Option<Tokens>,
+    /// `None` in a cluster without a secret, where no authentication is needed.
+    tokens: Option<TokenSource>,
     /// The name of the cookie. Browsers share cookies between the ports of a host, so it names the port.
     cookie: String,
     /// The names of this machine in lower case.
     names: Vec<String>,
-    /// True if people on this machine need the token, too.
+    /// True if local requests need the token too.
     is_private: bool,
     refusing: Semaphore,
 }
 
 impl Access {
-    pub(crate) fn new(tokens: Option<Tokens>, port: u16, names: Vec<String>, is_private: bool) -> Access {
+    pub(crate) fn new(tokens: Option<TokenSource>, port: u16, names: Vec<String>, is_private: bool) -> Access {
         let cookie = format!("starling-{port}");
         Access { tokens, cookie, names, is_private, refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE) }
     }
 
-    pub(crate) fn judge(&self, peer: IpAddr, headers: &HeaderMap) -> Verdict {
+    pub(crate) fn authorize(&self, peer: IpAddr, headers: &HeaderMap) -> AccessDecision {
         if text_of(headers, "sec-fetch-site") == Some("cross-site") {
-            return Verdict::OtherSite;
+            return AccessDecision::CrossSite;
         }
         let Some(tokens) = &self.tokens else {
-            return if self.is_own(&host_of(headers)) { Verdict::Admitted } else { Verdict::OtherName };
+            return if self.is_own_host(&host_of(headers)) {
+                AccessDecision::Admitted
+            } else {
+                AccessDecision::UnknownHost
+            };
         };
         match self.given(headers) {
-            Some(given) if tokens.accept(given) => Verdict::Admitted,
-            _ if !self.is_private && is_local(peer, headers) => Verdict::Admitted,
-            Some(_) => Verdict::WrongToken,
-            None => Verdict::NoToken,
+            Some(given) if tokens.accept(given) => AccessDecision::Admitted,
+            _ if !self.is_private && is_local(peer, headers) => AccessDecision::Admitted,
+            Some(_) => AccessDecision::WrongToken,
+            None => AccessDecision::NoToken,
         }
     }
 
-    /// True for names that no other site can point to this machine.
-    fn is_own(&self, host: &str) -> bool {
-        is_here(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
+    /// True for host names that are safe from DNS rebinding.
+    fn is_own_host(&self, host: &str) -> bool {
+        is_loopback_name(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
     }
 
     fn given<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
@@ -150,19 +155,19 @@ impl Access {
         bearer.map(str::trim).or_else(|| named.next())
     }
 
-    /// The cookie that lets a browser look from now on. `None` for a request without the token: people on this machine
-    /// may look without it, but do not get it.
+    /// The session cookie for a browser. `None` for a request without the token: local requests are allowed without it,
+    /// but must not learn it.
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
         let tokens = self.tokens.as_ref()?;
         let token = self.given(headers).filter(|given| tokens.accept(given))?;
-        // A proxy such as JupyterHub's has other people's servers under other paths, which must not get the token.
-        // Without a path, the cookie holds for the folder of the request as the browser sees it: `PREFIX/api`.
+        // A proxy such as JupyterHub's serves other users' servers under other paths, which must not receive the token.
+        // Without a path, the cookie applies to the request's directory as the browser sees it: `PREFIX/api`.
         let path = if is_forwarded(headers) { "" } else { "; Path=/" };
         Some(format!("{}={token}{path}; Max-Age=31536000; HttpOnly; SameSite=Strict", self.cookie))
     }
 
-    /// Lets a wrong token wait for its refusal.
-    pub(crate) async fn slow_down(&self) {
+    /// Delays the rejection of a wrong token, to slow down guessing.
+    pub(crate) async fn delay_rejection(&self) {
         let _turn = self.refusing.acquire().await;
         tokio::time::sleep(WRONG_TOKEN_DELAY).await;
     }
@@ -172,7 +177,7 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The host that a request names, in lower case and without its port. Empty if there is none.
+/// The request's host, in lower case and without the port. Empty if there is none.
 fn host_of(headers: &HeaderMap) -> String {
     let host = text_of(headers, HOST.as_str()).unwrap_or_default();
     let name = match host.strip_prefix('[') {
@@ -182,19 +187,19 @@ fn host_of(headers: &HeaderMap) -> String {
     name.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// True for the names that every machine gives itself.
-fn is_here(host: &str) -> bool {
+/// True for loopback host names.
+fn is_loopback_name(host: &str) -> bool {
     let is_address = || host.parse::<IpAddr>().is_ok_and(|addr| addr.is_loopback());
     host == "localhost" || host.ends_with(".localhost") || is_address()
 }
 
-/// True if a program on this machine has sent the request for itself. A proxy sends requests for others, and a name that
-/// another site has pointed to this machine lets that site's pages send them.
+/// True for a direct request from this machine. Proxied requests and DNS rebinding also come from a local address, but
+/// on behalf of someone else.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
-    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_here(&host_of(headers))
+    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_loopback_name(&host_of(headers))
 }
 
-/// True if a proxy has named itself.
+/// True if the request has proxy headers.
 fn is_forwarded(headers: &HeaderMap) -> bool {
     let tells_proxy =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
@@ -215,12 +220,12 @@ mod tests {
         ClusterSecret::from_text("a secret of more than thirty-two characters", SecretSource::Environment).unwrap()
     }
 
-    fn judge(peer: &str, headers: &[(&'static str, &str)]) -> Verdict {
-        access(Some(&secret())).judge(peer.parse().unwrap(), &map_of(headers))
+    fn authorize(peer: &str, headers: &[(&'static str, &str)]) -> AccessDecision {
+        access(Some(&secret())).authorize(peer.parse().unwrap(), &map_of(headers))
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
-        Access::new(secret.cloned().map(Tokens::Fixed), 8787, vec!["alpha".to_owned()], false)
+        Access::new(secret.cloned().map(TokenSource::Fixed), 8787, vec!["alpha".to_owned()], false)
     }
 
     fn map_of(headers: &[(&'static str, &str)]) -> HeaderMap {
@@ -229,37 +234,40 @@ mod tests {
         headers.collect()
     }
 
-    /// The verdict in a cluster without a secret about a request for this host.
-    fn judge_open(host: &str) -> Verdict {
-        access(None).judge(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
+    /// The decision on a request for this host, in a cluster without a secret.
+    fn authorize_insecure(host: &str) -> AccessDecision {
+        access(None).authorize(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
     }
 
     #[test]
-    fn people_on_this_machine_may_look() {
-        assert_eq!(judge(HERE, &[("host", "localhost:8787")]), Verdict::Admitted);
+    fn local_requests_are_allowed() {
+        assert_eq!(authorize(HERE, &[("host", "localhost:8787")]), AccessDecision::Admitted);
     }
 
     #[test]
-    fn others_need_a_token() {
-        assert_eq!(judge(ELSEWHERE, &[("host", "10.12.0.10:8787")]), Verdict::NoToken);
+    fn remote_requests_need_a_token() {
+        assert_eq!(authorize(ELSEWHERE, &[("host", "10.12.0.10:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn a_token_in_a_header_is_taken() {
+    fn a_token_in_a_header_is_accepted() {
         let token = format!("Bearer {}", Token::of(&secret()));
         assert_eq!(
-            judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
-            Verdict::Admitted
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            AccessDecision::Admitted
         );
     }
 
     #[test]
-    fn the_cookie_is_taken() {
+    fn the_cookie_is_accepted() {
         let bearer = HeaderValue::from_str(&format!("Bearer {}", Token::of(&secret()))).unwrap();
         let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
         let cookie = access(Some(&secret())).cookie(&headers).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
-        assert_eq!(judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]), Verdict::Admitted);
+        assert_eq!(
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
+            AccessDecision::Admitted
+        );
     }
 
     #[test]
@@ -270,47 +278,50 @@ mod tests {
     #[test]
     fn a_wrong_token_is_noticed() {
         let headers = [("host", "10.12.0.10:8787"), ("authorization", "Bearer 0123")];
-        assert_eq!(judge(ELSEWHERE, &headers), Verdict::WrongToken);
+        assert_eq!(authorize(ELSEWHERE, &headers), AccessDecision::WrongToken);
     }
 
     #[test]
-    fn the_secret_itself_is_no_token() {
+    fn the_secret_is_not_accepted_as_a_token() {
         let token = format!("Bearer {}", secret().to_text());
         assert_eq!(
-            judge(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
-            Verdict::WrongToken
+            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            AccessDecision::WrongToken
         );
     }
 
     #[test]
-    fn a_name_that_another_site_has_pointed_here_needs_a_token() {
-        assert_eq!(judge(HERE, &[("host", "other.example:8787")]), Verdict::NoToken);
+    fn a_rebound_host_name_needs_a_token() {
+        assert_eq!(authorize(HERE, &[("host", "other.example:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
     fn a_proxy_on_this_machine_does_not_admit_others() {
-        assert_eq!(judge(HERE, &[("host", "localhost"), ("x-forwarded-for", ELSEWHERE)]), Verdict::NoToken);
+        assert_eq!(authorize(HERE, &[("host", "localhost"), ("x-forwarded-for", ELSEWHERE)]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn pages_of_other_sites_get_nothing() {
-        assert_eq!(judge(HERE, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]), Verdict::OtherSite);
+    fn cross_site_requests_are_rejected() {
+        assert_eq!(
+            authorize(HERE, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]),
+            AccessDecision::CrossSite
+        );
     }
 
     #[test]
-    fn a_proxy_that_only_names_itself_does_not_admit_others() {
-        assert_eq!(judge(HERE, &[("host", "localhost"), ("via", "1.1 gate")]), Verdict::NoToken);
+    fn any_proxy_header_requires_the_token() {
+        assert_eq!(authorize(HERE, &[("host", "localhost"), ("via", "1.1 gate")]), AccessDecision::NoToken);
     }
 
     #[test]
-    fn an_open_cluster_answers_to_addresses_and_own_names() {
+    fn an_insecure_cluster_accepts_addresses_and_own_host_names() {
         let hosts = ["10.12.0.10:8787", "[fd00::10]:8787", "localhost:8787", "Alpha:8787", "alpha."];
-        assert_eq!(hosts.map(judge_open), [Verdict::Admitted; 5]);
+        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::Admitted; 5]);
     }
 
     #[test]
-    fn an_open_cluster_does_not_answer_to_the_names_of_other_sites() {
+    fn an_insecure_cluster_rejects_foreign_host_names() {
         let hosts = ["other.example:8787", "alpha.other.example", "localhost.other.example", ""];
-        assert_eq!(hosts.map(judge_open), [Verdict::OtherName; 4]);
+        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::UnknownHost; 4]);
     }
 }

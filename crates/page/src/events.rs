@@ -7,7 +7,7 @@ use starling_core::ids::TaskId;
 
 use crate::api::{EventView, Level, NodeView, Overview};
 
-/// The events that lead from one state to the next, with the time of the next one.
+/// The events that describe the difference between two states, timestamped with the later one.
 pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     let mut events = Events { at_ms: new.at_ms, all: Vec::new() };
     let (was, is) = (&old.cluster, &new.cluster);
@@ -44,12 +44,12 @@ pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     events.all
 }
 
-/// The failure of a task. With the task's id, the page can ask the cluster about it.
+/// A task failure event. It includes the task's id, so that the page can request details.
 pub fn task_failure(at_ms: u64, message: String, task: Option<TaskId>) -> EventView {
     EventView { at_ms, level: Level::Error, text: message, task: task.map(|task| task.to_string()) }
 }
 
-/// A change of a worker.
+/// A change in a worker's state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WorkerEvent {
     Joined,
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_told() {
+    fn a_new_leader_is_reported() {
         assert_eq!(texts(&led_by(Some("alpha")), &led_by(Some("beta"))), ["beta leads, in term 7"]);
     }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_that_pauses_is_told() {
+    fn a_paused_worker_is_reported() {
         let with = |is_paused| {
             let worker = WorkerView { name: "beta".to_owned(), is_paused, ..WorkerView::default() };
             Overview { workers: [(1, worker)].into(), ..Overview::default() }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_new_is_no_event() {
+    fn an_unchanged_state_has_no_events() {
         assert_eq!(between(&led_by(Some("alpha")), &led_by(Some("alpha"))), []);
     }
 }

@@ -1,5 +1,6 @@
-//! Requests to other voters.
+//! The Raft RPC client, and openraft's network traits on top of a [`Transport`].
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +31,17 @@ pub trait Transport: Send + Sync + 'static {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
-/// Sends requests, and records who has answered and which problems came up.
+/// Sends RPCs, and records acknowledgements for the lease and problems for the operator.
 pub(crate) struct QuorumRpc {
     pub(crate) store: Arc<QuorumStore>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) lease: LeaderLease,
-    /// The time within which a small request must be answered.
+    /// The timeout of a small request.
     pub(crate) request_timeout: Duration,
     /// The pause before an unreachable node is tried again.
     pub(crate) retry_pause: Duration,
-    /// The latest problem with another node, and when it came up.
-    pub(crate) problem: Mutex<Option<(Instant, String)>>,
+    /// Recent problems with other nodes, each with the time when it last occurred.
+    pub(crate) problems: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The reason why a request got no answer.
@@ -50,7 +51,13 @@ pub(crate) enum CallError {
     Failed(String),
 }
 
-/// The slowest transfer that a request's time limit allows for.
+/// How long a problem is shown after it last occurred.
+const PROBLEM_TTL: Duration = Duration::from_secs(60);
+
+/// The most problems that are kept. Further ones are dropped until one expires.
+const PROBLEMS_MAX: usize = 8;
+
+/// The lowest bandwidth that a request's timeout allows for.
 const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
 impl QuorumRpc {
@@ -66,7 +73,7 @@ impl QuorumRpc {
         let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
         match wire::decode_answer(&answer) {
             Some(QuorumAnswer::Refused(refusal)) => {
-                self.note_refusal(to, &refusal);
+                self.report_refusal(to, &refusal);
                 Err(CallError::Failed(format!("refused: {refusal:?}")))
             }
             Some(answer) => Ok(answer),
@@ -74,7 +81,7 @@ impl QuorumRpc {
         }
     }
 
-    fn note_refusal(&self, by: NodeId, refusal: &QuorumRefusal) {
+    fn report_refusal(&self, by: NodeId, refusal: &QuorumRefusal) {
         let text = match refusal {
             QuorumRefusal::OtherCluster => {
                 format!(
@@ -90,26 +97,34 @@ impl QuorumRpc {
             }
             QuorumRefusal::NoCluster | QuorumRefusal::Stopped => return,
         };
-        self.note(text);
+        self.report_problem(text);
     }
 
-    /// Records a problem that an operator should know of, and logs it if it is new. A problem that recurs with each
-    /// heartbeat is not replaced, so that two of them do not fill the log by turns.
-    pub(crate) fn note(&self, text: String) {
-        let mut problem = self.problem.lock();
-        match &*problem {
-            Some((_, last)) if *last == text => {}
-            Some((at, _)) if at.elapsed() < self.request_timeout * 2 => return,
-            _ => tracing::warn!("{text}"),
+    /// Records a problem for the operator, and logs it if it is new.
+    pub(crate) fn report_problem(&self, text: String) {
+        let now = Instant::now();
+        let mut problems = self.problems.lock();
+        problems.retain(|_, at| now.saturating_duration_since(*at) < PROBLEM_TTL);
+        if let Some(at) = problems.get_mut(&text) {
+            *at = now;
+        } else if problems.len() < PROBLEMS_MAX {
+            tracing::warn!("{text}");
+            problems.insert(text, now);
         }
-        *problem = Some((Instant::now(), text));
+    }
+
+    /// The problems that have not expired.
+    pub(crate) fn recent_problems(&self, now: Instant) -> Vec<String> {
+        let problems = self.problems.lock();
+        let recent = problems.iter().filter(|(_, at)| now.saturating_duration_since(**at) < PROBLEM_TTL);
+        recent.map(|(text, _)| text.clone()).collect()
     }
 }
 
-/// Makes the [`RaftPeer`] through which openraft reaches a node.
+/// Creates the [`RaftPeer`] through which openraft reaches a node.
 pub(crate) struct RaftPeerFactory(pub(crate) Arc<QuorumRpc>);
 
-/// Openraft's way to one other node.
+/// Openraft's client for one other node.
 pub(crate) struct RaftPeer {
     rpc: Arc<QuorumRpc>,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! The record of a real scheduler, replayed while the scheduler runs, after it was killed, and after its regular end.
+//! The scheduler's flight recorder, replayed while the scheduler runs, after a kill, and after a clean shutdown.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster, eventually};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT, eventually};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -18,15 +18,15 @@ fn replay(file: &Path, task: Option<&str>) -> Output {
 
 /// Replays the record until the output contains `text`. Returns the output.
 fn replayed_text(file: &Path, task: Option<&str>, text: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let output = replay(file, task);
-        let said = String::from_utf8(output.stdout).unwrap();
-        if output.status.success() && said.contains(text) {
-            return said;
+        let logged = String::from_utf8(output.stdout).unwrap();
+        if output.status.success() && logged.contains(text) {
+            return logged;
         }
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{said}\n{errors}");
+        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{logged}\n{errors}");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }
@@ -37,7 +37,7 @@ fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
+async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
@@ -66,7 +66,7 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
         story.starts_with(&format!("task starling_integration_tests::tasks::touch_and_wait ({task})\n")),
         "{story}"
     );
-    let told_in_order = [
+    let expected_in_order = [
         "client 0 submitted 1 task",
         "-> processing on",
         "(worker 0), attempt 1",
@@ -80,7 +80,7 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
         "without an end marker",
     ];
     let mut rest = story.as_str();
-    for text in told_in_order {
+    for text in expected_in_order {
         rest = rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is not in its place in:\n{story}")).1;
     }
 
@@ -97,7 +97,7 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
 }
 
 #[test]
-fn a_record_has_an_end_and_the_one_before_is_kept() {
+fn a_record_has_an_end_marker_and_the_previous_record_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
@@ -116,7 +116,7 @@ fn a_record_has_an_end_and_the_one_before_is_kept() {
 }
 
 #[test]
-fn what_is_no_record_is_neither_replayed_nor_replaced() {
+fn other_files_are_neither_replayed_nor_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("notes");
     std::fs::write(&file, "some notes").unwrap();

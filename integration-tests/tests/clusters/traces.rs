@@ -1,4 +1,4 @@
-//! The traces of tasks, as a collector of OpenTelemetry on the loopback address receives them.
+//! Task traces, as received by an OpenTelemetry collector on loopback.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use serde_json::Value;
 use starling::ConnectOptions;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{ProcessCluster, TEST_TIMEOUT};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -38,7 +38,7 @@ impl Collector {
     fn wait_for(&self, count: usize) -> Vec<Value> {
         let (spans, changed) = &*self.spans;
         let are_few = |spans: &mut Vec<Value>| spans.len() < count;
-        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), PATIENCE, are_few).unwrap();
+        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), TEST_TIMEOUT, are_few).unwrap();
         assert!(!waited.timed_out(), "{count} spans did not come, only {spans:#?}");
         spans.clone()
     }
@@ -81,7 +81,7 @@ fn key(span: &Value) -> (&str, &str) {
     (span["traceId"].as_str().unwrap(), span["spanId"].as_str().unwrap())
 }
 
-/// The names of a span and of those that it belongs to, which must all be in its trace.
+/// The names of a span and of its ancestors, which must all be in its trace.
 fn path(span: &Value, spans: &BTreeMap<(&str, &str), &Value>) -> String {
     let text = |field: &str| span[field].as_str().unwrap();
     match text("parentSpanId") {

@@ -1,7 +1,7 @@
-//! Addresses and identities: parses the addresses that people type, selects those that a node advertises, and turns a
-//! [`NodeId`] into a libp2p peer id and back.
+//! Addresses and identities: parses user-supplied addresses, selects the addresses to advertise, and converts between
+//! [`NodeId`] and libp2p's peer id.
 //!
-//! Nothing here dials, listens or keeps state; [`resolve`] alone asks the system's name service.
+//! Everything here is pure, except that [`resolve`] calls the system's DNS resolver.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -15,7 +15,7 @@ use crate::secret::Ticket;
 /// The port that a node listens on, and that is dialed where an address names none.
 pub const DEFAULT_PORT: u16 = 8786;
 
-/// The largest number of addresses that a node advertises, and that are kept of another node.
+/// The maximum number of addresses that a node advertises, or stores for another node.
 pub(crate) const ADDRS_MAX: usize = 8;
 
 /// The node that a libp2p peer id names; `None` if the peer's key is not an ed25519 one.
@@ -30,7 +30,7 @@ pub fn node_of(peer: &PeerId) -> Option<NodeId> {
     Some(NodeId(key.to_bytes()))
 }
 
-/// The libp2p peer id of a node; `None` if the id is not a point of the curve, and so no node's.
+/// The libp2p peer id of a node; `None` if the id is not a valid ed25519 public key.
 pub fn peer_of(node: &NodeId) -> Option<PeerId> {
     let key = identity::ed25519::PublicKey::try_from_bytes(&node.0).ok()?;
     Some(identity::PublicKey::from(key).to_peer_id())
@@ -152,10 +152,9 @@ pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, MeshErro
     if addrs.is_empty() { Err(unknown("it has no address".to_owned())) } else { Ok(addrs) }
 }
 
-/// Selects the addresses that a node tells others from those on which it listens: loopback ones only if there are no
-/// others.
-pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
-    let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !link_local(&ip));
+/// Selects the listen addresses to advertise. Loopback addresses are included only if there are no others.
+pub(crate) fn advertised_addrs(listening: &[Multiaddr]) -> Vec<Multiaddr> {
+    let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !is_link_local(&ip));
     let loopback = |addr: &Multiaddr| socket(addr).is_some_and(|(ip, _)| ip.is_loopback());
     let (near, far): (Vec<_>, Vec<_>) = listening.iter().filter(known).cloned().partition(loopback);
     let mut addrs = if far.is_empty() { near } else { far };
@@ -165,8 +164,8 @@ pub(crate) fn advertised(listening: &[Multiaddr]) -> Vec<Multiaddr> {
     addrs
 }
 
-/// True for an address that means nothing without the name of an interface.
-fn link_local(ip: &IpAddr) -> bool {
+/// True for a link-local address, which is meaningless without an interface name.
+fn is_link_local(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => Ipv4Addr::is_link_local(ip),
         IpAddr::V6(ip) => Ipv6Addr::is_unicast_link_local(ip),
@@ -178,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_id_and_its_peer_id_become_each_other() {
+    fn node_ids_and_peer_ids_round_trip() {
         let peer = identity::Keypair::generate_ed25519().public().to_peer_id();
         let node = node_of(&peer).unwrap();
         assert_eq!(peer_of(&node), Some(peer));
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_type_is_understood() {
+    fn common_address_forms_are_parsed() {
         for (text, addr) in [
             ("10.12.0.10:8786", "/ip4/10.12.0.10/tcp/8786"),
             (" 10.12.0.10 ", "/ip4/10.12.0.10/tcp/8786"),
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_dialed_is_refused_with_the_reason() {
+    fn invalid_addresses_are_rejected_with_a_reason() {
         for text in ["", "host:port", "1.2.3.4:99999", "/ip4/1.2.3.4", "/ip4/1.2.3.4/udp/1", "a b:1", "/nonsense", ":1"]
         {
             let error = parse_addr(text).unwrap_err();
@@ -217,8 +216,8 @@ mod tests {
     fn loopback_is_advertised_only_where_there_is_nothing_else() {
         let addrs = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Multiaddr>>();
         let near = addrs(&["/ip4/127.0.0.1/tcp/1"]);
-        assert_eq!(advertised(&near), near);
+        assert_eq!(advertised_addrs(&near), near);
         let both = addrs(&["/ip4/127.0.0.1/tcp/1", "/ip4/10.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1"]);
-        assert_eq!(advertised(&both), addrs(&["/ip4/10.0.0.1/tcp/1"]));
+        assert_eq!(advertised_addrs(&both), addrs(&["/ip4/10.0.0.1/tcp/1"]));
     }
 }

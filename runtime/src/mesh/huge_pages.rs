@@ -1,15 +1,13 @@
-//! Huge pages for large buffers.
+//! Transparent huge pages for large receive buffers.
 //!
-//! The system supplies memory page by page when it is first written. With pages of 4 KiB, that takes longer than to
-//! receive the bytes.
+//! The kernel faults in each page on its first write. With 4 KiB pages, that takes longer than receiving the data.
 
-/// The size in bytes of a huge page, with the processors and systems that most clusters have.
+/// The size of a huge page on common platforms, in bytes.
 const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Asks the system for huge pages where the unused capacity of `buffer` has room for whole ones. If there are none, the
-/// buffer gets small ones.
+/// Advises the kernel to use huge pages for the spare capacity of `buffer`. It falls back to small pages.
 #[allow(unsafe_code)]
-pub(super) fn ask_for(buffer: &mut Vec<u8>) {
+pub(super) fn advise(buffer: &mut Vec<u8>) {
     let unused = buffer.spare_capacity_mut();
     let first = unused.as_ptr().align_offset(HUGE_PAGE_BYTES);
     let nbytes = unused.len().saturating_sub(first) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
@@ -26,15 +24,15 @@ mod tests {
 
     use super::*;
 
-    /// True if the system was asked for huge pages at this address.
-    fn is_asked_for(address: usize) -> bool {
+    /// True if huge pages were requested for this address.
+    fn is_advised(address: usize) -> bool {
         let number = |text: &str| usize::from_str_radix(text, 16).ok();
-        let mut is_there = false;
+        let mut is_member = false;
         for line in std::fs::read_to_string("/proc/self/smaps").unwrap().lines() {
             let range = line.split(' ').next().and_then(|range| range.split_once('-'));
             if let Some((Some(from), Some(to))) = range.map(|(from, to)| (number(from), number(to))) {
-                is_there = (from..to).contains(&address);
-            } else if is_there && let Some(flags) = line.strip_prefix("VmFlags:") {
+                is_member = (from..to).contains(&address);
+            } else if is_member && let Some(flags) = line.strip_prefix("VmFlags:") {
                 return flags.split_whitespace().any(|flag| flag == "hg");
             }
         }
@@ -44,8 +42,8 @@ mod tests {
     #[test]
     fn a_large_buffer_gets_huge_pages_if_the_system_has_them() {
         let mut buffer = Vec::with_capacity(4 * HUGE_PAGE_BYTES);
-        ask_for(&mut buffer);
+        advise(&mut buffer);
         let middle = buffer.as_ptr() as usize + 2 * HUGE_PAGE_BYTES;
-        assert_eq!(is_asked_for(middle), Path::new("/sys/kernel/mm/transparent_hugepage").exists());
+        assert_eq!(is_advised(middle), Path::new("/sys/kernel/mm/transparent_hugepage").exists());
     }
 }

@@ -1,14 +1,14 @@
-//! A link: one long-lived stream between two nodes that carries frames both ways, in order.
+//! Links: long-lived, ordered, bidirectional streams of length-prefixed frames between two nodes.
 //!
-//! A frame is its length (4 bytes, little endian) and its bytes. Reading and writing run in tasks of their own, so that
-//! two nodes that both write never wait for each other. Frames that wait together leave in one write, and arrive in one
-//! batch. Both directions are bounded, in frames and in bytes. A link does not interpret its frames.
+//! A frame is a 4-byte little-endian length and an opaque payload. Reading and writing run in separate tasks, so two
+//! nodes that both write cannot deadlock. Queued frames are coalesced into one write and delivered as one batch. Both
+//! directions are bounded, in frames and in bytes.
 //!
-//! A large frame is read only when there is memory for it: that of one frame of the largest size on each link, and a
-//! further bound for all links of a peer. It counts until the receiver takes it.
+//! A large frame is read only after memory is reserved for it, both from the link's quota (one frame of the maximum
+//! size) and from the peer's. The reservation lasts until the receiver takes the frame.
 //!
-//! A link closes as a whole: when either side drops its receiver or all its senders, both ends write their queued
-//! frames, and then neither can send any more.
+//! There is no half-close: when either side drops its receiver or all its senders, both ends flush their queued frames
+//! and stop sending.
 
 use std::collections::VecDeque;
 use std::io;
@@ -45,7 +45,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// The size in bytes above which a frame is large. Such a frame is also read in pieces of this size.
 const LARGE_BYTES: usize = 128 * 1024;
 
-/// The number of steps in which the stall timeout runs out. A stall of this node, however long, is only one of them.
+/// The stall timeout is counted in this many steps, so that a local pause of any length consumes only one.
 const STALL_STEPS: u32 = 8;
 
 /// The largest number of batches that wait for the receiver. A batch has the frames of one read, or one large frame.
@@ -78,7 +78,7 @@ impl Link {
 
     /// True if a relay that has only a ticket carries the link. It may have invented the [ticket](Link::ticket).
     pub fn is_relayed_by_ticket(&self) -> bool {
-        self.rx.peer.is_hearsay
+        self.rx.peer.is_unverified
     }
 
     /// The protocol that both ends speak. Neither may send a message of a later one.
@@ -112,7 +112,7 @@ pub(crate) struct LinkLimits {
     pub(crate) frame_bytes_max: usize,
     pub(crate) queue_frames: usize,
     pub(crate) queue_bytes: usize,
-    /// The time in which each piece of a large frame has to come.
+    /// The timeout for each chunk of a large frame.
     pub(crate) stall_timeout: Duration,
     /// True if large frames count for the peer's account.
     pub(crate) shares_memory: bool,
@@ -125,8 +125,8 @@ type QueuedFrame = (Bytes, OwnedSemaphorePermit);
 pub struct LinkSender {
     queue: mpsc::Sender<QueuedFrame>,
     /// A permit for each KiB that may wait.
-    room: Arc<Semaphore>,
-    room_max: u32,
+    capacity: Arc<Semaphore>,
+    capacity_max: u32,
     frame_bytes_max: usize,
 }
 
@@ -135,14 +135,14 @@ impl LinkSender {
     /// one sender leave in their order; those that several clones send at the same time leave in any order.
     pub async fn send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
-        let permit = self.room.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
+        let permit = self.capacity.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
         self.queue.send((frame, permit)).await.map_err(|_| LinkError::Closed)
     }
 
-    /// Queues a frame if there is room for it.
+    /// Queues a frame unless the queue is full.
     pub fn try_send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
-        let permit = self.room.clone().try_acquire_many_owned(permits).map_err(|error| match error {
+        let permit = self.capacity.clone().try_acquire_many_owned(permits).map_err(|error| match error {
             tokio::sync::TryAcquireError::Closed => LinkError::Closed,
             tokio::sync::TryAcquireError::NoPermits => LinkError::Full,
         })?;
@@ -167,14 +167,14 @@ impl LinkSender {
         if size > max {
             return Err(LinkError::TooLarge { size, max });
         }
-        // A frame larger than the whole queue passes alone.
-        Ok(u32::try_from(size / 1024 + 1).unwrap_or(u32::MAX).min(self.room_max))
+        // A frame larger than the queue's capacity takes all permits.
+        Ok(u32::try_from(size / 1024 + 1).unwrap_or(u32::MAX).min(self.capacity_max))
     }
 }
 
 /// The frames of one read, or one large frame with the permits for its memory.
 #[derive(Debug, Default)]
-struct Batch {
+struct FrameBatch {
     frames: Vec<Bytes>,
     _of_link: Option<OwnedSemaphorePermit>,
     of_peer: Option<OwnedSemaphorePermit>,
@@ -195,7 +195,7 @@ impl AsRef<[u8]> for CountedFrame {
 /// The receiving half.
 #[derive(Debug)]
 pub struct LinkReceiver {
-    batches: mpsc::Receiver<Batch>,
+    batches: mpsc::Receiver<FrameBatch>,
     batch: VecDeque<Bytes>,
     peer: Box<Admitted>,
     account: PeerAccount,
@@ -219,13 +219,13 @@ impl LinkReceiver {
         self.batch.pop_front()
     }
 
-    /// The account of the node at the other end, for its offences and for the work that it causes.
+    /// The peer's account, for reporting its offences and charging the work that it causes.
     #[doc(hidden)]
     pub fn account(&self) -> &PeerAccount {
         &self.account
     }
 
-    /// The link's first frame. It will wait in further queues, so a large one counts until it is dropped.
+    /// The link's first frame. It passes through further queues, so a large one is charged until it is dropped.
     pub(crate) async fn recv_hello(&mut self) -> Option<Bytes> {
         let batch = self.batches.recv().await?;
         self.batch = batch.frames.into();
@@ -237,8 +237,8 @@ impl LinkReceiver {
     }
 }
 
-/// Starts the two tasks of a link over a stream. They end with the stream, when the halves are dropped, or on `cancel`,
-/// after they have written the queued frames.
+/// Spawns a link's reader and writer. They exit when the stream closes, when the halves are dropped, or on `cancel`,
+/// after flushing the queued frames.
 pub(crate) fn spawn(
     io: impl Io,
     peer: NodeId,
@@ -251,11 +251,11 @@ pub(crate) fn spawn(
     let (read, write) = io.split();
     let (queue, queued) = mpsc::channel(limits.queue_frames);
     let (batches_tx, batches) = mpsc::channel(BATCHES_WAITING);
-    let room_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
-    let room = Arc::new(Semaphore::new(room_max as usize));
-    // The end of the reader ends the writer, too, whatever caused it: nobody listens at one of the two ends.
+    let capacity_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
+    let capacity = Arc::new(Semaphore::new(capacity_max as usize));
+    // However the reader exits, stop the writer too: one of the two ends no longer receives.
     let ended = cancel.child_token();
-    on.spawn(write_task(write, queued, room.clone(), ended.clone()));
+    on.spawn(write_task(write, queued, capacity.clone(), ended.clone()));
     let rx = LinkReceiver {
         batches,
         batch: VecDeque::new(),
@@ -275,18 +275,17 @@ pub(crate) fn spawn(
         }
         ended.cancel();
     });
-    let tx = LinkSender { queue, room, room_max, frame_bytes_max: limits.frame_bytes_max };
+    let tx = LinkSender { queue, capacity, capacity_max, frame_bytes_max: limits.frame_bytes_max };
     Link { peer, tx, rx }
 }
 
 async fn read_frames(
     mut io: ReadHalf<impl Io>,
-    batches: &mpsc::Sender<Batch>,
+    batches: &mpsc::Sender<FrameBatch>,
     account: &PeerAccount,
     limits: LinkLimits,
 ) -> io::Result<()> {
-    // The scratch buffer is zeroed once. Small reads go through it, so that the buffer of the frames is never zeroed in
-    // vain.
+    // Small reads go through a scratch buffer that is zeroed once, which avoids zeroing the frame buffer repeatedly.
     let mut scratch = vec![0; READ_BYTES];
     let mut buffer = BytesMut::new();
     let max = limits.frame_bytes_max;
@@ -303,7 +302,7 @@ async fn read_frames(
                 length => break length.unwrap_or(0),
             }
         };
-        if !frames.is_empty() && batches.send(Batch { frames, ..Batch::default() }).await.is_err() {
+        if !frames.is_empty() && batches.send(FrameBatch { frames, ..FrameBatch::default() }).await.is_err() {
             return Ok(());
         }
         if next_length > max {
@@ -313,11 +312,11 @@ async fn read_frames(
         if next_length > LARGE_BYTES {
             let of_link = memory.clone().acquire_many_owned(frame_permits(next_length)).await.ok();
             let of_peer = if limits.shares_memory { account.reserve_frame(next_length).await } else { None };
-            // The buffer has less than one read of this frame, so it has nothing of the next.
+            // The buffer holds only part of this frame, and nothing of the next.
             let read = read_large(&mut io, &buffer[4..], next_length, account, limits.stall_timeout);
             let frames = vec![read.await?];
             buffer.clear();
-            if batches.send(Batch { frames, _of_link: of_link, of_peer }).await.is_err() {
+            if batches.send(FrameBatch { frames, _of_link: of_link, of_peer }).await.is_err() {
                 return Ok(());
             }
             continue;
@@ -371,7 +370,7 @@ pub(crate) async fn unless_stalled<T>(timeout: Duration, future: impl Future<Out
 async fn write_task(
     mut io: WriteHalf<impl Io>,
     mut queued: mpsc::Receiver<QueuedFrame>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     cancel: CancellationToken,
 ) {
     // Queued frames are still written after the cancellation, but a peer that does not read cannot delay the end.
@@ -387,7 +386,7 @@ async fn write_task(
         }
         () = overdue => {}
     }
-    room.close();
+    capacity.close();
     queued.close();
     drop(tokio::time::timeout(DRAIN_TIMEOUT, io.close()).await);
 }

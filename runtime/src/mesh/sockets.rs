@@ -1,8 +1,8 @@
-//! Sets up TCP connections so that one that has died silently is noticed.
+//! TCP keep-alive settings that detect dead connections.
 //!
-//! A firewall or an address translator forgets a connection that is idle for minutes, and then drops its packets. So
-//! every connection sends a probe now and then, and one on which nothing is acknowledged closes within seconds instead
-//! of the quarter of an hour that systems give it.
+//! Firewalls and NATs forget a connection that is idle for minutes, and then drop its packets. Every connection
+//! therefore sends keep-alive probes, and closes after some seconds without an acknowledgement instead of the default
+//! 15 minutes.
 
 use std::io;
 use std::time::Duration;
@@ -25,13 +25,13 @@ const SILENT_MAX: Duration = Duration::from_secs(20);
 
 /// Sets the options of a connection. If that fails, the connection is used as it is.
 pub(crate) fn set_up(stream: TcpStream) -> TcpStream {
-    if let Err(error) = watch(&SockRef::from(&stream.0)) {
+    if let Err(error) = enable_keepalive(&SockRef::from(&stream.0)) {
         tracing::debug!(%error, "TCP keep-alive could not be enabled for a connection");
     }
     stream
 }
 
-fn watch(socket: &SockRef<'_>) -> io::Result<()> {
+fn enable_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
     let keepalive =
         TcpKeepalive::new().with_time(PROBE_AFTER_IDLE).with_interval(PROBE_INTERVAL).with_retries(PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)?;
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_system_is_told_to_watch_a_connection() {
+    async fn keepalive_is_enabled() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let stream = set_up(TcpStream(stream));

@@ -1,4 +1,4 @@
-//! A profile, and the form in which it is sent.
+//! Profile results, and their compact wire format.
 
 use std::collections::HashMap;
 
@@ -39,13 +39,12 @@ pub struct ProfileStack {
 }
 
 impl Profile {
-    /// The profile with these stacks. Equal ones are added up. The rarest are counted together if there are more than
-    /// [`STACKS_MAX`].
+    /// Builds a profile, merging identical stacks. Beyond [`STACKS_MAX`], the rarest stacks are merged into one entry.
     pub fn of(stacks: impl IntoIterator<Item = ProfileStack>) -> Profile {
-        Profile::counted(&mut stacks.into_iter())
+        Profile::merge_stacks(&mut stacks.into_iter())
     }
 
-    fn counted(stacks: &mut dyn Iterator<Item = ProfileStack>) -> Profile {
+    fn merge_stacks(stacks: &mut dyn Iterator<Item = ProfileStack>) -> Profile {
         let mut counts: HashMap<(String, Vec<String>), u64> = HashMap::new();
         for ProfileStack { function, frames, samples } in stacks {
             let count = counts.entry((function, frames)).or_default();
@@ -74,11 +73,11 @@ fn total(stacks: &[ProfileStack]) -> u64 {
     stacks.iter().fold(0, |sum, stack| sum.saturating_add(stack.samples))
 }
 
-/// A profile in which each name occurs once, which takes less room than a [`Profile`].
+/// A [`Profile`] with interned names, which is smaller to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProfileTable {
     names: Vec<String>,
-    /// For each stack the numbers of its function's name and of those of its frames, and its samples.
+    /// For each stack: the name indices of its function and of its frames, and its sample count.
     stacks: Vec<(u32, Vec<u32>, u64)>,
 }
 
@@ -88,16 +87,16 @@ impl From<&Profile> for ProfileTable {
         let mut numbers: HashMap<&str, u32> = HashMap::new();
         let mut stacks = Vec::with_capacity(profile.stacks.len());
         for ProfileStack { function, frames, samples } in &profile.stacks {
-            let function = number_of(function, &mut numbers, &mut names);
-            let frames = frames.iter().map(|frame| number_of(frame, &mut numbers, &mut names)).collect();
+            let function = intern(function, &mut numbers, &mut names);
+            let frames = frames.iter().map(|frame| intern(frame, &mut numbers, &mut names)).collect();
             stacks.push((function, frames, *samples));
         }
         ProfileTable { names, stacks }
     }
 }
 
-/// The number of a name in the list, to which it is added if it is new and there is room.
-fn number_of<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
+/// Interns a name, unless the table is full, and returns its index.
+fn intern<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
     let has_room = names.len() < NAMES_MAX || numbers.contains_key(name);
     let name = if has_room { name } else { OTHER_FUNCTIONS };
     *numbers.entry(name).or_insert_with(|| {
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_gives_the_stacks_back() {
+    fn stacks_round_trip_through_a_table() {
         let profile = Profile::of([stack("f", &["a", "b", "a"], 2), stack("a", &[], 1)]);
         assert_eq!(ProfileTable::from(&profile).into_stacks(), profile.stacks);
     }

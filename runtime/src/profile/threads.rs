@@ -1,4 +1,4 @@
-//! The threads that run tasks, as the sampler sees them.
+//! The registry of executor threads that the profiler samples.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -23,7 +23,7 @@ impl std::panic::UnwindSafe for TaskThreads {}
 
 /// A thread that runs tasks.
 pub(super) struct TaskThread {
-    /// The system's number of the thread.
+    /// The kernel's thread id.
     id: i32,
     /// The lowest address of the thread's stack, which grows downwards.
     stack_end: usize,
@@ -32,7 +32,7 @@ pub(super) struct TaskThread {
     /// The address on the stack at which the task's part begins. 0 if no task runs.
     task_start: AtomicUsize,
     /// False once the thread is about to end.
-    is_there: Mutex<bool>,
+    is_alive: Mutex<bool>,
 }
 
 thread_local! {
@@ -41,12 +41,12 @@ thread_local! {
 }
 
 impl TaskThreads {
-    /// Counts the calling thread among these until the returned value is dropped.
-    pub(crate) fn enter(self: &Arc<Self>) -> Entered {
+    /// Registers the calling thread until the returned guard is dropped.
+    pub(crate) fn enter(self: &Arc<Self>) -> ThreadRegistration {
         let thread = Arc::new(TaskThread::own());
         self.threads.lock().push(Arc::clone(&thread));
         OWN.set(Some(thread));
-        Entered(Arc::clone(self))
+        ThreadRegistration(Arc::clone(self))
     }
 
     pub(super) fn all(&self) -> Vec<Arc<TaskThread>> {
@@ -54,14 +54,14 @@ impl TaskThreads {
     }
 }
 
-/// Keeps a thread among those of its executor.
-pub(crate) struct Entered(Arc<TaskThreads>);
+/// Unregisters a thread when dropped.
+pub(crate) struct ThreadRegistration(Arc<TaskThreads>);
 
-impl Drop for Entered {
+impl Drop for ThreadRegistration {
     fn drop(&mut self) {
         if let Some(thread) = OWN.take() {
             // This waits for a sample that is being taken.
-            *thread.is_there.lock() = false;
+            *thread.is_alive.lock() = false;
             self.0.threads.lock().retain(|other| !Arc::ptr_eq(other, &thread));
         }
     }
@@ -80,7 +80,7 @@ impl TaskThread {
             stack_end,
             kind: AtomicU64::new(0),
             task_start: AtomicUsize::new(0),
-            is_there: Mutex::new(true),
+            is_alive: Mutex::new(true),
         }
     }
 
@@ -88,9 +88,9 @@ impl TaskThread {
         self.id
     }
 
-    /// Keeps the thread from ending while this is locked. False if it may have ended.
+    /// The thread cannot exit while this is locked. False if it may already have exited.
     pub(super) fn lock(&self) -> MutexGuard<'_, bool> {
-        self.is_there.lock()
+        self.is_alive.lock()
     }
 
     /// The kind of the task whose function runs, and the addresses of the thread's stack up to the task's part.
@@ -102,7 +102,7 @@ impl TaskThread {
     }
 
     /// True if the thread runs or is ready to. False if it waits for anything, which only `/proc` reports.
-    pub(super) fn computes(&self) -> bool {
+    pub(super) fn is_runnable(&self) -> bool {
         os::is_portable() || os::proc::is_thread_running(self.id)
     }
 }
@@ -118,14 +118,14 @@ pub(crate) fn in_task<R>(kind: KindId, run: impl FnOnce() -> R) -> R {
             own.task_start.store(start, Ordering::Release);
         }
     });
-    let _running = Running;
+    let _running = TaskGuard;
     run()
 }
 
-/// Notes that the task's function has ended when this is dropped, also by a panic.
-struct Running;
+/// Marks the task as finished when dropped, including during a panic.
+struct TaskGuard;
 
-impl Drop for Running {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         OWN.with_borrow(|own| {
             if let Some(own) = own {

@@ -1,10 +1,8 @@
-//! Chooses the values that go to disk, writes them, and lets threads wait for the room.
+//! The spill thread: evicts least recently used values to disk, and wakes threads that are waiting for memory.
 //!
-//! One thread of the store does this. It is woken when the managed bytes exceed the target, and sleeps otherwise.
-//! Values stand in a queue in the order in which they came, and the thread takes them from its front. A value goes to
-//! the back instead if it was used since it was queued, or if somebody else holds it, so that spilling it would free no
-//! memory. So a use costs one write to a field of the value, and values leave in the order of their last use, to within
-//! a turn of the queue.
+//! The thread sleeps until managed memory exceeds the target. Eviction approximates LRU with a second-chance queue:
+//! values are queued in insertion order, and the value at the front is requeued if it was accessed since it was queued,
+//! or if it is still referenced, so that spilling it would free no memory. An access thus costs one write to a field.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,13 +13,12 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::TaskId;
 
 use super::config::Thresholds;
-use super::disk::{OnDisk, SpillDirectory, SpillWriteError};
+use super::disk::{DiskLocation, SpillDirectory, SpillWriteError};
 use super::{Store, StoredValue};
 use crate::memory::AddressSpace;
 use crate::value::Value;
 
-/// The smallest value that is spilled, in bytes. For a smaller one the store would keep as much data about the copy on
-/// disk.
+/// The smallest value that is spilled, in bytes. For a smaller one, the metadata would use as much memory as the value.
 pub(super) const SPILL_BYTES_MIN: u64 = 256;
 
 /// The largest value that shares a file with others, in bytes.
@@ -30,70 +27,69 @@ const SMALL_BYTES: u64 = 64 * 1024;
 /// The size in bytes at which a shared file is full.
 const SHARED_FILE_BYTES: u64 = 1024 * 1024;
 
-/// The divisor of the target that gives how much the thread frees beyond it, so that it is not woken for each value.
-const SLACK_PART: u64 = 16;
+/// Spilling overshoots by the target divided by this, so that the thread is not woken for every value.
+const SLACK_DIVISOR: u64 = 16;
 
-/// The first pause after a round that could spill too little, unless a thread waits for room. Values that were in use
-/// may be free by then. The pause doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The initial backoff after a round that spilled too little, unless a thread is waiting for memory. Values that were
+/// in use may be released by then. The backoff doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The number of rounds in which a waiting thread sees others take the freed room before it writes its value straight
-/// to disk.
+/// The number of rounds that a waiting thread may lose the freed memory to other threads before it writes its value
+/// straight to disk.
 const ROUNDS_MAX: u32 = 8;
 
-/// The longest time that a value waits for the allocator to give memory back to the system, and the time between two
-/// looks.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
-const RETURN_PERIOD: Duration = Duration::from_millis(50);
+/// The timeout and the poll interval of waiting for the allocator to return memory to the system.
+const UNMANAGED_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+const UNMANAGED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time after a wait in vain in which no further value waits. The values of one fetch are stored one after the
-/// other, and would otherwise all wait in turn.
-const RETURN_PAUSE: Duration = Duration::from_secs(1);
+/// After such a wait times out, no value waits for this long. The values of one fetch are stored sequentially, and
+/// would otherwise each wait in turn.
+const UNMANAGED_WAIT_COOLDOWN: Duration = Duration::from_secs(1);
 
-/// The shortest queue that is searched for entries of removed values.
+/// The minimum queue length at which stale entries are compacted.
 const QUEUE_COMPACTED_MIN: usize = 4096;
 
 /// A value in memory that may be spilled.
 #[derive(Clone, Copy)]
 struct SpillCandidate {
     task: TaskId,
-    /// The number of the task's insertion.
+    /// The sequence number of the insertion.
     serial: u64,
     /// The value's last use when it was queued.
     used: u64,
 }
 
-/// The part of a store that exists only with a limit. The store and its thread share it.
+/// The spill state, shared by the store and the spill thread. It exists only with a memory limit.
 pub(super) struct Spill {
     pub(super) thresholds: Thresholds,
     /// `None` if nothing may be spilled.
     pub(super) disk: Option<Arc<SpillDirectory>>,
-    /// The number of insertions, by which uses are ordered in time.
+    /// The logical clock for LRU ordering: the number of insertions.
     pub(super) clock: AtomicU64,
     /// True if the system is so short of memory that everything has to go straight to disk.
     pub(super) is_short: AtomicBool,
     /// `None` without a `ulimit` on memory, or if nothing may be spilled.
     pub(super) address_space: Option<AddressSpace>,
-    /// True if the process is that short of address space. It implies `is_short`.
+    /// True if address space is nearly exhausted. Implies `is_short`.
     pub(super) lacks_address_space: AtomicBool,
-    /// The bytes that the process uses besides the values, if they count. They leave less room for values.
-    pub(super) other_bytes: AtomicU64,
+    /// The process's unmanaged memory, if it is monitored. It reduces the budget for values.
+    pub(super) unmanaged_bytes: AtomicU64,
     /// True if a round is requested and has not begun.
     is_requested: AtomicBool,
     queue: Mutex<SpillQueue>,
     state: Mutex<SpillState>,
     /// Wakes the thread.
     wake: Condvar,
-    /// Wakes those who wait for room.
+    /// Wakes threads that are waiting for memory.
     progress: Condvar,
 }
 
 #[derive(Default)]
 struct SpillQueue {
-    /// The entry of each value in memory is here, or in the hands of the thread.
+    /// One entry per value in memory, except those that the spill thread is processing.
     entries: VecDeque<SpillCandidate>,
-    /// The length at which the queue is searched for entries of removed values.
+    /// The length that triggers the next compaction.
     compact_at: usize,
 }
 
@@ -103,9 +99,9 @@ struct SpillState {
     is_closed: bool,
     /// Bytes to spill because of the process's memory, whatever the managed bytes are.
     excess: u64,
-    /// Bytes that threads wait to have room for.
+    /// The bytes that waiting threads need.
     waiting: u64,
-    /// The time until which no value waits for the process's memory, since one has waited in vain.
+    /// No value waits for unmanaged memory to shrink before this time, because a recent wait timed out.
     no_wait_until: Option<Instant>,
     /// The numbers of rounds that have begun, and that have ended.
     begun: u64,
@@ -147,7 +143,7 @@ impl Spill {
             clock: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
             lacks_address_space: AtomicBool::new(false),
-            other_bytes: AtomicU64::new(0),
+            unmanaged_bytes: AtomicU64::new(0),
             is_requested: AtomicBool::new(false),
             queue: Mutex::new(SpillQueue { compact_at: QUEUE_COMPACTED_MIN, ..SpillQueue::default() }),
             state: Mutex::default(),
@@ -164,8 +160,8 @@ impl Spill {
         self.queue.lock()
     }
 
-    /// The largest number of bytes in memory with a value of `nbytes` bytes among them.
-    pub(super) fn room_max(&self, nbytes: u64) -> u64 {
+    /// The limit on managed bytes for admitting a value of `nbytes` bytes.
+    pub(super) fn admission_limit(&self, nbytes: u64) -> u64 {
         match nbytes {
             ..SPILL_BYTES_MIN => self.thresholds.limit,
             _ if self.is_short.load(Ordering::Relaxed) => 0,
@@ -173,9 +169,9 @@ impl Spill {
         }
     }
 
-    /// The largest number of bytes of values in memory, given what else the process uses.
+    /// The limit on managed bytes, after subtracting unmanaged memory.
     pub(super) fn refuse_above(&self) -> u64 {
-        self.thresholds.refuse.saturating_sub(self.other_bytes.load(Ordering::Relaxed))
+        self.thresholds.refuse.saturating_sub(self.unmanaged_bytes.load(Ordering::Relaxed))
     }
 
     /// Requests a round of spilling. Costs nothing if one is requested already.
@@ -186,7 +182,7 @@ impl Spill {
         }
     }
 
-    /// Has `nbytes` bytes spilled, whatever the managed bytes are.
+    /// Requests spilling of `nbytes` bytes, regardless of the target.
     pub(super) fn request_excess(&self, nbytes: u64) {
         self.state().excess = nbytes;
         self.request_round();
@@ -214,8 +210,8 @@ impl Spill {
         }
     }
 
-    /// Waits, while spilling makes progress, until `try_reserve` succeeds. Returns false if waiting is of no use.
-    pub(super) fn wait_for_room(&self, nbytes: u64, try_reserve: impl Fn() -> bool) -> bool {
+    /// Waits until `try_reserve` succeeds. Returns false if spilling stops making progress.
+    pub(super) fn wait_for_memory(&self, nbytes: u64, try_reserve: impl Fn() -> bool) -> bool {
         if self.disk.is_none() {
             return false;
         }
@@ -223,7 +219,7 @@ impl Spill {
         state.waiting += nbytes;
         let mut is_reserved = false;
         for _ in 0..ROUNDS_MAX {
-            // A running round may have passed by a value that has become free since.
+            // A round in progress may have skipped a value that has been released since.
             let (round, freed) = (state.begun + 1, state.freed);
             state.is_wanted = true;
             self.wake.notify_one();
@@ -239,10 +235,9 @@ impl Spill {
         is_reserved
     }
 
-    /// Without a disk: waits until the process uses so much less memory that `try_reserve` succeeds. Returns false if
-    /// that takes too long, if another value has just waited in vain, or if `fits` is false because the values
-    /// themselves leave no room.
-    pub(super) fn wait_for_process(
+    /// With spilling disabled, waits for unmanaged memory to shrink until `try_reserve` succeeds. Returns false on
+    /// timeout, if another wait has just timed out, or if `fits` is false because managed memory alone is too high.
+    pub(super) fn wait_for_unmanaged(
         &self,
         nbytes: u64,
         fits: impl Fn() -> bool,
@@ -256,17 +251,17 @@ impl Spill {
         if state.no_wait_until.is_some_and(|until| begun < until) {
             return false;
         }
-        let deadline = begun + RETURN_TIMEOUT;
+        let deadline = begun + UNMANAGED_WAIT_TIMEOUT;
         state.waiting += nbytes;
         let mut is_reserved = false;
         while !is_reserved && !state.is_closed && fits() && Instant::now() < deadline {
-            self.progress.wait_for(&mut state, RETURN_PERIOD);
+            self.progress.wait_for(&mut state, UNMANAGED_POLL_INTERVAL);
             is_reserved = try_reserve();
         }
         state.waiting -= nbytes;
         let ended = Instant::now();
         if !is_reserved && ended >= deadline {
-            state.no_wait_until = Some(ended + RETURN_PAUSE);
+            state.no_wait_until = Some(ended + UNMANAGED_WAIT_COOLDOWN);
         }
         is_reserved
     }
@@ -278,7 +273,7 @@ impl Spill {
 
     /// Spills values until the store is dropped or closed. Runs on a thread of its own.
     pub(super) fn run(self: Arc<Spill>, store: Weak<Store>) {
-        // Whatever ends the thread, nobody may go on waiting for it.
+        // Release all waiters however the thread exits.
         let _closing = CloseOnDrop(&self);
         let mut pause = None;
         loop {
@@ -305,10 +300,10 @@ impl Spill {
             let managed = store.nbytes();
             let mut floor = refuse.saturating_sub(waiting).min(managed.saturating_sub(excess));
             if managed > target {
-                floor = floor.min(target - target / SLACK_PART);
+                floor = floor.min(target - target / SLACK_DIVISOR);
             }
             if managed > floor {
-                self.round(&store, floor);
+                self.spill_round(&store, floor);
             }
             if let Some(disk) = &self.disk {
                 disk.empty_trash();
@@ -320,8 +315,8 @@ impl Spill {
             state.ended = state.begun;
             pause = match pause {
                 _ if !is_left => None,
-                Some(pause) if state.freed == freed => Some(PAUSE_MAX.min(2 * pause)),
-                _ => Some(PAUSE_MIN),
+                Some(pause) if state.freed == freed => Some(BACKOFF_MAX.min(2 * pause)),
+                _ => Some(BACKOFF_MIN),
             };
             drop(state);
             self.progress.notify_all();
@@ -344,8 +339,8 @@ impl Spill {
         }
     }
 
-    /// Spills until at most `floor` bytes are managed, or each entry of the queue was looked at.
-    fn round(&self, store: &Store, floor: u64) {
+    /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
+    fn spill_round(&self, store: &Store, floor: u64) {
         let Some(disk) = &self.disk else { return };
         let mut looks = self.queue().entries.len();
         let mut is_out_of_entries = false;
@@ -383,7 +378,7 @@ impl Spill {
                     break;
                 }
             }
-            files.flatten().for_each(|victim| self.give_back(victim));
+            files.flatten().for_each(|victim| self.requeue(victim));
         }
     }
 
@@ -405,7 +400,7 @@ impl Spill {
             let dropped = stored.memory.take();
             let freed = store.count_spilled(&mut stored);
             drop(stored);
-            drop_quietly(dropped);
+            drop_catching_panic(dropped);
             return QueueFront::Freed(freed);
         }
         let value = value.clone();
@@ -420,36 +415,36 @@ impl Spill {
     /// Writes victims into one file, and drops them from memory. An error leaves all of them in memory.
     fn spill(&self, store: &Store, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> std::io::Result<()> {
         let mut written = write(disk, &victims);
-        if written.is_err() && store.drop_second_copies() {
+        if written.is_err() && store.drop_disk_copies() {
             written = write(disk, &victims);
         }
         match written {
-            Ok(places) => {
-                for (victim, place) in victims.into_iter().zip(places) {
-                    match place {
-                        Some(place) => self.publish(store, victim, place),
+            Ok(locations) => {
+                for (victim, location) in victims.into_iter().zip(locations) {
+                    match location {
+                        Some(location) => self.publish(store, victim, location),
                         None => store.mark_unspillable(victim.entry.task, victim.entry.serial),
                     }
                 }
                 Ok(())
             }
             Err(error) => {
-                victims.into_iter().for_each(|victim| self.give_back(victim));
+                victims.into_iter().for_each(|victim| self.requeue(victim));
                 Err(error)
             }
         }
     }
 
-    /// Records that a value is on disk, and drops it from memory unless somebody has taken it meanwhile.
-    fn publish(&self, store: &Store, victim: Victim, place: OnDisk) {
+    /// Records that a value is on disk, and drops it from memory unless it was accessed meanwhile.
+    fn publish(&self, store: &Store, victim: Victim, location: DiskLocation) {
         let Victim { entry, value, .. } = victim;
         // This is the last copy of a value that was removed meanwhile.
-        drop_quietly(Some(value));
-        // If the value was removed or replaced meanwhile, returning here drops the place and deletes the file.
+        drop_catching_panic(Some(value));
+        // If the value was removed or replaced meanwhile, returning drops the location and deletes the file.
         let Some(mut stored) = store.values.get_mut(&entry.task).filter(|stored| stored.serial == entry.serial) else {
             return;
         };
-        stored.disk = Some(Box::new(place));
+        stored.disk = Some(Box::new(location));
         if stored.memory.as_ref().is_some_and(Value::is_shared) {
             let used = stored.used.load(Ordering::Relaxed);
             drop(stored);
@@ -458,14 +453,14 @@ impl Spill {
         if let Some(dropped) = stored.memory.take() {
             let freed = store.count_spilled(&mut stored);
             drop(stored);
-            drop_quietly(Some(dropped));
+            drop_catching_panic(Some(dropped));
             self.count_freed(freed);
         }
     }
 
-    fn give_back(&self, victim: Victim) {
+    fn requeue(&self, victim: Victim) {
         let Victim { entry, value, .. } = victim;
-        drop_quietly(Some(value));
+        drop_catching_panic(Some(value));
         self.enqueue(entry.task, entry.serial, entry.used);
     }
 
@@ -475,13 +470,13 @@ impl Spill {
     }
 }
 
-/// Writes victims into one file. Returns their places; `None` for a value that cannot be encoded.
-fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<OnDisk>>> {
+/// Writes victims into one file. Returns their locations; `None` for a value that cannot be encoded.
+fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<DiskLocation>>> {
     let mut writer = disk.writer()?;
-    let mut places = Vec::with_capacity(victims.len());
+    let mut locations = Vec::with_capacity(victims.len());
     for Victim { entry, value, .. } in victims {
-        places.push(match writer.append(value) {
-            Ok(place) => Some(place),
+        locations.push(match writer.append(value) {
+            Ok(location) => Some(location),
             Err(SpillWriteError::Disk(error)) => return Err(error),
             Err(error) => {
                 tracing::warn!(task = %entry.task, %error, "an output cannot be spilled");
@@ -489,12 +484,12 @@ fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<
             }
         });
     }
-    let mut written = writer.finish(places.iter().copied().flatten())?.into_iter();
-    Ok(places.into_iter().map(|place| place.and_then(|_| written.next())).collect())
+    let mut written = writer.finish(locations.iter().copied().flatten())?.into_iter();
+    Ok(locations.into_iter().map(|location| location.and_then(|_| written.next())).collect())
 }
 
 /// Drops a value, and catches a panic of the user's `Drop`.
-pub(super) fn drop_quietly(value: Option<Value>) {
+pub(super) fn drop_catching_panic(value: Option<Value>) {
     if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(value))).is_err() {
         tracing::warn!("a value panicked when it was dropped");
     }

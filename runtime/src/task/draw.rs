@@ -1,7 +1,6 @@
-//! Drawings of graphs: Graphviz text, and SVG.
+//! Task graph visualization, as Graphviz DOT or SVG.
 //!
-//! Tasks are boxes, values that exist already are ellipses, and arrows go the way of the data. A file appears under its
-//! name once it is whole.
+//! Tasks are boxes, existing values are ellipses, and edges follow the data flow. Files are written atomically.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
@@ -13,9 +12,9 @@ use super::future::ClientError;
 use super::graph::Graph;
 use crate::whole_file;
 
-/// The largest number of places in a layout: tasks, and the rows that arrows pass. Arranging more takes many seconds.
+/// The maximum size of a layout: the tasks, plus one for each rank that an edge crosses. More would take many seconds.
 #[cfg(feature = "visualize")]
-const LAYOUT_PLACES_MAX: usize = 1_500;
+const LAYOUT_NODES_MAX: usize = 1_500;
 
 /// The number of characters of a name that are shown.
 const TITLE_CHARS_MAX: usize = 60;
@@ -26,7 +25,7 @@ pub enum DrawError {
     /// The file's extension names no known format.
     #[error("{} has no known extension: give .svg, or .dot for Graphviz", .0.display())]
     UnknownFormat(PathBuf),
-    /// The graph is too large to be arranged here.
+    /// The graph is too large for the built-in layout.
     #[error(
         "a graph of {tasks} tasks and {arrows} edges is too large to be drawn here: write a .dot file, for Graphviz's \
          sfdp"
@@ -34,10 +33,10 @@ pub enum DrawError {
     TooLarge {
         /// The number of its tasks.
         tasks: usize,
-        /// The number of its dependences.
+        /// The number of its edges.
         arrows: usize,
     },
-    /// Tasks wait for each other, so that there is no order to draw them in.
+    /// The graph has a cycle, so it has no topological order.
     #[error("the graph has a cycle and cannot be drawn as .svg: write a .dot file to see it")]
     Cyclic,
     /// The library that arranges the graph has failed, which is a fault of the library.
@@ -59,25 +58,25 @@ pub enum DrawError {
     },
 }
 
-/// The nodes and arrows of a drawing.
-struct Picture {
-    nodes: Vec<PictureNode>,
-    /// The arrows from a node to one that takes its output, each pair once.
+/// The nodes and edges of a diagram.
+struct Diagram {
+    nodes: Vec<DiagramNode>,
+    /// The distinct edges, from dependency to dependent.
     arrows: BTreeSet<(usize, usize)>,
 }
 
-struct PictureNode {
+struct DiagramNode {
     title: String,
     /// True for a task of the graph; false for a value that exists already, or is missing.
     is_task: bool,
 }
 
 impl Graph {
-    /// Draws the graph into this file: as a picture for `.svg`, as a string that Graphviz draws for `.dot` and `.gv`. A
-    /// graph of some hundred tasks may take a second.
+    /// Writes a diagram of the graph to this file: SVG for `.svg`, and Graphviz DOT for `.dot` and `.gv`. A graph of
+    /// a few hundred tasks may take a second.
     ///
     /// # Errors
-    /// [`DrawError::TooLarge`] for a picture of more than about a thousand tasks, or fewer with very many arrows: write `.dot`.
+    /// [`DrawError::TooLarge`] for an SVG of more than about a thousand tasks, or fewer with many edges: write `.dot`.
     pub fn visualize(&self, path: impl AsRef<Path>) -> Result<(), DrawError> {
         let path = path.as_ref();
         let text = match path.extension().and_then(|extension| extension.to_str()) {
@@ -88,14 +87,14 @@ impl Graph {
         whole_file::write(path, text.as_bytes()).map_err(|source| DrawError::Io { path: path.to_owned(), source })
     }
 
-    /// The graph as a string that Graphviz draws.
+    /// The graph in Graphviz's DOT language.
     pub fn to_dot(&self) -> String {
-        let Picture { nodes, arrows } = self.picture();
+        let Diagram { nodes, arrows } = self.diagram();
         let mut dot = "digraph {\n  node [shape=box, style=rounded, fontname=\"sans-serif\"];\n".to_owned();
         for (number, node) in nodes.iter().enumerate() {
             let shape = if node.is_task { "" } else { ", shape=ellipse" };
             // Writing to a string does not fail.
-            let _ = writeln!(dot, "  n{number} [label=\"{}\"{shape}];", dot_escaped(&node.title));
+            let _ = writeln!(dot, "  n{number} [label=\"{}\"{shape}];", escape_dot(&node.title));
         }
         for (from, to) in arrows {
             let _ = writeln!(dot, "  n{from} -> n{to};");
@@ -104,7 +103,7 @@ impl Graph {
         dot
     }
 
-    fn picture(&self) -> Picture {
+    fn diagram(&self) -> Diagram {
         let tasks = self.tasks();
         let titles = self.titles();
         let mut number_of: HashMap<GraphInput, usize> =
@@ -112,26 +111,30 @@ impl Graph {
         let title = |task: &starling_core::graph::GraphTask<'_>| {
             titles.get(task.key).cloned().unwrap_or_else(|| {
                 let function = self.name_of(task.kind);
-                if function == task.key { function.to_owned() } else { format!("{}\n{function}", shortened(task.key)) }
+                if function == task.key {
+                    function.to_owned()
+                } else {
+                    format!("{}\n{function}", truncate_title(task.key))
+                }
             })
         };
-        let mut nodes: Vec<PictureNode> =
-            tasks.iter().map(|task| PictureNode { title: shortened(&title(task)), is_task: true }).collect();
+        let mut nodes: Vec<DiagramNode> =
+            tasks.iter().map(|task| DiagramNode { title: truncate_title(&title(task)), is_task: true }).collect();
         let mut arrows = BTreeSet::new();
         for (to, task) in tasks.iter().enumerate() {
             for input in task.inputs {
                 let from = *number_of.entry(input.clone()).or_insert_with(|| {
                     let title = match input {
-                        GraphInput::Key(key) => format!("{} is missing", shortened(key)),
+                        GraphInput::Key(key) => format!("{} is missing", truncate_title(key)),
                         GraphInput::Submitted(index) => format!("future {index}"),
                     };
-                    nodes.push(PictureNode { title, is_task: false });
+                    nodes.push(DiagramNode { title, is_task: false });
                     nodes.len() - 1
                 });
                 arrows.insert((from, to));
             }
         }
-        Picture { nodes, arrows }
+        Diagram { nodes, arrows }
     }
 
     #[cfg(not(feature = "visualize"))]
@@ -142,26 +145,25 @@ impl Graph {
     /// The graph as a picture in SVG.
     #[cfg(feature = "visualize")]
     fn to_svg(&self) -> Result<String, DrawError> {
-        let picture = self.picture();
-        let too_large = DrawError::TooLarge { tasks: self.len(), arrows: picture.arrows.len() };
-        if picture.nodes.len() > LAYOUT_PLACES_MAX {
+        let diagram = self.diagram();
+        let too_large = DrawError::TooLarge { tasks: self.len(), arrows: diagram.arrows.len() };
+        if diagram.nodes.len() > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
-        let rows = picture.rows().ok_or(DrawError::Cyclic)?;
-        let passed: usize = picture.arrows.iter().map(|(from, to)| rows[*to] - rows[*from] - 1).sum();
-        if picture.nodes.len() + passed > LAYOUT_PLACES_MAX {
+        let rows = diagram.ranks().ok_or(DrawError::Cyclic)?;
+        let passed: usize = diagram.arrows.iter().map(|(from, to)| rows[*to] - rows[*from] - 1).sum();
+        if diagram.nodes.len() + passed > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
-        // The layout is done by a library, whose assertions should not end a program that only wanted to look at a
-        // graph.
-        std::panic::catch_unwind(|| svg::draw(&picture)).map_err(|_| DrawError::Layout)
+        // A failed assertion in the layout library must not crash the user's program.
+        std::panic::catch_unwind(|| svg::draw(&diagram)).map_err(|_| DrawError::Layout)
     }
 }
 
 #[cfg(feature = "visualize")]
-impl Picture {
-    /// The number of arrows on the longest way to each node; `None` if there is a cycle.
-    fn rows(&self) -> Option<Vec<usize>> {
+impl Diagram {
+    /// The rank of each node, which is the length of the longest path to it; `None` if there is a cycle.
+    fn ranks(&self) -> Option<Vec<usize>> {
         let mut arrows_to = vec![0_usize; self.nodes.len()];
         let mut arrows_from = vec![Vec::new(); self.nodes.len()];
         for (from, to) in &self.arrows {
@@ -194,20 +196,20 @@ mod svg {
     use layout::std_shapes::shapes::{Arrow, Element, ShapeKind};
     use layout::topo::layout::VisualGraph;
 
-    use super::Picture;
+    use super::Diagram;
 
-    pub(super) fn draw(picture: &Picture) -> String {
+    pub(super) fn draw(diagram: &Diagram) -> String {
         let orientation = Orientation::TopToBottom;
         let mut graph = VisualGraph::new(orientation);
-        let mut handles = Vec::with_capacity(picture.nodes.len());
-        for node in &picture.nodes {
+        let mut handles = Vec::with_capacity(diagram.nodes.len());
+        for node in &diagram.nodes {
             let style = StyleAttr::simple();
             let size = get_size_for_str(&node.title, style.font_size);
             let shape = if node.is_task { ShapeKind::new_box(&node.title) } else { ShapeKind::new_circle(&node.title) };
             let size = Point::new(size.x + 20., size.y + 16.);
             handles.push(graph.add_node(Element::create(shape, style, orientation, size)));
         }
-        for (from, to) in &picture.arrows {
+        for (from, to) in &diagram.arrows {
             graph.add_edge(Arrow::simple(""), handles[*from], handles[*to]);
         }
         let mut writer = SVGWriter::new();
@@ -219,8 +221,8 @@ mod svg {
     }
 }
 
-/// The beginning of a name, without characters that a picture cannot show.
-fn shortened(name: &str) -> String {
+/// Truncates a name, and removes unprintable characters.
+fn truncate_title(name: &str) -> String {
     let is_shown = |char: &char| !char.is_control() || *char == '\n';
     let mut shown: String = name.chars().filter(is_shown).take(TITLE_CHARS_MAX).collect();
     if name.chars().filter(is_shown).nth(TITLE_CHARS_MAX).is_some() {
@@ -229,7 +231,7 @@ fn shortened(name: &str) -> String {
     shown
 }
 
-fn dot_escaped(text: &str) -> String {
+fn escape_dot(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 

@@ -1,8 +1,7 @@
-//! Calls from outside of the program: a task by its name, with its arguments and its result in JSON.
+//! Calls a task by name from outside the program, with its arguments and result in JSON.
 //!
-//! Each parameter and each result of a `#[task]` has a function that knows its type; all other code is the same for all
-//! tasks. A closure has no such functions, since its name is a place in the source, nor has a task that was written
-//! with `json = false`.
+//! `#[task]` generates a JSON conversion function for each parameter and for the result; the remaining code is shared
+//! by all tasks. Closures have no conversions, since their name is a source location, nor do tasks with `json = false`.
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Deserializer;
@@ -55,7 +54,7 @@ pub enum JsonResultError {
     Json {
         /// The Rust type.
         type_name: &'static str,
-        /// The obstacle.
+        /// The serializer's error.
         source: serde_json::Error,
     },
     /// The value is not of the type that the task returns.
@@ -73,7 +72,7 @@ pub enum JsonResultError {
 #[derive(Debug, thiserror::Error)]
 pub enum JsonCallError {
     /// The program has no task of this name, nor one whose path ends in it.
-    #[error("this program has no task {name}: {}", advice(.known))]
+    #[error("this program has no task {name}: {}", format_suggestion(.known))]
     NoSuchTask {
         /// The name.
         name: String,
@@ -82,11 +81,11 @@ pub enum JsonCallError {
         known: Vec<&'static str>,
     },
     /// Several tasks have paths that end in this name.
-    #[error("{name} may be any of {}: give more of its path", listed(.matching))]
+    #[error("{name} may be any of {}: give more of its path", format_names(.matching))]
     AmbiguousTask {
         /// The name.
         name: String,
-        /// The tasks that the name fits.
+        /// The tasks that match.
         matching: Vec<&'static str>,
     },
     /// The task has a parameter or a result that cannot be written as JSON.
@@ -120,7 +119,7 @@ pub enum JsonCallError {
         call: String,
         /// The position of the argument, from 1.
         position: usize,
-        /// The argument, cut off if it is long.
+        /// The argument, truncated if it is long.
         given: String,
         /// The parameter's type.
         written: &'static str,
@@ -146,7 +145,7 @@ pub enum ArrayProblem {
     /// The text ends before the array does.
     #[error("it has no ] at its end")]
     Unfinished,
-    /// Something else stands where a comma or the end should be.
+    /// An element is followed by neither a comma nor `]`.
     #[error("after element {0} comes neither a comma nor ]")]
     NoSeparator(usize),
     /// Something follows after the end of the array.
@@ -155,16 +154,16 @@ pub enum ArrayProblem {
 }
 
 /// Advice on a name that no task has.
-fn advice(known: &[&'static str]) -> String {
+fn format_suggestion(known: &[&'static str]) -> String {
     if known.is_empty() {
         return "it has none that can be called by name; run a program of yours that has tasks and calls \
                 starling::main()"
             .to_owned();
     }
-    format!("did you mean {}?", listed(known))
+    format!("did you mean {}?", format_names(known))
 }
 
-fn listed(names: &[&'static str]) -> String {
+fn format_names(names: &[&'static str]) -> String {
     let more = names.len().saturating_sub(LISTED_MAX);
     let mut list = names[..names.len() - more].join(", ");
     if more > 0 {
@@ -189,7 +188,7 @@ pub fn show_json<T: Data>(value: &Value) -> Result<String, JsonResultError> {
     // This stack is as large as the one for which the codec limits the depth of values.
     deep::on_deep_stack(u64::MAX, || {
         let result = value.get::<T>()?;
-        value::described(|| serde_json::to_string(&*result))
+        value::with_buffer_lengths(|| serde_json::to_string(&*result))
             .map_err(|source| JsonResultError::Json { type_name: std::any::type_name::<T>(), source })
     })
 }
@@ -207,7 +206,7 @@ impl TaskDef {
 
     /// The task with its parameters, such as `crate::count(path: &str, n: u64)`; without them if it cannot be called by
     /// name.
-    fn as_called(&self) -> String {
+    fn display_signature(&self) -> String {
         let Some(entry) = &self.json else { return self.name.to_owned() };
         let parameters =
             entry.parameters.iter().map(|JsonParameter { name, written, .. }| format!("{name}: {written}"));
@@ -216,8 +215,8 @@ impl TaskDef {
 }
 
 impl Call<Value> {
-    /// A call of the task with this name, with the arguments in a JSON array. The name is the function's path, or
-    /// enough of its end to fit no other task. The type of the output is not known here: see
+    /// A call of the task with this name, with the arguments in a JSON array. The name is the function's path, or an
+    /// unambiguous suffix of it. The type of the output is not known here: see
     /// [`Future::value`](super::Future::value) and [`TaskDef::show`].
     ///
     /// ```
@@ -236,12 +235,12 @@ impl Call<Value> {
     /// # Errors
     /// If there is no such task or more than one, or if the arguments are not those that it takes.
     pub fn from_json(name: &str, args: &str) -> Result<Call<Value>, JsonCallError> {
-        call_of(Tasks::linked().find(name)?, args)
+        parse_call(Tasks::linked().find(name)?, args)
     }
 }
 
 impl Tasks {
-    /// The task with this name: its path, or enough of its end to fit no other task that can be called by name.
+    /// Finds a task by its path, or by a suffix that is unambiguous among the tasks callable by name.
     ///
     /// # Errors
     /// If there is no such task, or more than one.
@@ -262,7 +261,7 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
     match (matching.as_slice(), defs.iter().find(|def| ends_so(def))) {
         ([def], _) => Ok(def),
         ([], Some(def)) => Ok(def),
-        ([], None) => Err(JsonCallError::NoSuchTask { name: name.to_owned(), known: probable(name, &callable) }),
+        ([], None) => Err(JsonCallError::NoSuchTask { name: name.to_owned(), known: suggest_tasks(name, &callable) }),
         (several, _) => Err(JsonCallError::AmbiguousTask {
             name: name.to_owned(),
             matching: several.iter().map(|def| def.name).collect(),
@@ -270,8 +269,8 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
     }
 }
 
-/// The tasks that may have been meant: those with similar names, or else all.
-fn probable(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
+/// Suggestions for an unknown name: the tasks with similar names, or else all.
+fn suggest_tasks(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
     let last = |path: &'static str| path.rsplit("::").next().unwrap_or(path);
     let distance = |def: &TaskDef| {
         let whole = distance_if_near(name, def.name).filter(|_| name.contains("::"));
@@ -285,19 +284,20 @@ fn probable(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
     near.into_iter().map(|(_, name)| name).take(3).collect()
 }
 
-fn call_of(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallError> {
+fn parse_call(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallError> {
     let entry = def.json.as_ref().ok_or(JsonCallError::NotByJson { task: def.name })?;
-    let args = elements(args).map_err(|problem| JsonCallError::NoArray { call: def.as_called(), problem })?;
+    let args =
+        split_array(args).map_err(|problem| JsonCallError::NoArray { call: def.display_signature(), problem })?;
     let (takes, given) = (entry.parameters.len(), args.len());
     if takes != given {
-        return Err(JsonCallError::Count { call: def.as_called(), takes, given });
+        return Err(JsonCallError::Count { call: def.display_signature(), takes, given });
     }
     let mut call = Call::new(def);
     for (at, (parameter, arg)) in entry.parameters.iter().zip(args).enumerate() {
         let encoded = (parameter.encode)(arg).map_err(|source| JsonCallError::Argument {
-            call: def.as_called(),
+            call: def.display_signature(),
             position: at + 1,
-            given: cut(arg),
+            given: truncate_argument(arg),
             written: parameter.written,
             source,
         })?;
@@ -306,16 +306,16 @@ fn call_of(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallErr
     Ok(call)
 }
 
-fn cut(text: &str) -> String {
+fn truncate_argument(text: &str) -> String {
     match text.char_indices().nth(SHOWN_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-/// The strings of an array's elements. Each is read later by code that knows its type: a general JSON value could not
-/// hold every number.
-fn elements(text: &str) -> Result<Vec<&str>, ArrayProblem> {
+/// Splits a JSON array into the source text of its elements. Each is parsed later with its own type, since a generic
+/// JSON value cannot hold every number.
+fn split_array(text: &str) -> Result<Vec<&str>, ArrayProblem> {
     let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoBeginning)?.trim_ascii_start();
     let mut elements = Vec::new();
     if let Some(after) = rest.strip_prefix(']') {

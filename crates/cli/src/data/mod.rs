@@ -9,8 +9,8 @@ use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
 use super::ask::{connect, resolve_connection};
 use super::connection::{ConnectionOptions, is_viewer};
-use super::listing::ListFormat;
 use super::parse::{parse_addrs, parse_targets};
+use super::table_format::ListFormat;
 use super::{CliError, block_on, eprint_line, print, print_text, progress, scheduler_file, status};
 
 /// The options of `node put`.
@@ -44,8 +44,8 @@ pub(super) struct PutFileOptions {
 /// The options of `node get`.
 #[derive(Debug, Args)]
 pub(super) struct GetFileOptions {
-    /// The file's path on the nodes, such as /data/posts.csv. A node's name or a prefix of its id and a colon
-    /// before it choose that node: worker-1:/data/posts.csv.
+    /// The file's path on the nodes, such as /data/posts.csv. To choose a node, prefix the path with its name or id
+    /// prefix and a colon: worker-1:/data/posts.csv.
     #[arg(value_name = "[NODE:]PATH")]
     from: String,
 
@@ -64,8 +64,8 @@ pub(super) struct GetFileOptions {
 /// The options of `node data`.
 #[derive(Debug, Args)]
 pub(super) struct DataOptions {
-    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, the data sets are
-    /// listed, and the files in the nodes' directories that have the path of the working directory here.
+    /// A file, a directory with everything below it, or a pattern such as '/data/*.csv'. Without it, lists the data
+    /// sets, and the files that the nodes have under the path of the current working directory.
     #[arg(value_name = "PATTERN")]
     pattern: Option<String>,
 
@@ -122,7 +122,7 @@ pub(super) fn get(options: &GetFileOptions) -> Result<(), CliError> {
     })
 }
 
-/// Splits `NODE:PATH`. A colon behind a slash belongs to the path.
+/// Splits `NODE:PATH`. A colon after a slash is part of the path.
 fn split_node(text: &str) -> (Option<&str>, &str) {
     match text.split_once(':') {
         Some((node, path)) if !node.is_empty() && !node.contains('/') => (Some(node), path),
@@ -137,7 +137,7 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
             return files(options, pattern, false).await;
         }
         let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
-        // Wrong addresses are found before a connection is made.
+        // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let report = sets::ask_first(&addrs, &connect).await?;
         if options.sets {
@@ -160,13 +160,13 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
     })
 }
 
-/// Lists the files that match a pattern. An empty list is an error unless `may_be_none`.
-async fn files(options: &DataOptions, pattern: &str, may_be_none: bool) -> Result<(), CliError> {
+/// Lists the files that match a pattern. An empty list is an error unless `allow_empty`.
+async fn files(options: &DataOptions, pattern: &str, allow_empty: bool) -> Result<(), CliError> {
     let cluster = connect(&options.connection).await?;
     let listing = starling_files::list(&cluster, pattern).await;
     cluster.shutdown().await;
     let listing = listing?;
-    if listing.is_nothing() && !may_be_none {
+    if listing.is_nothing() && !allow_empty {
         listing.check(false)?;
     }
     let paths = listing.files.iter().map(|file| file.path.chars().count()).max().unwrap_or(0);
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_what_stands_before_the_colon_of_a_path() {
+    fn the_node_name_precedes_the_colon() {
         assert_eq!(split_node("worker-1:/data/a.csv"), (Some("worker-1"), "/data/a.csv"));
         assert_eq!(split_node("/data/a.csv"), (None, "/data/a.csv"));
         assert_eq!(split_node("/data/12:30.csv"), (None, "/data/12:30.csv"));

@@ -1,66 +1,66 @@
-//! A finding of `node doctor`, and the table of all.
+//! The result of one `node doctor` check, and the table of all results.
 
-use super::super::listing::{Align, table};
+use super::super::table_format::{Align, table};
 
-/// The largest number of nodes that a finding names for one value.
+/// The maximum number of nodes that a finding names for one value.
 const NAMED_MAX: usize = 8;
 
-/// The importance of a finding.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Severity {
     Good,
     /// It works, but could work better.
     Note,
     Wrong,
 }
 
-/// Something that was looked at. The text of one that is not good has a remedy.
+/// The result of one check. Unless the check passed, the text includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
-    verdict: Verdict,
+    severity: Severity,
     pub(super) about: &'static str,
     pub(super) text: String,
 }
 
 impl Finding {
     pub(super) fn good(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Good, about, text: text.into() }
+        Finding { severity: Severity::Good, about, text: text.into() }
     }
 
     pub(super) fn note(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Note, about, text: text.into() }
+        Finding { severity: Severity::Note, about, text: text.into() }
     }
 
     pub(super) fn wrong(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { verdict: Verdict::Wrong, about, text: text.into() }
+        Finding { severity: Severity::Wrong, about, text: text.into() }
     }
 
     pub(super) fn is_good(&self) -> bool {
-        self.verdict == Verdict::Good
+        self.severity == Severity::Good
     }
 
     pub(super) fn is_wrong(&self) -> bool {
-        self.verdict == Verdict::Wrong
+        self.severity == Severity::Wrong
     }
 }
 
-/// The first names, and the number of the others.
+/// Lists the first few names, followed by the count of the rest.
 pub(super) fn some_names(names: &[&str]) -> String {
     let more = if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
     names[..names.len().min(NAMED_MAX)].join(", ") + &more
 }
 
-/// All findings as they are printed, with a line break at the end.
+/// Formats all findings, with a trailing newline.
 pub(super) fn text(findings: &[Finding]) -> String {
     let rows: Vec<[String; 3]> = findings
         .iter()
         .map(|finding| {
-            let verdict = match finding.verdict {
-                Verdict::Good => "ok",
-                Verdict::Note => "note",
-                Verdict::Wrong => "WRONG",
+            let severity = match finding.severity {
+                Severity::Good => "ok",
+                Severity::Note => "note",
+                Severity::Wrong => "WRONG",
             };
-            [verdict.to_owned(), finding.about.to_owned(), finding.text.clone()]
+            [severity.to_owned(), finding.about.to_owned(), finding.text.clone()]
         })
         .collect();
     table([("RESULT", Align::Left), ("SUBJECT", Align::Left), ("FINDING", Align::Left)], &rows)
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_stands_out() {
+    fn failed_checks_are_highlighted() {
         let text = text(&[Finding::good("disk", "1 GiB"), Finding::wrong("clock", "beta is late")]);
         let expected = "RESULT  SUBJECT  FINDING\nok      disk     1 GiB\nWRONG   clock    beta is late\n";
         assert_eq!(text, expected);

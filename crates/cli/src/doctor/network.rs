@@ -11,10 +11,10 @@ use tokio::time::timeout;
 
 use super::finding::Finding;
 
-/// The longest time for a connection. A firewall that drops packets says nothing.
+/// The connect timeout. A firewall that drops packets sends no error.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The verdicts on the names of a cluster's nodes. Commands such as `node retire` take names.
+/// Checks for duplicate node names, since commands such as `node retire` select nodes by name.
 pub(super) fn names(members: &[MemberStatus]) -> Finding {
     let mut names: Vec<&str> =
         members.iter().filter(|member| member.role != Role::Client).map(|member| member.name.as_str()).collect();
@@ -37,14 +37,14 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
     for member in members.iter().filter(|member| !member.addrs.is_empty()) {
         let addrs: Vec<SocketAddr> = member.addrs.iter().filter_map(|addr| socket_addr(&addr.parse().ok()?)).collect();
         let name = member.name.clone();
-        connecting.spawn(async move { (name, first_that_answers(addrs).await) });
+        connecting.spawn(async move { (name, first_reachable(addrs).await) });
     }
     let (mut answering, mut silent) = (Vec::new(), Vec::new());
     while let Some(connected) = connecting.join_next().await {
         match connected {
             Ok((_, Some(addr))) => answering.push(addr),
             Ok((name, None)) => silent.push(name),
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => {}
         }
     }
@@ -57,12 +57,12 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
         );
         Finding::note("ports there", text)
     }));
-    // An address of another machine says more about the way to this one.
+    // Prefer a remote address, which reveals this machine's outward-facing IP.
     answering.sort_unstable_by_key(|addr| (addr.ip().is_loopback(), *addr));
     (findings, answering.first().copied())
 }
 
-async fn first_that_answers(addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
+async fn first_reachable(addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
     for addr in addrs {
         if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await, Ok(Ok(_))) {
             return Some(addr);
@@ -81,7 +81,7 @@ fn socket_addr(addr: &Multiaddr) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// The address of this machine on the way to another one.
+/// The local IP address that is used to reach a remote address.
 pub(super) fn own_ip(other: SocketAddr) -> Option<IpAddr> {
     let any = if other.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     // The system chooses the address. Nothing is sent.
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_one_name_are_worth_a_note() {
+    fn duplicate_node_names_produce_a_note() {
         assert!(!names(&[member("alpha", Vec::new()), member("alpha", Vec::new())]).is_good());
     }
 
@@ -115,13 +115,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_cannot_be_reached_is_named() {
-        // Nodes tell IP addresses of theirs, so there is nothing to connect to.
+        // Nodes advertise only IP addresses, so there is nothing to connect to.
         let (findings, _) = ports_there(&[member("beta", vec!["/dns4/beta/tcp/8786".to_owned()])]).await;
         assert!(findings[1].text.starts_with("beta cannot be reached"), "{findings:?}");
     }
 
     #[test]
-    fn the_way_to_this_machine_is_its_own_address() {
+    fn the_route_to_loopback_uses_the_loopback_address() {
         assert_eq!(own_ip("127.0.0.1:9".parse().unwrap()), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     }
 }

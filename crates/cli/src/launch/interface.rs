@@ -1,4 +1,4 @@
-//! The addresses of a network interface.
+//! Resolves `--interface` to listen addresses.
 
 use std::net::IpAddr;
 
@@ -31,7 +31,7 @@ pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchE
     Ok(ips.iter().map(text).collect())
 }
 
-/// The addresses of an interface that other machines can use. An IPv6 address that holds only on its own link is none.
+/// The routable addresses of an interface, which excludes IPv6 link-local addresses.
 fn ips_of(name: &str, all: &[(String, IpAddr)]) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     all.iter().filter(|(interface, ip)| interface == name && is_usable(ip)).map(|(_, ip)| *ip).collect()
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interface_has_its_own_addresses_beyond_its_link() {
+    fn link_local_addresses_are_excluded() {
         let all = [("eth0", "10.12.0.10"), ("ib0", "10.13.0.10"), ("ib0", "fe80::1"), ("ib0", "fd00::1")];
         let all: [(String, IpAddr); 4] = all.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
         let expected: [IpAddr; 2] = ["10.13.0.10", "fd00::1"].map(|ip| ip.parse().unwrap());
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_interface_comes_with_the_known_ones() {
+    fn an_unknown_interface_lists_the_known_ones() {
         let error = listen_addrs("no such interface", 0).unwrap_err().to_string();
         assert!(error.contains("no such interface") && error.contains("this machine has "), "{error}");
     }

@@ -1,4 +1,4 @@
-//! The begin and the end of a node's process: options that users of other systems know, around
+//! Process lifecycle options of a node (`--nworkers`, `--lifetime`, `--pid-file`, timeouts), as a wrapper around
 //! [`serve`](super::serve::serve).
 
 use std::ffi::OsString;
@@ -15,7 +15,7 @@ use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
 use super::parse::{parse_addrs, parse_duration};
-use super::running::{Ended, TimeLimits};
+use super::run_loop::{ExitReason, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::ticket_text::take_from_args;
 use super::{CliError, read_args};
@@ -28,8 +28,8 @@ mod workers;
 /// The options for the process of a node.
 #[derive(Debug, Args)]
 pub(super) struct LaunchOptions {
-    /// Run N workers, each in a process of its own, until all have ended. They are called NAME-1, NAME-2 and so on, and
-    /// share the cores, unless --threads gives a number to each.
+    /// Run N workers, each in its own process, until all have exited. They are named NAME-1, NAME-2 and so on, and
+    /// share the cores, unless --threads sets the number for each.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
@@ -68,10 +68,10 @@ pub(super) struct LaunchOptions {
     pub(super) log_format: Option<LogFormat>,
 }
 
-/// The reasons why a process could not begin or end as the options say.
+/// The errors of launching or restarting a node's process.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaunchError {
-    #[error("--interface and --listen both say where to listen: give one of them")]
+    #[error("--interface and --listen both set the listen address: give only one of them")]
     TwoPlaces,
     #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
     SharedPort,
@@ -87,12 +87,12 @@ pub(super) enum LaunchError {
     OtherArguments,
     #[error("a worker's process could not be started: {0}")]
     StartWorker(#[source] std::io::Error),
-    #[error("{failed} of {count} workers have failed: their own errors say why")]
+    #[error("{failed} of {count} workers have failed: see their errors above")]
     WorkersFailed { failed: usize, count: usize },
 }
 
 impl LaunchError {
-    /// True for options that cannot work.
+    /// True for usage errors.
     pub(super) fn is_usage(&self) -> bool {
         matches!(
             self,
@@ -105,7 +105,7 @@ impl LaunchError {
 }
 
 /// Runs a node, or several workers, until they stop or are interrupted. `given` and `args` are the arguments from which
-/// the options were read.
+/// the options were parsed.
 pub(super) fn launch(
     options: &LaunchOptions,
     node: &NodeOptions,
@@ -115,22 +115,22 @@ pub(super) fn launch(
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
         let listen: Vec<String> = given.get_many::<String>("listen").into_iter().flatten().cloned().collect();
-        if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
+        if parse_addrs(&listen)?.iter().any(|addr| *addr != with_ephemeral_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let place = NodePlacement::of(given)?;
+        let placement = NodePlacement::of(given)?;
         // The workers would not notice options that conflict with a ticket.
-        place.connection.ticket_in_join(&place.file)?;
+        placement.connection.ticket_in_join(&placement.file)?;
         let (own, ticket) = take_from_args(std::env::args_os().skip(1));
         let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
-        return workers::serve(place.args_of_workers(count, &own)?, secret.as_deref());
+        return workers::serve(placement.args_of_workers(count, &own)?, secret.as_deref());
     }
     if options.death_timeout.is_some() && NodePlacement::of(given)?.is_first()? {
         return Err(CliError::NoCluster);
     }
     let lifetime = options.lifetime.map(|lifetime| {
         let stagger = options.lifetime_stagger.unwrap_or_default();
-        lifetime::staggered(lifetime, stagger, rand::random())
+        lifetime::add_jitter(lifetime, stagger, rand::random())
     });
     let limits =
         TimeLimits { death_timeout: options.death_timeout, lifetime, scheduler_timeout: options.scheduler_timeout };
@@ -139,24 +139,24 @@ pub(super) fn launch(
         None => serve::serve(node, limits)?,
     };
     match ended {
-        Ended::Old(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
-        Ended::Old(_) | Ended::Wanted => Ok(()),
+        ExitReason::LifetimeExpired(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
+        ExitReason::LifetimeExpired(_) | ExitReason::Requested => Ok(()),
     }
 }
 
-/// The options of a node with the addresses of an interface for `--listen`.
+/// Reparses a node's options with an interface's addresses appended as `--listen`.
 fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<NodeOptions, CliError> {
     if ["listen", "no_listen"].iter().any(|id| given.value_source(id) == Some(ValueSource::CommandLine)) {
         return Err(LaunchError::TwoPlaces.into());
     }
     let addrs = interface::listen_addrs(name, NodePlacement::of(given)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
-    // The arguments were read before, and addresses of the system are right.
+    // The arguments have been parsed once already, and addresses from the system are valid.
     let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
     Ok(cli.node)
 }
 
-/// The options that say which node of a cluster this one is.
+/// The options that determine a node's role, address and directories.
 struct NodePlacement {
     connection: ConnectionOptions,
     file: ConfigFile,
@@ -164,8 +164,8 @@ struct NodePlacement {
     /// As on the command line.
     threads: Option<u32>,
     name: Option<String>,
-    /// True if the command line says where to listen, and the configuration file does not count.
-    says_where: bool,
+    /// True if the command line sets the listen address, overriding the configuration file.
+    has_listen_arg: bool,
     no_data_dir: bool,
 }
 
@@ -176,9 +176,10 @@ impl NodePlacement {
         let file = ConfigFile::load(connection.config.as_deref())?;
         let role = given.get_one::<RoleOption>("role").copied().or(file.role);
         let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
-        let says_where = given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
+        let has_listen_arg =
+            given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
         let no_data_dir = given.get_flag("no_data_dir");
-        Ok(NodePlacement { connection, file, role, threads, name, says_where, no_data_dir })
+        Ok(NodePlacement { connection, file, role, threads, name, has_listen_arg, no_data_dir })
     }
 
     /// True if no option names a cluster.
@@ -186,7 +187,7 @@ impl NodePlacement {
         Ok(self.connection.entry(&self.file)?.is_none())
     }
 
-    /// The port of a node that is told none.
+    /// The node's default port.
     fn port(&self) -> Result<u16, CliError> {
         let is_known = self.role == Some(RoleOption::Scheduler) || self.is_first()?;
         Ok(if is_known { DEFAULT_PORT } else { 0 })
@@ -207,20 +208,19 @@ impl NodePlacement {
         let of_worker = |number: u32| -> Result<Vec<OsString>, CliError> {
             let mut own = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{number}")];
             own.extend(share.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
-            own.extend(self.own_places(number)?);
+            own.extend(self.per_worker_options(number)?);
             workers::args_of_worker(args, &own).ok_or_else(|| LaunchError::OtherArguments.into())
         };
         (1..=count).map(of_worker).collect()
     }
 
-    /// The options of one of several workers in place of those in the configuration file that only one node can use.
-    /// The first worker takes the port of the file, and the others take free ones. Each has a folder of its own in the
-    /// data directory.
-    fn own_places(&self, number: u32) -> Result<Vec<String>, CliError> {
+    /// Per-worker overrides for the configuration file options that workers cannot share. The first worker uses the
+    /// configured port, and the others use free ports. Each gets its own subdirectory of the data directory.
+    fn per_worker_options(&self, number: u32) -> Result<Vec<String>, CliError> {
         let mut own = Vec::new();
-        if number > 1 && !self.says_where && !self.file.no_listen {
+        if number > 1 && !self.has_listen_arg && !self.file.no_listen {
             for addr in parse_addrs(&self.file.listen)? {
-                own.extend(["--listen".to_owned(), on_free_port(&addr).to_string()]);
+                own.extend(["--listen".to_owned(), with_ephemeral_port(&addr).to_string()]);
             }
         }
         // A node that never leads ignores the directory in the file.
@@ -232,8 +232,8 @@ impl NodePlacement {
     }
 }
 
-/// The address with a port that the system chooses.
-fn on_free_port(addr: &Multiaddr) -> Multiaddr {
+/// Replaces the address's port with 0, so that the system chooses one.
+fn with_ephemeral_port(addr: &Multiaddr) -> Multiaddr {
     addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
 }
 
@@ -242,12 +242,12 @@ mod tests {
     use super::super::USAGE;
     use super::*;
 
-    fn place(args: &[&str]) -> NodePlacement {
+    fn placement(args: &[&str]) -> NodePlacement {
         NodePlacement::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
     }
 
     #[test]
-    fn dasks_name_for_threads_is_known() {
+    fn nthreads_is_an_alias_of_threads() {
         let (_, given) = read_args(["node", "--nthreads", "3"]).unwrap();
         assert_eq!(given.get_one("threads"), Some(&3_u32));
     }
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn workers_share_the_cores_unless_told_otherwise() {
         let own = ["--join", "a", "--threads", "2", "--nworkers", "1"];
-        let args = place(&own).args_of_workers(1, &own.map(OsString::from)).unwrap();
+        let args = placement(&own).args_of_workers(1, &own.map(OsString::from)).unwrap();
         assert_eq!(args[0].iter().filter(|arg| *arg == "--threads").count(), 1);
     }
 
@@ -265,8 +265,8 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let own = ["--join", "a", "--nworkers", "2"];
         let args = ["node", "--config", file.path().to_str().unwrap()];
-        let place = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
-        let workers = place.args_of_workers(2, &own.map(OsString::from)).unwrap();
+        let placement = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
+        let workers = placement.args_of_workers(2, &own.map(OsString::from)).unwrap();
         [0, 1].map(|worker: usize| {
             let at = workers[worker].iter().position(|arg| arg == option)?;
             Some(workers[worker][at + 1].to_str().unwrap().to_owned())
@@ -286,22 +286,22 @@ mod tests {
     }
 
     #[test]
-    fn workers_without_a_cluster_are_a_wrong_use() {
-        assert_eq!(place(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
+    fn nworkers_without_a_cluster_is_a_usage_error() {
+        assert_eq!(placement(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
     }
 
     #[test]
     fn an_interface_of_a_worker_has_a_free_port() {
-        assert_eq!(place(&["--join", "a"]).port().unwrap(), 0);
+        assert_eq!(placement(&["--join", "a"]).port().unwrap(), 0);
     }
 
     #[test]
     fn an_interface_of_a_first_node_has_the_known_port() {
-        assert_eq!(place(&[]).port().unwrap(), DEFAULT_PORT);
+        assert_eq!(placement(&[]).port().unwrap(), DEFAULT_PORT);
     }
 
     #[test]
-    fn an_interface_beside_an_address_is_a_wrong_use() {
+    fn interface_with_listen_is_a_usage_error() {
         let args = ["node", "--interface", "lo", "--listen", "127.0.0.1:0"].map(OsString::from);
         let (_, given) = read_args(&args).unwrap();
         assert_eq!(on_interface("lo", &given, &args).unwrap_err().exit_code(), USAGE);

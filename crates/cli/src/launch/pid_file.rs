@@ -1,4 +1,4 @@
-//! The file that names the process of a node.
+//! The PID file of a node.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use starling_runtime::whole_file;
 
 use super::LaunchError;
 
-/// A file with the number of this process. It is removed with this value, unless another process has replaced it.
+/// A file containing this process's PID. It is removed on drop, unless another process has replaced it.
 #[derive(Debug)]
 pub(super) struct PidFile {
     path: PathBuf,
@@ -25,7 +25,7 @@ impl PidFile {
 impl Drop for PidFile {
     fn drop(&mut self) {
         if std::fs::read_to_string(&self.path).is_ok_and(|text| text == self.text) {
-            // A file that stays names a process that is gone.
+            // If removal fails, a stale PID file is left behind.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_the_number_of_the_process() {
+    fn the_file_contains_the_pid() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         let _file = PidFile::write(&path).unwrap();
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_ends_with_the_node() {
+    fn the_file_is_removed_on_drop() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         drop(PidFile::write(&path).unwrap());
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_the_next_process_stays() {
+    fn a_file_replaced_by_another_process_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.pid");
         let file = PidFile::write(&path).unwrap();

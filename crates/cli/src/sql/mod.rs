@@ -18,22 +18,22 @@ use super::connection::ConnectionOptions;
 use super::{CliError, ask, eprint_line, start_runtime};
 
 mod complete;
+mod diagnostic;
 mod names;
 mod output;
-mod problem;
 mod progress;
 mod shell;
 mod statements;
 mod tables;
 
+use diagnostic::SqlDiagnostic;
 use names::SessionNames;
 use output::{OutputError, OutputFile, RowFormat, RowTarget, RowWriter};
-use problem::Problem;
 use progress::ProgressLine;
 use statements::{StatementText, split};
 use tables::{NamedTable, TableArgError, apply_options, parse_tables};
 
-/// The number of rows that a shell shows of a table.
+/// The default number of rows that the shell displays.
 const SHOWN_INTERACTIVE: usize = 100;
 /// The number of workers of an embedded cluster.
 const WORKERS: usize = 2;
@@ -167,7 +167,7 @@ pub(super) enum SqlError {
     #[error("{path} could not be read: {source}")]
     Read { path: String, source: std::io::Error },
     #[error(transparent)]
-    Query(#[from] Box<Problem>),
+    Query(#[from] Box<SqlDiagnostic>),
     #[error(transparent)]
     Output(#[from] OutputError),
     #[error("interrupted: the query was cancelled")]
@@ -177,7 +177,7 @@ pub(super) enum SqlError {
 }
 
 impl SqlError {
-    /// True for wrong options and arguments, with which nothing was run.
+    /// True for usage errors, after which nothing was run.
     pub(super) fn is_usage(&self) -> bool {
         match self {
             SqlError::TableArg(_)
@@ -290,7 +290,7 @@ impl SqlOptions {
 fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlError> {
     let mut numbers = Vec::new();
     for (number, statement) in statements.iter().enumerate() {
-        match on_deep_stack(statement.text.len() as u64, || gives_rows(&statement.text)) {
+        match on_deep_stack(statement.text.len() as u64, || returns_rows(&statement.text)) {
             Some(true) => numbers.push(number),
             Some(false) => {}
             // A statement that cannot be parsed fails when it is run. A `SET` before it may change the dialect.
@@ -304,7 +304,7 @@ fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlEr
 }
 
 /// True if the statement returns rows that the user has asked for. `None` if it cannot be parsed.
-fn gives_rows(text: &str) -> Option<bool> {
+fn returns_rows(text: &str) -> Option<bool> {
     Some(match &*DFParser::parse_sql(text).ok()?.into_iter().collect::<Vec<_>>() {
         [ParsedStatement::Explain(_)] => true,
         [ParsedStatement::Statement(statement)] => matches!(
@@ -374,7 +374,7 @@ impl SqlSession {
             let state = self.frames.context().state_ref();
             let mut state = state.write();
             let config = state.config_mut().options_mut();
-            // Spans give errors their place in the statement. SHOW and DESCRIBE read the information schema.
+            // Spans locate errors in the statement. SHOW and DESCRIBE read the information schema.
             config.sql_parser.collect_spans = true;
             config.catalog.information_schema = true;
         }
@@ -386,7 +386,7 @@ impl SqlSession {
         Ok(())
     }
 
-    /// Runs a statement to its end. Ctrl-C cancels it.
+    /// Runs a statement to completion. Ctrl-C cancels it.
     async fn run_or_cancel(&self, statement: &StatementText, file: Option<&Path>) -> Result<(), SqlError> {
         let started = Instant::now();
         let outcome = tokio::select! {
@@ -451,7 +451,7 @@ impl SqlSession {
 
     async fn problem(&self, error: FrameError, statement: &StatementText) -> SqlError {
         let names = SessionNames::of(&self.frames).await;
-        SqlError::Query(Box::new(Problem::of(error, statement, &names)))
+        SqlError::Query(Box::new(SqlDiagnostic::of(error, statement, &names)))
     }
 }
 
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_file_says_how_rows_are_written_unless_an_option_does() {
+    fn the_output_format_is_inferred_from_the_extension_unless_given() {
         assert_eq!(options(&["x"]).output(), RowFormat::Table);
         assert_eq!(options(&["x", "--output-file", "a/b.parquet"]).output(), RowFormat::Parquet);
         assert_eq!(options(&["x", "--output-file", "b.jsonl"]).output(), RowFormat::Json);
@@ -528,17 +528,17 @@ mod tests {
     }
 
     #[test]
-    fn no_workers_are_a_wrong_use() {
+    fn zero_workers_is_a_usage_error() {
         let error = options(&["SELECT 1", "--workers", "0"]).input().unwrap_err();
         assert!(error.is_usage());
         assert_eq!(error.to_string(), "--workers 0 would run nothing: give at least 1");
     }
 
     #[test]
-    fn rows_and_seconds_are_told() {
-        let told = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
-        assert_eq!(told(Some(3)), "3 rows in 1.500 s");
-        assert_eq!(told(Some(1)), "1 row in 1.500 s");
-        assert_eq!(told(None), "done in 1.500 s");
+    fn timing_shows_rows_and_seconds() {
+        let message = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
+        assert_eq!(message(Some(3)), "3 rows in 1.500 s");
+        assert_eq!(message(Some(1)), "1 row in 1.500 s");
+        assert_eq!(message(None), "done in 1.500 s");
     }
 }

@@ -1,6 +1,6 @@
 //! Writes rows as a table, CSV, JSON or Parquet, to standard output or to a file.
 //!
-//! Rows are written as they come. A file gets its name once all rows are in it.
+//! Rows are streamed. A file is written under a temporary name, and renamed once it is complete.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -28,7 +28,7 @@ use crate::terminal::{EscapingWriter, escape_controls};
 /// The format of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum RowFormat {
-    /// A table for people.
+    /// A human-readable table.
     Table,
     /// Comma-separated values, with a first line of column names.
     Csv,
@@ -39,7 +39,7 @@ pub(super) enum RowFormat {
 }
 
 impl RowFormat {
-    /// The format that a file's extension stands for.
+    /// Infers the format from a file's extension.
     pub(super) fn of_file(path: &Path) -> Option<RowFormat> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "csv" => Some(RowFormat::Csv),
@@ -58,7 +58,7 @@ pub(crate) enum OutputError {
     Print(#[source] io::Error),
     #[error("{} could not be written: {source}", .path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("these rows do not fit the format: {0}; --output json and parquet take more types than csv")]
+    #[error("these rows cannot be written in this format: {0}; --output json and parquet support more types than csv")]
     Arrow(#[source] ArrowError),
     #[error("the rows cannot be written as parquet: {0}")]
     Parquet(#[from] ParquetError),
@@ -102,7 +102,7 @@ impl RowTarget {
         }
     }
 
-    /// Ends the output, and gives a file its name.
+    /// Flushes the output, and renames a file to its final name.
     fn commit(mut self) -> Result<(), OutputError> {
         match self.flush() {
             Err(error) => Err(self.failure(error)),
@@ -130,7 +130,7 @@ impl Write for RowTarget {
     }
 }
 
-/// A file that gets its name once all rows are in it. If it is dropped before, it is removed.
+/// A temporary file that is renamed on commit. It is removed if dropped before that.
 pub(super) struct OutputFile {
     path: PathBuf,
     new: NewFile,
@@ -169,8 +169,8 @@ enum FormatWriter {
 }
 
 impl RowWriter {
-    /// Starts the output of a statement with these columns. Of a table the first `limit` rows are shown, and the others
-    /// are counted.
+    /// Starts the output of a statement with these columns. The table format shows the first `limit` rows, and counts
+    /// the rest.
     pub(super) fn new(
         output: RowFormat,
         out: RowTarget,
@@ -245,7 +245,8 @@ fn write_table(out: &mut RowTarget, schema: SchemaRef, batches: &[RecordBatch]) 
     writeln!(out, "{table}").map_err(|error| out.failure(error))
 }
 
-/// The names and values as strings without control characters. This comes before the layout, which needs their widths.
+/// Formats the names and values as strings without control characters. This precedes the layout, which needs their
+/// widths.
 fn escape_cells(batch: &RecordBatch, options: &FormatOptions<'_>) -> Result<RecordBatch, ArrowError> {
     let mut columns = Vec::new();
     for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_shows_so_many_rows_and_counts_all() {
+    fn a_table_shows_up_to_the_limit_and_counts_all_rows() {
         let shown = written(RowFormat::Table, &[batch(1, 2), batch(3, 4), batch(5, 6)], Some(2));
         let expected = "+---+------+\n| n | text |\n+---+------+\n| 1 | NULL |\n| 3 | NULL |\n+---+------+\n\
                         2 of 3 rows are shown; --limit-shown 0 shows all\n";
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_given_up_leaves_nothing_and_the_old_one_as_it_was() {
+    fn an_aborted_write_leaves_the_old_file_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("rows.csv");
         std::fs::write(&path, "old").unwrap();
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_no_folder_is_an_error_that_names_it() {
+    fn a_missing_directory_is_an_error_that_names_the_file() {
         let error = OutputFile::create(Path::new("/nowhere/at/all.csv")).err().unwrap().to_string();
         assert!(error.starts_with("/nowhere/at/all.csv could not be written: "), "{error}");
     }

@@ -1,4 +1,4 @@
-//! Splits a text into statements.
+//! Splits a SQL script into statements.
 
 /// A statement without its semicolon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(super) struct StatementText {
 
 impl StatementText {
     /// Converts a line and column of the statement, counted from 1, to those of the whole text.
-    pub(super) fn place(&self, line: usize, column: usize) -> (usize, usize) {
+    pub(super) fn location(&self, line: usize, column: usize) -> (usize, usize) {
         let column = if line == 1 { self.column + column - 1 } else { column };
         (self.line + line - 1, column)
     }
@@ -34,7 +34,7 @@ impl SplitStatements {
     }
 }
 
-/// Splits a text at semicolons that are not in quotes or comments. Space and comments before a statement are left out.
+/// Splits a script at semicolons outside quotes and comments. Leading whitespace and comments are dropped.
 pub(super) fn split(text: &str) -> SplitStatements {
     let mut split = SplitStatements::default();
     let mut scan = StatementScanner { text, at: 0, line: 1, column: 1 };
@@ -86,7 +86,7 @@ impl StatementScanner<'_> {
         }
     }
 
-    /// Moves behind the next `end`, or to the end of the text.
+    /// Advances past the next `end`, or to the end of the text.
     fn skip_past(&mut self, end: &str) {
         let to = self.rest().find(end).map_or(self.text.len(), |found| self.at + found + end.len());
         self.step_to(to);
@@ -118,8 +118,8 @@ impl StatementScanner<'_> {
         true
     }
 
-    /// Moves behind a quoted string, or by one character. A doubled quote counts as two strings, which ends at the same
-    /// place.
+    /// Advances past a quoted string, or by one character. A doubled quote is scanned as two adjacent strings, which
+    /// gives the same end position.
     fn skip_token(&mut self, next: char) {
         match next {
             '\'' | '"' | '`' => {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn semicolons_in_quotes_and_comments_end_nothing() {
+    fn semicolons_in_quotes_and_comments_do_not_split() {
         assert_eq!(texts("SELECT 1; SELECT 2"), ["SELECT 1", "SELECT 2"]);
         assert_eq!(texts("SELECT ';' , \"a;b\", `c;d`;x"), ["SELECT ';' , \"a;b\", `c;d`", "x"]);
         assert_eq!(texts("SELECT 'it''s; so'; y"), ["SELECT 'it''s; so'", "y"]);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_semicolon_ends_is_the_rest() {
+    fn unterminated_text_is_returned_as_the_rest() {
         let open = split("SELECT 1; SELECT 'a;");
         assert_eq!(open.ended.len(), 1);
         assert_eq!(open.rest.map(|rest| rest.text).as_deref(), Some("SELECT 'a;"));
@@ -186,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_knows_its_place_in_the_text() {
+    fn a_statement_records_its_position() {
         let all = split("SELECT 1;\n\n  SELECT ü,\n x").all();
         assert_eq!((all[1].line, all[1].column), (3, 3));
-        assert_eq!(all[1].place(1, 8), (3, 10));
-        assert_eq!(all[1].place(2, 2), (4, 2));
+        assert_eq!(all[1].location(1, 8), (3, 10));
+        assert_eq!(all[1].location(2, 2), (4, 2));
     }
 }

@@ -1,5 +1,5 @@
-//! A node on another machine, at the other end of an `ssh`. It ends when its standard input does, and that ends with the
-//! connection, with this process, or when the node is told to stop.
+//! A remote node, run through an `ssh` child process. It exits when its standard input closes: when the connection
+//! drops, this process exits, or the node is stopped.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,49 +13,49 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::super::eprint_line;
-use super::super::listing::printable;
-use super::super::running::{IS_READY, LISTENING};
+use super::super::run_loop::{IS_READY, LISTENING};
+use super::super::table_format::sanitize;
 use super::SshError;
 use super::program::STARTED_BY;
-use super::shell::{Ssh, quoted, reason_of};
+use super::shell::{Ssh, exit_reason, shell_quote};
 
-/// The time between two keep-alives. A node takes a minute without one for the end.
+/// The keep-alive interval. A node exits after a minute without a keep-alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest time that a node may take to end, before its connection is closed.
+/// How long a node may take to exit before its connection is closed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most bytes of a line. A longer one is printed in parts.
+/// The maximum line length in bytes. Longer lines are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// The most events of one node.
+/// The maximum number of events per node.
 pub(super) const EVENTS_MAX: usize = 2;
 
 /// A node's event, with the node's number.
 #[derive(Debug)]
 pub(super) struct NodeEvent {
     pub(super) node: usize,
-    pub(super) happened: Happened,
+    pub(super) kind: NodeEventKind,
 }
 
 /// The events of a node.
 #[derive(Debug)]
-pub(super) enum Happened {
+pub(super) enum NodeEventKind {
     /// The node has started, and listens on these addresses.
     Ready(Vec<String>),
-    /// The node has ended, for this reason.
+    /// The node exited, for this reason.
     Ended(String),
 }
 
-/// A node on another machine. Its standard input ends with this value.
+/// A remote node. Dropping this closes its standard input.
 #[derive(Debug)]
 pub(super) struct RemoteNode {
     pub(super) host: String,
     lifeline: oneshot::Sender<()>,
-    following: JoinHandle<()>,
+    output_task: JoinHandle<()>,
 }
 
 impl RemoteNode {
-    /// Starts a node on a host, with this number in its events. `program` is a word of a script.
+    /// Starts a node on a host, tagging its events with this index. `program` is already shell-quoted.
     pub(super) fn start(
         ssh: &Ssh,
         host: &str,
@@ -66,10 +66,10 @@ impl RemoteNode {
         events: mpsc::Sender<NodeEvent>,
     ) -> Result<RemoteNode, SshError> {
         let mut child = ssh.command(host).stdout(Stdio::null()).spawn().map_err(SshError::NoSsh)?;
-        let args: Vec<String> = args.iter().map(|arg| quoted(arg)).collect();
+        let args: Vec<String> = args.iter().map(|arg| shell_quote(arg)).collect();
         let input = format!(
             "IFS= read -r STARLING_SECRET; export STARLING_SECRET {STARTED_BY}={}; exec {program} {}\n{}\n",
-            quoted(command_name()),
+            shell_quote(command_name()),
             args.join(" "),
             secret.to_text()
         );
@@ -77,17 +77,17 @@ impl RemoteNode {
         if let Some(stdin) = child.stdin.take() {
             tokio::spawn(keep_alive(stdin, input, cut));
         }
-        let following = tokio::spawn(follow(child, host.to_owned(), node, events));
-        Ok(RemoteNode { host: host.to_owned(), lifeline, following })
+        let output_task = tokio::spawn(forward_output(child, host.to_owned(), node, events));
+        Ok(RemoteNode { host: host.to_owned(), lifeline, output_task })
     }
 
-    /// Ends the node, and waits for that.
+    /// Stops the node, and waits for it to exit.
     pub(super) async fn stop(self) {
-        let RemoteNode { lifeline, mut following, .. } = self;
+        let RemoteNode { lifeline, mut output_task, .. } = self;
         drop(lifeline);
-        if timeout(STOP_TIMEOUT, &mut following).await.is_err() {
+        if timeout(STOP_TIMEOUT, &mut output_task).await.is_err() {
             // This drops the `ssh`, which is killed then.
-            following.abort();
+            output_task.abort();
         }
     }
 }
@@ -100,8 +100,8 @@ async fn keep_alive(mut stdin: ChildStdin, input: String, mut cut: oneshot::Rece
     }
 }
 
-/// Prints the lines of a node after its host's name, and reports its start and its end.
-async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
+/// Forwards a node's output, prefixed with its host name, and reports when it is ready and when it exits.
+async fn forward_output(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
     let (mut addrs, mut last, mut bytes) = (Vec::new(), String::new(), Vec::new());
     let mut is_ready = false;
     if let Some(stderr) = child.stderr.take() {
@@ -109,13 +109,13 @@ async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sende
         while (&mut stderr).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await.is_ok_and(|length| length > 0) {
             let line = String::from_utf8_lossy(&bytes).trim_end().to_owned();
             bytes.clear();
-            eprint_line(format_args!("{host}: {}", printable(&line)));
+            eprint_line(format_args!("{host}: {}", sanitize(&line)));
             if let Some(addr) = line.strip_prefix(LISTENING) {
                 addrs.push(addr.to_owned());
             } else if !is_ready && is_ready_line(&line) {
                 is_ready = true;
                 // The receiver is gone only when the command ends.
-                let _ = events.send(NodeEvent { node, happened: Happened::Ready(std::mem::take(&mut addrs)) }).await;
+                let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ready(std::mem::take(&mut addrs)) }).await;
             }
             if !line.is_empty() {
                 last = line;
@@ -123,10 +123,10 @@ async fn follow(mut child: Child, host: String, node: usize, events: mpsc::Sende
         }
     }
     let status = child.wait().await.ok();
-    let _ = events.send(NodeEvent { node, happened: Happened::Ended(reason_of(status, &last)) }).await;
+    let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ended(exit_reason(status, &last)) }).await;
 }
 
-/// True for the line of a node that has started, and not for one of its log.
+/// True for a node's readiness message, but not for a log line.
 fn is_ready_line(line: &str) -> bool {
     ["scheduler ", "worker "].iter().any(|role| line.starts_with(role)) && line.contains(IS_READY)
 }

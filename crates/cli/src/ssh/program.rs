@@ -1,8 +1,8 @@
-//! The program that runs on the other machines: one that is there, or a copy of this one.
+//! Provides the executable on remote hosts: either one that is installed there, or an uploaded copy of this one.
 //!
-//! Each release of the program has a copy of its own, so old ones are deleted when a new one is made. The time of a copy's
-//! last change says when it was last used: `node ssh` sets it at the start of a node, and the node sets it again and
-//! again. So no copy goes that is in use, even on another machine with the same home directory.
+//! Each release has its own copy, so old copies are deleted when a new one is uploaded. A copy's mtime records its last
+//! use: `node ssh` touches it when starting a node, and the node touches it periodically. So a copy in use is never
+//! deleted, even from another host that shares the home directory.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -16,24 +16,24 @@ use tokio::time::sleep;
 
 use super::super::eprint_line;
 use super::SshError;
-use super::shell::{Ssh, quoted};
+use super::shell::{Ssh, shell_quote};
 
-/// The folder of copies, in the home directory of each machine.
+/// The cache directory for copies, in each host's home directory.
 const FOLDER: &str = "\"$HOME\"/.cache/starling";
-/// The beginning of a copy's name.
+/// The prefix of a copy's file name.
 const PREFIX: &str = "node-";
 /// The time after which an unused copy is deleted, in minutes: 30 days.
 const UNUSED_MAX: u32 = 30 * 24 * 60;
-/// The size in bytes of all copies beyond which the oldest ones are deleted sooner.
+/// The total size of the copies, in bytes, above which old ones are deleted sooner.
 const BYTES_MAX: u64 = 2_000_000_000;
 /// The time after which an unused copy is deleted if there are too many, in minutes: a day.
 const UNUSED_MAX_IF_FULL: u32 = 24 * 60;
-/// The time after which a node marks its copy as used again.
+/// The interval at which a node touches its copy.
 const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The beginning of the line that names a machine's system. A login shell may print other lines.
-const SYSTEM: &str = "starling-system ";
-/// The line of a machine that has the copy.
-const IS_THERE: &str = "starling-program";
+/// The prefix of the line that reports a host's platform. A login shell may print other lines.
+const PLATFORM_PREFIX: &str = "starling-system ";
+/// The line that a host prints if it already has the copy.
+const HAS_COPY_MARKER: &str = "starling-program";
 /// The variable with the name of the command that has started a node on another machine.
 pub(super) const STARTED_BY: &str = "STARLING_STARTED_BY";
 
@@ -46,14 +46,14 @@ pub(super) enum RemoteProgram {
     Copy(ProgramCopy),
 }
 
-/// A file of this machine that the others get.
+/// A local executable to upload to the hosts.
 #[derive(Debug)]
 pub(super) struct ProgramCopy {
     path: PathBuf,
     size: u64,
     /// The file's name on the other machines, with a hash of its content.
     name: String,
-    /// The system for which the file is, as `uname` names it. `None` if that is not known.
+    /// The executable's platform, as `uname` prints it. `None` if unknown.
     system: Option<String>,
 }
 
@@ -67,19 +67,19 @@ impl RemoteProgram {
         own.map(RemoteProgram::Copy).map_err(SshError::OwnProgram)
     }
 
-    /// The program as a word of a script.
+    /// The program's path, quoted for a shell script.
     pub(super) fn word(&self) -> String {
         match self {
-            RemoteProgram::Named(named) => quoted(named),
+            RemoteProgram::Named(named) => shell_quote(named),
             RemoteProgram::Copy(copy) => format!("{FOLDER}/{}", copy.name),
         }
     }
 
     /// Makes sure that a host has the program, if it is a copy.
-    pub(super) async fn provide(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
+    pub(super) async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
         match self {
             RemoteProgram::Named(_) => Ok(()),
-            RemoteProgram::Copy(copy) => copy.provide(ssh, host).await,
+            RemoteProgram::Copy(copy) => copy.ensure_program(ssh, host).await,
         }
     }
 }
@@ -102,16 +102,16 @@ impl ProgramCopy {
             // Writing to a string does not fail.
             let _ = write!(name, "{byte:02x}");
         }
-        Ok(ProgramCopy { path: path.to_owned(), size, name, system: system_here() })
+        Ok(ProgramCopy { path: path.to_owned(), size, name, system: local_platform() })
     }
 
-    async fn provide(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
+    async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
         let ProgramCopy { path, size, name, system } = self;
         let look = format!(
-            "echo {SYSTEM}$(uname -s) $(uname -m); if [ -x {FOLDER}/{name} ]; then touch {FOLDER}/{name}; echo {IS_THERE}; fi"
+            "echo {PLATFORM_PREFIX}$(uname -s) $(uname -m); if [ -x {FOLDER}/{name} ]; then touch {FOLDER}/{name}; echo {HAS_COPY_MARKER}; fi"
         );
         let found = ssh.run(host, &look, None).await?;
-        let there = found.lines().find_map(|line| line.strip_prefix(SYSTEM)).unwrap_or_default().trim();
+        let there = found.lines().find_map(|line| line.strip_prefix(PLATFORM_PREFIX)).unwrap_or_default().trim();
         if let Some(here) = system.as_deref().filter(|here| *here != there) {
             return Err(SshError::OtherSystem {
                 host: host.to_owned(),
@@ -119,11 +119,11 @@ impl ProgramCopy {
                 here: here.to_owned(),
             });
         }
-        if found.lines().any(|line| line == IS_THERE) {
+        if found.lines().any(|line| line == HAS_COPY_MARKER) {
             return Ok(());
         }
         eprint_line(format_args!("{host}: copying the program, {} MB", size.div_ceil(1_000_000)));
-        // A copy that was cut off has another size, and never gets the name. Machines may share the home directory.
+        // A truncated upload has the wrong size, and is never renamed. Hosts may share the home directory.
         let keep = format!(
             "umask 077; part={FOLDER}/.{name}.$(uname -n).$$; mkdir -p {FOLDER} && cat > \"$part\" && \
              [ $(wc -c < \"$part\") -eq {size} ] && chmod 700 \"$part\" && mv \"$part\" {FOLDER}/{name} || \
@@ -135,7 +135,7 @@ impl ProgramCopy {
     }
 }
 
-/// The part of a script that deletes old copies, and what is left of copies that were cut off.
+/// The script fragment that deletes old copies and leftovers of interrupted uploads.
 fn delete_old() -> String {
     format!(
         "cd {FOLDER} && find . -name '.{PREFIX}*' -mmin +{UNUSED_MAX_IF_FULL} -exec rm -f {{}} + ; total=0; \
@@ -149,25 +149,25 @@ fn delete_old() -> String {
 pub(in super::super) async fn mark_own_copy() {
     let Some(own) = std::env::current_exe().ok().filter(|path| is_copy(path)) else { return };
     loop {
-        // Without the mark, the copy is deleted some day and made again.
+        // If this fails, the copy is eventually deleted and uploaded again.
         let _ = File::open(&own).and_then(|file| file.set_modified(SystemTime::now()));
         sleep(MARK_INTERVAL).await;
     }
 }
 
-/// The name of the command that has started `program`, if that is a copy. A copy's own name is of no use in a hint.
+/// The name of the command that started `program`, if `program` is a copy. Hints use it instead of the copy's name.
 pub(in super::super) fn starter_of_copy(program: &Path) -> Option<PathBuf> {
     std::env::var_os(STARTED_BY).filter(|_| is_copy(program)).map(PathBuf::from)
 }
 
-/// True for the path of a copy. The folder of caches may be a link to another place.
+/// True for the path of a copy. The cache directory may be a symlink.
 fn is_copy(path: &Path) -> bool {
     let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
     is_named_so && path.parent().is_some_and(|folder| folder.ends_with("starling"))
 }
 
-/// The system of this machine in the words of `uname`.
-fn system_here() -> Option<String> {
+/// This machine's platform, as `uname` prints it.
+fn local_platform() -> Option<String> {
     let output = Command::new("uname").args(["-s", "-m"]).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -177,7 +177,7 @@ mod tests {
     use super::super::shell::tests::stand_in;
     use super::*;
 
-    /// A program of one line, in the folder of the homes.
+    /// Creates a one-line script in the directory that contains the hosts' home directories.
     fn program(homes: &tempfile::TempDir) -> ProgramCopy {
         let path = homes.path().join("program");
         std::fs::write(&path, "#!/bin/sh\necho ran\n").unwrap();
@@ -188,7 +188,7 @@ mod tests {
     async fn a_host_without_the_program_gets_it() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, program) = (stand_in(&homes), RemoteProgram::Copy(program(&homes)));
-        program.provide(&ssh, "alpha").await.unwrap();
+        program.ensure_program(&ssh, "alpha").await.unwrap();
         assert_eq!(ssh.run("alpha", &program.word(), None).await.unwrap(), "ran\n");
     }
 
@@ -196,48 +196,48 @@ mod tests {
     async fn a_host_with_the_program_keeps_its_own() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, copy) = (stand_in(&homes), program(&homes));
-        copy.provide(&ssh, "alpha").await.unwrap();
+        copy.ensure_program(&ssh, "alpha").await.unwrap();
         // Another copy would fail.
         std::fs::remove_file(&copy.path).unwrap();
-        assert!(copy.provide(&ssh, "alpha").await.is_ok());
+        assert!(copy.ensure_program(&ssh, "alpha").await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_copy_that_was_cut_off_is_not_kept() {
+    async fn a_truncated_upload_is_discarded() {
         let homes = tempfile::tempdir().unwrap();
         let (ssh, copy) = (stand_in(&homes), program(&homes));
         let longer = ProgramCopy { size: copy.size + 1, ..copy };
-        longer.provide(&ssh, "alpha").await.unwrap_err();
+        longer.ensure_program(&ssh, "alpha").await.unwrap_err();
         assert_eq!(std::fs::read_dir(homes.path().join("alpha/.cache/starling")).unwrap().count(), 0);
     }
 
     /// True if a copy of this size, which was last used some days ago, is still there after another one was made.
-    async fn stays(size: u64, days: u64) -> bool {
+    async fn survives_cleanup(size: u64, days: u64) -> bool {
         let homes = tempfile::tempdir().unwrap();
         let folder = homes.path().join("alpha/.cache/starling");
         std::fs::create_dir_all(&folder).unwrap();
         let old = File::create(folder.join("node-old")).unwrap();
         old.set_len(size).unwrap();
         old.set_modified(SystemTime::now() - Duration::from_secs(days * 24 * 3_600)).unwrap();
-        program(&homes).provide(&stand_in(&homes), "alpha").await.unwrap();
+        program(&homes).ensure_program(&stand_in(&homes), "alpha").await.unwrap();
         folder.join("node-old").exists()
     }
 
     #[tokio::test]
-    async fn a_copy_that_was_not_used_for_long_goes() {
-        assert_eq!([stays(1, 29).await, stays(1, 31).await], [true, false]);
+    async fn a_long_unused_copy_is_deleted() {
+        assert_eq!([survives_cleanup(1, 29).await, survives_cleanup(1, 31).await], [true, false]);
     }
 
     #[tokio::test]
-    async fn of_too_many_copies_those_stay_that_may_be_in_use() {
-        assert_eq!([stays(BYTES_MAX, 0).await, stays(BYTES_MAX, 2).await], [true, false]);
+    async fn cleanup_keeps_copies_that_may_be_in_use() {
+        assert_eq!([survives_cleanup(BYTES_MAX, 0).await, survives_cleanup(BYTES_MAX, 2).await], [true, false]);
     }
 
     #[tokio::test]
-    async fn a_host_of_another_system_is_named() {
+    async fn a_platform_mismatch_names_the_host() {
         let homes = tempfile::tempdir().unwrap();
         let copy = ProgramCopy { system: Some("Linux other".to_owned()), ..program(&homes) };
-        let error = copy.provide(&stand_in(&homes), "alpha").await.unwrap_err();
+        let error = copy.ensure_program(&stand_in(&homes), "alpha").await.unwrap_err();
         assert!(error.to_string().starts_with("alpha has a different platform"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
-//! The user's `ssh`, and scripts for the machines that it reaches.
+//! Runs scripts on remote hosts through the user's `ssh`.
 //!
-//! The login shell there gets the same text each time, and that text starts `sh` with the first line of standard input
-//! as its script. So neither options nor the secret are on a command line, and the login shell need not be `sh`.
+//! The remote login shell always gets the same command, which starts `sh` with the first line of standard input as its
+//! script. So neither options nor the secret appear on a command line, and the login shell need not be `sh`.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,11 +14,11 @@ use tokio::process::Command;
 
 use super::SshError;
 
-/// The text for the login shell.
+/// The command for the remote login shell.
 const RUN_FIRST_LINE: &str = r#"exec sh -c 'IFS= read -r script; eval "$script"'"#;
 
-/// Options that go after the user's, since `ssh` takes the first value of an option. Without them a password would be
-/// asked for in the background, and a cut connection would go unnoticed.
+/// Default options. They follow the user's, since `ssh` uses the first value of an option. Without them `ssh` would
+/// prompt for a password in the background, and would not notice a dropped connection.
 const OPTIONS: [&str; 7] = ["-T", "-o", "BatchMode=yes", "-o", "ServerAliveInterval=15", "-o", "ServerAliveCountMax=3"];
 
 /// The command that reaches other machines.
@@ -62,7 +62,7 @@ impl Ssh {
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
             let last = errors.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
-            return Err(SshError::Failed { host: host.to_owned(), reason: reason_of(Some(output.status), last) });
+            return Err(SshError::Failed { host: host.to_owned(), reason: exit_reason(Some(output.status), last) });
         }
         fed.map_err(failed)?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -80,26 +80,26 @@ async fn copy(path: &Path, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()>
     }
 }
 
-/// The reason why a command on another machine has ended, from its status and its last line of standard error.
-pub(super) fn reason_of(status: Option<ExitStatus>, last_line: &str) -> String {
-    let said = last_line.trim().trim_start_matches("error: ");
+/// Describes why a remote command exited, from its status and its last line of standard error.
+pub(super) fn exit_reason(status: Option<ExitStatus>, last_line: &str) -> String {
+    let last_line = last_line.trim().trim_start_matches("error: ");
     let code = status.and_then(|status| status.code());
-    // The shell has found no program, or the loader no library that the program needs.
-    if matches!(code, Some(126 | 127)) || said.contains("GLIBC") {
+    // The shell could not find the program, or the loader could not find a library.
+    if matches!(code, Some(126 | 127)) || last_line.contains("GLIBC") {
         return format!(
-            "{said}: the program does not run on that machine; build it there, or for its system, and name it with --program \
+            "{last_line}: the program does not run on that machine; build it there, or for its system, and name it with --program \
              PATH"
         );
     }
-    match (said, status) {
+    match (last_line, status) {
         ("", Some(status)) => format!("it ended with {status}"),
         ("", None) => "its connection ended".to_owned(),
-        (said, _) => said.to_owned(),
+        (last_line, _) => last_line.to_owned(),
     }
 }
 
-/// The text as one word of a POSIX shell.
-pub(super) fn quoted(text: &str) -> String {
+/// Quotes a string as one POSIX shell word.
+pub(super) fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -109,25 +109,24 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// An `ssh` that runs the command here, as the server of another machine does there, with a folder for each host as
-    /// the home directory.
+    /// A fake `ssh` that runs the command locally, with a separate home directory for each host.
     pub(in super::super) fn stand_in(homes: &TempDir) -> Ssh {
         let script = homes.path().join("ssh");
         let text = format!(
             "for argument; do host=$command; command=$argument; done\n\
              HOME={}/$host; export HOME; mkdir -p \"$HOME\"; cd \"$HOME\"; exec sh -c \"$command\"\n",
-            quoted(homes.path().to_str().unwrap())
+            shell_quote(homes.path().to_str().unwrap())
         );
         std::fs::write(&script, text).unwrap();
         Ssh { program: "sh".into(), args: vec![script.into()] }
     }
 
     #[tokio::test]
-    async fn a_word_arrives_as_it_was_written() {
+    async fn quoting_round_trips_through_the_shell() {
         let homes = tempfile::tempdir().unwrap();
         let word = "it's $HOME `id` \"*\" \\ ; | &";
-        let said = stand_in(&homes).run("alpha", &format!("printf %s {}", quoted(word)), None).await.unwrap();
-        assert_eq!(said, word);
+        let printed = stand_in(&homes).run("alpha", &format!("printf %s {}", shell_quote(word)), None).await.unwrap();
+        assert_eq!(printed, word);
     }
 
     #[tokio::test]
@@ -147,7 +146,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_missing_library_has_a_remedy() {
-        let reason = reason_of(None, "node: libc.so.6: version `GLIBC_2.38' not found (required by node)");
+        let reason = exit_reason(None, "node: libc.so.6: version `GLIBC_2.38' not found (required by node)");
         assert!(reason.contains("build it there"), "{reason}");
     }
 }

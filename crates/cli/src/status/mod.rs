@@ -1,5 +1,5 @@
-//! `node status`, which shows the leader, the voters and the nodes of a cluster, and the losses that it does not
-//! survive. `workers` has its list of workers.
+//! `node status`, which shows the leader, voters, nodes and fault tolerance of a cluster. The `workers` module
+//! implements `--workers`.
 
 mod workers;
 
@@ -15,20 +15,20 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ask::resolve_connection;
 use super::connection::ConnectionOptions;
-use super::listing::{Align, ListFormat, printable, table};
+use super::fault_tolerance::{Voter, cannot_survive};
 use super::parse::parse_addrs;
-use super::survival::{Voter, cannot_survive};
+use super::table_format::{Align, ListFormat, sanitize, table};
 use super::{CliError, block_on, print_text, scheduler_file};
 
 /// The default of `--timeout`, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
-/// The time between two questions of `--wait`.
+/// The poll interval of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The options of `node status`.
 #[derive(Debug, Args)]
 pub(super) struct StatusOptions {
-    /// Print text for people, or one JSON object.
+    /// Print human-readable text, or one JSON object.
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: ListFormat,
 
@@ -53,14 +53,14 @@ pub(super) struct StatusOptions {
 pub(super) struct StatusView {
     /// The latest term that the node knows of.
     pub(super) term: u64,
-    /// The leader's name. `None` if nobody leads.
+    /// The leader's name. `None` if there is no leader.
     pub(super) leader: Option<String>,
     pub(super) voters: Vec<VoterView>,
     /// The connected nodes in order of their names, without clients.
     pub(super) members: Vec<MemberView>,
     /// The problems of the quorum, in sentences.
     pub(super) problems: Vec<String>,
-    /// The losses that the cluster does not survive, from [`cannot_survive`](super::survival::cannot_survive).
+    /// The cluster's fault tolerance, from [`cannot_survive`](super::fault_tolerance::cannot_survive).
     pub(super) cannot_survive: Vec<String>,
 }
 
@@ -92,10 +92,10 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
         let begun = Instant::now();
         let file_timeout = options.wait.map_or(scheduler_file::WAIT_TIMEOUT, |_| limit);
         let (addrs, connect) = resolve_connection(&options.connection, file_timeout).await?;
-        // Wrong addresses are found before a connection is made.
+        // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let view = match options.wait {
-            // A time beyond what the clock can hold is no limit.
+            // A timeout that overflows the clock means no limit.
             Some(workers) => wait_for(&addrs, &connect, workers, begun.checked_add(limit)).await?,
             None => StatusView::of(&ask_first(&addrs, &connect).await?),
         };
@@ -109,7 +109,7 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
     })
 }
 
-/// Asks for the status until nothing is missing or the time is over. Returns the last status.
+/// Polls the status until the cluster is ready or the deadline passes. Returns the last status.
 async fn wait_for(
     addrs: &[String],
     connect: &ConnectOptions,
@@ -127,7 +127,7 @@ async fn wait_for(
         match asked.map(|status| status.map(|status| StatusView::of(&status))) {
             Some(Ok(view)) if view.missing(workers).is_none() => return Ok(view),
             Some(Err(error)) if is_refusal(&error) => return Err(error),
-            // A node that does not answer any more says less than its last answer.
+            // If the node stops answering, its last status is more informative than the error.
             Some(Err(_)) if matches!(last, Some(Ok(_))) => {}
             Some(answer) => last = Some(answer),
             None => {}
@@ -139,7 +139,7 @@ async fn wait_for(
     }
 }
 
-/// True if the same question would be refused again.
+/// True if the error is permanent, so that retrying is pointless.
 fn is_refusal(error: &CliError) -> bool {
     matches!(error, CliError::Cluster(error) if matches!(**error, ClusterError::Mesh(MeshError::Refused { .. })))
 }
@@ -220,7 +220,7 @@ impl StatusView {
         }
     }
 
-    /// The part of a leader and this number of workers that is not there, in words.
+    /// Describes what is still missing: a leader, or some of the required workers.
     fn missing(&self, workers: usize) -> Option<String> {
         let present = self.members.iter().filter(|member| matches!(member.role, Role::Auto | Role::Worker)).count();
         match (&self.leader, present < workers) {
@@ -231,7 +231,7 @@ impl StatusView {
         }
     }
 
-    /// The status as it is printed, with a line break at its end.
+    /// Formats the status, with a trailing newline.
     pub(super) fn text(&self, output: ListFormat) -> Result<String, CliError> {
         match output {
             ListFormat::Table => Ok(self.table_text()),
@@ -243,7 +243,7 @@ impl StatusView {
         let mut text = String::new();
         // Writing to a string does not fail.
         let _ = match &self.leader {
-            Some(leader) => writeln!(text, "{} leads, in term {}", printable(leader), self.term),
+            Some(leader) => writeln!(text, "{} leads, in term {}", sanitize(leader), self.term),
             None => writeln!(text, "nobody leads; the last term is {}", self.term),
         };
         let voters = self.voters.iter().map(|voter| {
@@ -253,7 +253,7 @@ impl StatusView {
                 (false, true) => ", does not vote",
                 (false, false) => ", down",
             };
-            format!("{} ({}{state})", printable(&voter.name), voter.node)
+            format!("{} ({}{state})", sanitize(&voter.name), voter.node)
         });
         let voters = voters.collect::<Vec<_>>().join(", ");
         let known = if voters.is_empty() { "not known to this node, which has no vote" } else { &voters };
@@ -272,7 +272,7 @@ impl StatusView {
                 let _ = write!(text, "\n{title}:\n");
             }
             for sentence in sentences {
-                let _ = writeln!(text, "  {}", printable(sentence));
+                let _ = writeln!(text, "  {}", sanitize(sentence));
             }
         }
         text
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_who_leads_who_votes_who_is_there_and_what_would_be_lost() {
+    fn the_text_shows_leader_voters_members_and_fault_tolerance() {
         let expected = "\
 alpha leads, in term 7
 voters: alpha (aaaaaaaaaaaa), beta (bbbbbbbbbbbb), gamma (cccccccccccc, down)
@@ -320,12 +320,12 @@ losses:
     }
 
     #[test]
-    fn nothing_is_missing_from_a_leader_with_enough_workers() {
+    fn a_leader_with_enough_workers_is_ready() {
         assert_eq!(view().missing(1), None);
     }
 
     #[test]
-    fn a_scheduler_is_no_worker() {
+    fn a_scheduler_does_not_count_as_a_worker() {
         assert_eq!(view().missing(2).as_deref(), Some("the cluster has 1 of 2 workers"));
     }
 
@@ -336,7 +336,7 @@ losses:
     }
 
     #[test]
-    fn problems_come_before_losses_and_a_cluster_without_a_leader_says_so() {
+    fn problems_precede_fault_tolerance_and_a_missing_leader_is_reported() {
         let view = StatusView { leader: None, problems: vec!["no quorum\u{7}".to_owned()], ..view() };
         let shown = view.text(ListFormat::Table).unwrap();
         assert!(shown.starts_with("nobody leads; the last term is 7\n"), "{shown}");
@@ -344,7 +344,7 @@ losses:
     }
 
     #[test]
-    fn a_node_without_a_vote_does_not_know_who_votes_nor_takes_one_that_is_gone_for_the_leader() {
+    fn a_non_voter_reports_no_voters_and_ignores_a_departed_leader() {
         let node = NodeId([7; 32]);
         let member = MemberStatus {
             node,
@@ -370,7 +370,7 @@ losses:
     }
 
     #[test]
-    fn programs_get_one_object_on_one_line() {
+    fn json_is_one_object_on_one_line() {
         let shown = view().text(ListFormat::Json).unwrap();
         assert_eq!(shown.find('\n'), Some(shown.len() - 1));
         let object: serde_json::Value = serde_json::from_str(&shown).unwrap();

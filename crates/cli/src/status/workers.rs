@@ -1,12 +1,12 @@
-//! The workers' accounts of themselves, for `node status --workers`.
+//! Per-worker metrics for `node status --workers`.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use starling_actors::{Cluster, ConnectOptions, WorkerVitals};
 
-use crate::listing::{Align, ListFormat, table};
 use crate::parse::parse_addrs;
+use crate::table_format::{Align, ListFormat, table};
 use crate::units::bytes;
 use crate::{CliError, print_text};
 
@@ -23,12 +23,12 @@ struct WorkerJson<'a> {
     memory_outputs: u64,
     disk_outputs: u64,
     disk_free: Option<u64>,
-    /// The fetched bytes by the node that they came from.
+    /// The bytes fetched, by source node.
     received: BTreeMap<String, u64>,
     sent: u64,
 }
 
-/// Asks all workers of the cluster about themselves, and prints their answers.
+/// Queries all workers for their metrics, and prints them.
 pub(super) async fn print_workers(
     addrs: &[String],
     connect: ConnectOptions,
@@ -36,7 +36,7 @@ pub(super) async fn print_workers(
 ) -> Result<(), CliError> {
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
     let asked = async {
-        // A client hears of the workers a moment after it has connected.
+        // A client receives the worker list shortly after connecting.
         cluster.settled_workers().await?;
         cluster.vitals().await
     };
@@ -45,7 +45,7 @@ pub(super) async fn print_workers(
     print_text(&show(&vitals?, output)?)
 }
 
-/// The list as it is printed below the status, with a line break at its end.
+/// Formats the list that follows the status, with a trailing newline.
 fn show(workers: &[WorkerVitals], output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => workers.iter().map(|worker| Ok(json(worker)? + "\n")).collect(),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_sizes_in_units_and_nothing_for_what_a_worker_does_not_have() {
+    fn the_table_shows_sizes_with_units_and_omits_missing_values() {
         let expected = "
 WORKER   CPU   MEMORY    LIMIT  OUTPUTS  ON DISK  DISK FREE  FETCHED   SENT
 beta    188%  1.5 GiB  4.0 GiB  1.0 GiB      0 B             2.0 MiB  512 B
@@ -142,7 +142,7 @@ beta    188%  1.5 GiB  4.0 GiB  1.0 GiB      0 B             2.0 MiB  512 B
     }
 
     #[test]
-    fn programs_see_from_which_node_a_worker_has_fetched() {
+    fn json_includes_the_bytes_fetched_per_source_node() {
         let shown = show(&[worker()], ListFormat::Json).unwrap();
         let object: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert_eq!(object["received"]["cc".repeat(32)], 1 << 20);

@@ -1,14 +1,14 @@
-//! The user's choices in `node top`.
+//! The UI state of `node top`: selected page, sort order and scroll position.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 /// The number of rows that a page key moves.
 const PAGE_ROWS: usize = 20;
 
-/// The questions that the pages answer.
+/// The pages (tabs) of `node top`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Page {
-    /// Is the cluster healthy, and how far is it?
+    /// Cluster health and job progress.
     #[default]
     Overview,
     /// The work of each worker.
@@ -32,17 +32,17 @@ impl Page {
 /// The order of a page's rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sorting {
-    /// A number of a column. Numbers beyond the last begin again at the first.
+    /// The column index, modulo the number of columns.
     pub(super) column: usize,
     pub(super) is_reversed: bool,
 }
 
-/// The page and its place.
+/// The selected page and its scroll position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) page: Page,
     sortings: [Sorting; 3],
-    /// The number of rows above the first one that is shown. It may be too large for the rows that there are.
+    /// The scroll offset, in rows. It may exceed the number of rows.
     pub(super) scroll: usize,
 }
 
@@ -51,16 +51,16 @@ impl View {
         self.sortings[self.page as usize]
     }
 
-    /// Does what the key says. Returns false if the user wants to leave.
-    pub(super) fn press(&mut self, key: KeyEvent) -> bool {
+    /// Handles a key press. Returns false if the user quits.
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> bool {
         let number = self.page as usize;
         let sorting = &mut self.sortings[number];
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return false,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
-            KeyCode::Char(digit @ '1'..='3') => self.turn_to(digit as usize - '1' as usize),
-            KeyCode::Right | KeyCode::Tab => self.turn_to(number + 1),
-            KeyCode::Left | KeyCode::BackTab => self.turn_to(number + Page::ALL.len() - 1),
+            KeyCode::Char(digit @ '1'..='3') => self.select_page(digit as usize - '1' as usize),
+            KeyCode::Right | KeyCode::Tab => self.select_page(number + 1),
+            KeyCode::Left | KeyCode::BackTab => self.select_page(number + Page::ALL.len() - 1),
             KeyCode::Down => self.scroll += 1,
             KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
             KeyCode::PageDown => self.scroll += PAGE_ROWS,
@@ -73,14 +73,14 @@ impl View {
         true
     }
 
-    fn turn_to(&mut self, number: usize) {
+    fn select_page(&mut self, number: usize) {
         self.page = Page::ALL[number % Page::ALL.len()];
         self.scroll = 0;
     }
 
-    /// Keeps the first row among `rows` rows, of which `room` fit.
-    pub(super) fn limit_scroll(&mut self, rows: usize, room: usize) {
-        self.scroll = self.scroll.min(rows.saturating_sub(room));
+    /// Clamps the scroll offset, given `rows` rows of which `visible` fit on the screen.
+    pub(super) fn clamp_scroll(&mut self, rows: usize, visible: usize) {
+        self.scroll = self.scroll.min(rows.saturating_sub(visible));
     }
 }
 
@@ -91,18 +91,18 @@ mod tests {
     fn after(keys: &[KeyCode]) -> View {
         let mut view = View::default();
         for key in keys {
-            assert!(view.press(KeyEvent::from(*key)), "{key:?} ends the view");
+            assert!(view.handle_key(KeyEvent::from(*key)), "{key:?} ends the view");
         }
         view
     }
 
     #[test]
-    fn arrows_turn_the_pages_in_a_circle() {
+    fn arrow_keys_cycle_through_the_pages() {
         assert_eq!(after(&[KeyCode::Left]).page, Page::Memory);
     }
 
     #[test]
-    fn a_digit_turns_to_its_page() {
+    fn a_digit_selects_its_page() {
         assert_eq!(after(&[KeyCode::Char('2')]).page, Page::Workers);
     }
 
@@ -113,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn q_leaves() {
-        assert!(!View::default().press(KeyEvent::from(KeyCode::Char('q'))));
+    fn q_quits() {
+        assert!(!View::default().handle_key(KeyEvent::from(KeyCode::Char('q'))));
     }
 
     #[test]
-    fn nobody_scrolls_beyond_the_last_row() {
+    fn scrolling_stops_at_the_last_row() {
         let mut view = after(&[KeyCode::PageDown]);
-        view.limit_scroll(12, 10);
+        view.clamp_scroll(12, 10);
         assert_eq!(view.scroll, 2);
     }
 }

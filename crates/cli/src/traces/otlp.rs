@@ -4,11 +4,11 @@
 use serde_json::{Value, json};
 use starling_runtime::spans::{Fact, Span};
 
-/// A span within the program, as opposed to one at its border.
+/// `SPAN_KIND_INTERNAL`: neither a client nor a server span.
 const KIND_INTERNAL: u32 = 1;
 const STATUS_ERROR: u32 = 2;
 
-/// The request that brings spans of the node `node` to a collector.
+/// Builds the export request for the spans of `node`.
 pub(super) fn request(node: &str, spans: &[Span]) -> Value {
     let resource = [("service.name", "starling"), ("service.version", env!("CARGO_PKG_VERSION"))];
     let resource = resource.into_iter().chain([("service.instance.id", node)]);
@@ -68,8 +68,8 @@ mod tests {
 
     use super::*;
 
-    /// The JSON form of the failed first try of a task.
-    fn json_of_try() -> Value {
+    /// The JSON of a task's failed first attempt.
+    fn json_of_attempt() -> Value {
         let span = Span {
             subject: Subject::Try(TaskId::new(JobId(7), 0), Attempt(1)),
             name: "my::count".into(),
@@ -83,30 +83,30 @@ mod tests {
     }
 
     #[test]
-    fn a_try_is_a_child_of_its_job() {
-        assert_eq!(json_of_try()["parentSpanId"], hex(&Subject::Job(JobId(7)).id()));
+    fn an_attempt_is_a_child_of_its_job() {
+        assert_eq!(json_of_attempt()["parentSpanId"], hex(&Subject::Job(JobId(7)).id()));
     }
 
     #[test]
     fn ids_have_16_and_8_bytes() {
-        let span = json_of_try();
+        let span = json_of_attempt();
         let digits = ["traceId", "spanId"].map(|id| span[id].as_str().unwrap().len());
         assert_eq!(digits, [32, 16]);
     }
 
     #[test]
-    fn numbers_are_texts() {
+    fn integers_are_encoded_as_strings() {
         let expected = json!([{ "key": "starling.output.bytes", "value": { "intValue": "64" } }]);
-        assert_eq!(json_of_try()["attributes"], expected);
+        assert_eq!(json_of_attempt()["attributes"], expected);
     }
 
     #[test]
     fn a_failure_has_its_reason() {
-        assert_eq!(json_of_try()["status"], json!({ "code": 2, "message": "failed: no such file" }));
+        assert_eq!(json_of_attempt()["status"], json!({ "code": 2, "message": "failed: no such file" }));
     }
 
     #[test]
     fn times_are_in_nanoseconds() {
-        assert_eq!(json_of_try()["startTimeUnixNano"], "5000");
+        assert_eq!(json_of_attempt()["startTimeUnixNano"], "5000");
     }
 }

@@ -1,15 +1,15 @@
-//! Chooses the addresses that a ticket names.
+//! Selects the node addresses to embed in a ticket.
 
 use starling_link::socket_addr;
 use starling_runtime::mesh::{Member, Multiaddr, Protocol};
 
 use super::may_lead;
 
-/// The largest number of addresses in a ticket.
+/// The maximum number of addresses in a ticket.
 const ADDRS_MAX: usize = 8;
 
-/// The address at which the issuer has joined, and then those of the members that may lead, the oldest first. A mesh
-/// of services has none of these, and all its members count. Loopback addresses are used only if there are no others.
+/// Returns the address that the issuer joined, followed by those of the members that may lead, oldest first. If no
+/// member may lead (a mesh of services), all members are used. Loopback addresses are a last resort.
 pub(super) fn for_ticket(mut members: Vec<Member>, joined_at: Option<&Multiaddr>) -> Vec<Multiaddr> {
     if members.iter().any(may_lead) {
         members.retain(may_lead);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_names_the_entry_and_then_each_node_that_may_lead() {
+    fn a_ticket_lists_the_joined_address_then_leader_candidates() {
         let members = vec![
             member(Role::Worker, &["10.0.0.9"]),
             member(Role::Auto, &["10.0.0.2"]),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_and_services_count_where_there_is_nothing_else() {
+    fn loopback_and_service_addresses_are_the_fallback() {
         assert_eq!(for_ticket(vec![member(Role::Service, &["127.0.0.1:9"])], None), addrs(&["127.0.0.1:9"]));
     }
 

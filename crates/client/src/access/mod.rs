@@ -1,21 +1,21 @@
-//! Issues and revokes the tickets of a running cluster, and rotates its secret. The mesh spreads these changes; this
-//! folder checks beforehand that they are safe, and afterwards which members have them.
+//! Access control for a running cluster: issuing and revoking tickets, and rotating the secret. The mesh propagates
+//! each change. This module checks first that the change is safe, and afterwards which members have applied it.
 
 mod addresses;
-mod rotating;
-mod survey;
+mod confirmation;
+mod rotation;
 
 use std::time::{Duration, SystemTime};
 
 use starling_runtime::mesh::{Access, AccessReport, Member, Mesh, MeshError, Multiaddr, Refusal, Role};
 use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole};
 
-pub use self::rotating::{RotateOptions, Rotation};
-use self::survey::{CONFIRM_TIMEOUT, NoReport, survey};
-pub use self::survey::{Confirmation, MemberProblem};
+use self::confirmation::{CONFIRM_TIMEOUT, ReportFailure, poll_members};
+pub use self::confirmation::{Confirmation, MemberProblem};
+pub use self::rotation::{RotateOptions, Rotation};
 use crate::cluster::ConnectOptions;
 use crate::cluster_error::ClusterError;
-use crate::visit::{Visit, visit};
+use crate::visit::{JoinedMesh, join_mesh};
 
 /// Manages who may join a cluster. It needs the cluster's secret, and no leader.
 ///
@@ -36,7 +36,7 @@ use crate::visit::{Visit, visit};
 #[derive(Clone, Debug)]
 pub struct AccessControl {
     mesh: Mesh,
-    /// The address at which the mesh has joined, if it belongs to this value.
+    /// The address that was joined, if this value owns the mesh.
     joined_at: Option<Multiaddr>,
 }
 
@@ -51,24 +51,24 @@ pub enum AccessError {
     #[error(transparent)]
     Ticket(#[from] TicketError),
     /// The new secret cannot be stored, or its file cannot be read.
-    #[error("the secret was not rotated: {}", not_stored(.0))]
+    #[error("the secret was not rotated: {}", describe_store_error(.0))]
     NewSecret(#[source] SecretError),
     /// Never returned, since every supported protocol has rotations.
     #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
     EarlierProtocol(Vec<MemberProblem>),
-    /// These members or voters would miss a rotation. [`RotateOptions::force`] goes on without them.
+    /// These members or voters would miss a rotation. [`RotateOptions::force`] proceeds without them.
     #[error(
         "the secret was not rotated, since some nodes would be shut out: {}; bring them back, or rotate with --force and \
          copy the new secret to them",
         MemberProblem::list(.0)
     )]
     Unreachable(Vec<MemberProblem>),
-    /// Somebody else has rotated the secret at the same time, and the cluster has taken that secret.
+    /// A concurrent rotation won, and the cluster uses its secret.
     #[error("a concurrent rotation has won: take the secret from the file of a node")]
     Overtaken,
 }
 
-fn not_stored(error: &SecretError) -> String {
+fn describe_store_error(error: &SecretError) -> String {
     match error {
         SecretError::Io { path, source } => {
             format!("{} cannot be used: {source}; name another file with --new-secret-file", path.display())
@@ -84,14 +84,14 @@ impl AccessControl {
         AccessControl { mesh: mesh.clone(), joined_at: None }
     }
 
-    /// Joins a cluster at the first address that answers, even if nobody leads it. Call
-    /// [`shutdown`](AccessControl::shutdown) at the end.
+    /// Joins a cluster at the first address that answers, even if it has no leader. Call
+    /// [`shutdown`](AccessControl::shutdown) when done.
     ///
     /// # Errors
     /// There is no secret, or no node admits this one.
     pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
         let name = options.name.as_deref().unwrap_or("access");
-        let Visit { mesh, addr, .. } = visit(addrs, options.secret()?, name).await?;
+        let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret()?, name).await?;
         Ok(AccessControl { mesh, joined_at: Some(addr) })
     }
 
@@ -117,7 +117,7 @@ impl AccessControl {
     }
 
     /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are
-    /// disconnected. Members that miss the news get it when they are connected again.
+    /// disconnected. Unreachable members receive the revocation when they reconnect.
     ///
     /// # Errors
     /// This node lacks the secret, or too many tickets are revoked.
@@ -126,11 +126,11 @@ impl AccessControl {
         // Nodes do not keep the ids of tickets that have long expired.
         let has_expired = ticket.expires_at() <= SystemTime::now();
         let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
-        let mut answers = survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
-        // The holders of the ticket are among those that are gone or refused, but not among those that may lead.
+        let mut answers = poll_members(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
+        // A member that is gone or refused may be a holder of the ticket, unless it is eligible to lead.
         answers.retain(|(member, answer)| match answer {
-            Err(NoReport::Down) => Access::needed_for(member.info.role) == Access::Full,
-            Err(NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
+            Err(ReportFailure::Down) => Access::needed_for(member.info.role) == Access::Full,
+            Err(ReportFailure::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
             _ => true,
         });
         Ok(Confirmation::of(answers))
@@ -141,13 +141,13 @@ impl AccessControl {
         self.members().iter().any(|member| may_lead(member) && member.info.keeps)
     }
 
-    /// The present secret. `what` names the action that needs it.
+    /// Returns the current secret. `what` names the operation that needs it, for the error message.
     fn secret(&self, what: &'static str) -> Result<ClusterSecret, MeshError> {
         self.mesh.access().require(Access::Full, what)?;
         self.mesh.secret().ok_or(MeshError::Insecure { what })
     }
 
-    /// All members but clients, which answer no questions.
+    /// All members except clients, which do not serve requests.
     fn members(&self) -> Vec<Member> {
         self.mesh.members().into_iter().filter(|member| member.info.role != Role::Client).collect()
     }

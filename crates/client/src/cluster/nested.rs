@@ -1,4 +1,4 @@
-//! Waits for tasks that other tasks have submitted, and of which the client has no futures.
+//! Waiting for nested tasks: tasks submitted by other tasks, for which this client holds no futures.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,8 +14,8 @@ use starling_runtime::value::Value;
 
 use super::Cluster;
 
-/// The first and the longest pause between two questions for the number of unfinished tasks.
-const ASKED_AFTER: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
+/// The initial and maximum interval between polls for unfinished tasks.
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(500)];
 
 /// The task that runs [`submitted_by_tasks`]. Nodes know a task by its name and signature, so both have to stay the
 /// same even if the function moves.
@@ -38,15 +38,15 @@ fn run(_: &mut TaskArgs) -> Result<Value, FailureCause> {
 fn submitted_by_tasks() -> Result<(JobId, u32, bool), Box<dyn Error + Send + Sync>> {
     let cluster = Cluster::current()?;
     let (count, _) = cluster.client.submitted();
-    // The scheduler answers this question after everything that was sent before it.
+    // A round trip, so that the scheduler has processed every earlier message.
     block_on(cluster.jobs())?;
     let (_, are_accepted) = cluster.client.submitted();
     Ok((cluster.job(), count, are_accepted))
 }
 
 impl Cluster {
-    /// Waits until this client's tasks have ended, all tasks that those have submitted by [`Cluster::current`], and so
-    /// on. This is for work that finds more work. It does not report failures.
+    /// Waits for this client's tasks and, recursively, for all tasks that they submitted through [`Cluster::current`].
+    /// This suits work that discovers more work, like a crawl. It does not report failures.
     ///
     /// All tasks of a node share one client. So this also waits for tasks that the tasks of other clients submit, for
     /// as long as they do. It does not wait for detached jobs. It runs a small task on every worker at least twice.
@@ -63,12 +63,11 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::BadOptions`] inside of a task, which would wait for itself. [`ClientError::SchedulerLost`] if no
+    /// [`ClientError::BadOptions`] inside a task, which would wait for itself. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found. Otherwise the error of one of the small tasks.
     pub async fn wait_for_nested(&self) -> Result<(), ClientError> {
         if current_task().is_some() {
-            let problem =
-                "inside of a task it would wait for itself: call it in the program that has submitted that task";
+            let problem = "inside a task it would wait for itself: call it in the program that has submitted that task";
             return Err(ClientError::BadOptions { name: "wait_for_nested", problem: problem.to_owned() });
         }
         // If the number of submitted tasks is the same twice, and all of them had ended in between, no task is left
@@ -81,13 +80,13 @@ impl Cluster {
                 return Ok(());
             }
             let jobs: Vec<JobId> = submitted.values().map(|(job, ..)| *job).chain([self.job()]).collect();
-            self.until_ended(&jobs).await?;
+            self.wait_for_jobs(&jobs).await?;
             before = (are_accepted && self.client.submitted().1).then_some(submitted);
         }
     }
 
-    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost meanwhile is left out, because the job of its
-    /// tasks ends with it.
+    /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost in the meantime is omitted, because the job of
+    /// its tasks ends with it.
     async fn submitted_by_tasks(&self) -> Result<BTreeMap<NodeId, (JobId, u32, bool)>, ClientError> {
         let mut all = BTreeMap::new();
         for (node, submitted) in self.run(Call::<(JobId, u32, bool)>::new(&SUBMITTED_BY_TASKS)).await? {
@@ -102,9 +101,9 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Returns when these jobs have no unfinished task.
-    async fn until_ended(&self, jobs: &[JobId]) -> Result<(), ClientError> {
-        let [mut pause, longest] = ASKED_AFTER;
+    /// Waits until these jobs have no unfinished tasks.
+    async fn wait_for_jobs(&self, jobs: &[JobId]) -> Result<(), ClientError> {
+        let [mut pause, longest] = POLL_INTERVALS;
         while self.jobs().await?.iter().any(|job| jobs.contains(&job.job) && has_work(job)) {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(longest);

@@ -1,7 +1,7 @@
-//! Sets of values that the whole cluster shares: [`SharedSet`].
+//! Distributed sets: [`SharedSet`].
 //!
-//! Each value is a leaf of the cluster's metadata, and its JSON is in the keys of the leaf's path. So adding or
-//! removing a value does not touch the others, and all values can be read at once.
+//! Each value is a leaf of the cluster's metadata, with its JSON split into chunks that form the keys of the leaf's
+//! path. So adding or removing a value does not touch the others, and one read returns all values.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,19 +11,19 @@ use serde::de::DeserializeOwned;
 use starling_core::coordination::{Ask, Change, NAME_BYTES_MAX, Outcome, PATH_PARTS_MAX, Path, Read, Refused};
 
 use super::CoordinationError;
-use super::metadata::no_json;
+use super::metadata::json_error;
 use crate::cluster::Cluster;
 
 /// The metadata key above all sets. The names of the sets' locks begin with it, too.
 const SETS: &str = "$sets";
-/// The first character of each piece of JSON, so that no piece equals the last key.
-const PIECE: char = '+';
-/// The last key of each value. Without it, the path of one value could lead through another.
-const END: &str = "=";
-/// The largest piece of JSON in one key, in bytes.
-const PIECE_BYTES: usize = NAME_BYTES_MAX - PIECE.len_utf8();
-/// The largest size of a value's JSON, in bytes. A piece ends up to three bytes early, so as not to divide a character.
-const VALUE_BYTES_MAX: usize = (PATH_PARTS_MAX - 3) * (PIECE_BYTES - 3);
+/// The prefix of each JSON chunk, which keeps chunks distinct from the terminator key.
+const CHUNK_PREFIX: char = '+';
+/// The terminator key of each value. Without it, one value's path could be a prefix of another's.
+const TERMINATOR: &str = "=";
+/// The maximum size of a JSON chunk, in bytes.
+const CHUNK_BYTES: usize = NAME_BYTES_MAX - CHUNK_PREFIX.len_utf8();
+/// The maximum size of a value's JSON, in bytes. A chunk may be three bytes short, to end on a character boundary.
+const VALUE_BYTES_MAX: usize = (PATH_PARTS_MAX - 3) * (CHUNK_BYTES - 3);
 
 /// A set of values that the whole cluster shares: [`Cluster::shared_set`]. Values are equal if their JSON is.
 pub struct SharedSet<T> {
@@ -33,8 +33,8 @@ pub struct SharedSet<T> {
 }
 
 impl Cluster {
-    /// The set of this name. Each value is added only once, even if several clients or tasks add it. This suits work of
-    /// which no part should be done twice.
+    /// The set of this name. Each value is added only once, even by concurrent clients or tasks, which makes the set
+    /// useful for deduplicating work.
     ///
     /// The set lasts until it is [cleared](SharedSet::clear). It is a part of the cluster's
     /// [metadata](Cluster::metadata), below `$sets`, and shares the limit of 16 MiB. That is enough for about a hundred
@@ -59,8 +59,8 @@ impl Cluster {
 impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// Adds a value. Returns whether it is new. If several add it at the same time, only one of them gets `true`.
     ///
-    /// If the value is in the set already, this costs a question to the scheduler's node. A new value costs three
-    /// rounds of the voters, and the caller does not wait for the last of these.
+    /// An existing value costs one request to the scheduler's node. A new value costs three consensus rounds, of which
+    /// the caller waits for two.
     ///
     /// # Errors
     /// [`Refused::TooLarge`] if the value has more than about 7 KB of JSON. [`Refused::OutOfRoom`] if the metadata has
@@ -69,11 +69,11 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     pub async fn insert(&self, value: &T) -> Result<bool, CoordinationError> {
         let text = json_of(value)?;
         let path = self.path_of(&text);
-        if !self.below(&path).await?.is_empty() {
+        if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
         let _one_at_a_time = self.cluster.lock(self.lock_of(&text)).acquire().await?;
-        if !self.below(&path).await?.is_empty() {
+        if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
         let set = Change::SetMetadata { path: path.clone(), leaves: vec![(path, "true".to_owned())] };
@@ -87,7 +87,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// [`CoordinationError`].
     pub async fn contains(&self, value: &T) -> Result<bool, CoordinationError> {
         let path = self.path_of(&json_of(value)?);
-        Ok(!self.below(&path).await?.is_empty())
+        Ok(!self.leaves_under(&path).await?.is_empty())
     }
 
     /// Removes a value. Returns whether it was in the set.
@@ -104,9 +104,9 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError::Json`] if a value is not a `T`, or another [`CoordinationError`].
     pub async fn values(&self) -> Result<Vec<T>, CoordinationError> {
-        let leaves = self.below(&self.path()).await?;
-        let texts = leaves.iter().map(|(path, _)| text_of(path));
-        texts.map(|text| serde_json::from_str(&text).map_err(|error| no_json(&error))).collect()
+        let leaves = self.leaves_under(&self.path()).await?;
+        let texts = leaves.iter().map(|(path, _)| json_from_path(path));
+        texts.map(|text| serde_json::from_str(&text).map_err(|error| json_error(&error))).collect()
     }
 
     /// The number of values. This costs as much as reading them.
@@ -114,7 +114,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn len(&self) -> Result<usize, CoordinationError> {
-        Ok(self.below(&self.path()).await?.len())
+        Ok(self.leaves_under(&self.path()).await?.len())
     }
 
     /// Returns whether the set is empty.
@@ -139,7 +139,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     }
 
     /// The leaves of the metadata at a path and below it.
-    async fn below(&self, path: &[String]) -> Result<Vec<(Path, String)>, CoordinationError> {
+    async fn leaves_under(&self, path: &[String]) -> Result<Vec<(Path, String)>, CoordinationError> {
         let read = Ask::Read(Read::Metadata(path.to_vec()));
         match self.cluster.coordination()?.ask(read, None).await? {
             Outcome::Leaves(leaves) => Ok(leaves),
@@ -153,20 +153,20 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
 
     fn path_of(&self, text: &str) -> Path {
         let mut path = self.path();
-        path.extend(pieces(text, PIECE_BYTES).map(|piece| format!("{PIECE}{piece}")));
-        path.push(END.to_owned());
+        path.extend(split_chunks(text, CHUNK_BYTES).map(|chunk| format!("{CHUNK_PREFIX}{chunk}")));
+        path.push(TERMINATOR.to_owned());
         path
     }
 
     /// The name of the lock for adding a value. Two values may share a lock, which only costs time.
     fn lock_of(&self, text: &str) -> String {
         let name = format!("{SETS} {} {text}", self.name);
-        pieces(&name, NAME_BYTES_MAX).next().unwrap_or(SETS).to_owned()
+        split_chunks(&name, NAME_BYTES_MAX).next().unwrap_or(SETS).to_owned()
     }
 }
 
 fn json_of<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
-    let text = serde_json::to_string(value).map_err(|error| no_json(&error))?;
+    let text = serde_json::to_string(value).map_err(|error| json_error(&error))?;
     if text.len() > VALUE_BYTES_MAX {
         return Err(Refused::TooLarge { nbytes: text.len(), max: VALUE_BYTES_MAX }.into());
     }
@@ -174,21 +174,21 @@ fn json_of<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
 }
 
 /// The JSON of the value at this path.
-fn text_of(path: &[String]) -> String {
-    path.iter().skip(2).filter_map(|key| key.strip_prefix(PIECE)).collect()
+fn json_from_path(path: &[String]) -> String {
+    path.iter().skip(2).filter_map(|key| key.strip_prefix(CHUNK_PREFIX)).collect()
 }
 
-/// Divides a text into pieces of at most `nbytes` bytes, without dividing characters. `nbytes` is at least 4.
-fn pieces(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
+/// Splits a string at character boundaries into chunks of at most `nbytes` bytes. `nbytes` is at least 4.
+fn split_chunks(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
         let mut end = rest.len().min(nbytes);
         while !rest.is_char_boundary(end) {
             end -= 1;
         }
-        let (piece, behind) = rest.split_at(end);
+        let (chunk, behind) = rest.split_at(end);
         rest = behind;
-        (!piece.is_empty()).then_some(piece)
+        (!chunk.is_empty()).then_some(chunk)
     })
 }
 
@@ -209,20 +209,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_in_pieces_of_whole_characters() {
+    fn strings_are_split_at_character_boundaries() {
         let text = format!("a{}", "ü€".repeat(700));
-        let all: Vec<&str> = pieces(&text, PIECE_BYTES).collect();
+        let all: Vec<&str> = split_chunks(&text, CHUNK_BYTES).collect();
         assert_eq!(all.concat(), text);
         assert!(
             all.iter()
-                .all(|piece| (PIECE_BYTES - 3..=PIECE_BYTES).contains(&piece.len()) || piece == &all[all.len() - 1])
+                .all(|chunk| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&chunk.len()) || chunk == &all[all.len() - 1])
         );
-        assert_eq!(pieces("", 4).count(), 0);
+        assert_eq!(split_chunks("", 4).count(), 0);
     }
 
     #[test]
     fn the_largest_value_has_as_many_keys_as_a_path_may_have() {
-        let keys = VALUE_BYTES_MAX.div_ceil(PIECE_BYTES - 3);
+        let keys = VALUE_BYTES_MAX.div_ceil(CHUNK_BYTES - 3);
         assert_eq!(2 + keys + 1, PATH_PARTS_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! Topics, which collect events and send them to subscribers.
+//! Publish/subscribe topics of structured events.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use starling_core::coordination::{Ask, Change, Logged, Outcome, Read};
 
 use super::CoordinationError;
-use super::metadata::no_json;
+use super::metadata::json_error;
 use super::queue::count;
 use crate::cluster::Cluster;
 
@@ -26,7 +26,7 @@ pub struct LoggedEvent {
 
 impl LoggedEvent {
     fn of(logged: Logged) -> Result<LoggedEvent, CoordinationError> {
-        let value = serde_json::from_str(&logged.value).map_err(|error| no_json(&error))?;
+        let value = serde_json::from_str(&logged.value).map_err(|error| json_error(&error))?;
         let at = SystemTime::UNIX_EPOCH + Duration::from_millis(logged.at_unix_ms);
         Ok(LoggedEvent { number: logged.number, at, value })
     }
@@ -37,7 +37,7 @@ pub(crate) async fn log_event(
     topic: String,
     value: &(impl Serialize + ?Sized),
 ) -> Result<u64, CoordinationError> {
-    let value = serde_json::to_string(value).map_err(|error| no_json(&error))?;
+    let value = serde_json::to_string(value).map_err(|error| json_error(&error))?;
     let log = Change::Log { topic, at_unix_ms: 0, value };
     Ok(count(&cluster.coordination()?.ask(Ask::Change(log), None).await?))
 }
@@ -95,9 +95,9 @@ impl Cluster {
     }
 }
 
-/// The events of a topic as they are logged: [`Cluster::subscribe`]. It asks for further events only after it has
-/// returned the last ones, so that a slow reader delays nobody. A fail-over loses no events. But a topic keeps only its
-/// last thousand events, so a reader that is further behind misses some. Gaps in the numbers show that.
+/// A subscription to a topic: [`Cluster::subscribe`]. It is pull-based, so a slow subscriber delays no one, and a
+/// failover loses no events. A topic retains only its last thousand events, so a subscriber that lags further misses
+/// some, which shows as a gap in the event numbers.
 pub struct Subscription {
     cluster: Cluster,
     topic: String,

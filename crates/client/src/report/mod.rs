@@ -1,9 +1,9 @@
 //! The performance report, an HTML file that shows what a cluster did during some work.
 //!
-//! It is the page of the dashboard with the data inside. The data comes from a task stream and from the workers, for
-//! which this folder imports `cluster`: `following` polls the workers. [`starling_page::report`] derives the data.
+//! The report is the dashboard page with its data embedded. The data comes from a task stream and from worker metrics,
+//! which `sampler` polls. [`starling_page::report`] aggregates it.
 
-mod following;
+mod sampler;
 
 use std::future::Future as StdFuture;
 use std::io;
@@ -15,7 +15,7 @@ use starling_runtime::task::ClientError;
 use starling_runtime::unix_time;
 use starling_runtime::whole_file;
 
-use self::following::Following;
+use self::sampler::VitalsSampler;
 use crate::cluster::Cluster;
 
 /// The reasons why there is no report. No file is left of it.
@@ -35,9 +35,9 @@ pub enum ReportError {
 }
 
 impl Cluster {
-    /// Runs `work`, and writes a report of what the cluster did meanwhile. The report is one HTML file that needs no
-    /// others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers, the
-    /// transfers between them, and the failures. Returns the output of `work`.
+    /// Runs `work`, and writes a report of what the cluster did in the meantime. The report is one HTML file that needs
+    /// no others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers,
+    /// the transfers between them, and the failures. Returns the output of `work`.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -57,12 +57,12 @@ impl Cluster {
         path: impl AsRef<Path>,
         work: F,
     ) -> Result<F::Output, ReportError> {
-        let following = Following::begin(self).await;
+        let sampler = VitalsSampler::start(self).await;
         let recording = self.record_tasks();
         let output = work.await;
         let ended_ms = unix_time::now_ms();
         let stream = recording.finish().await?;
-        write(path.as_ref(), &report::build(&stream, &following.finish().await, ended_ms))?;
+        write(path.as_ref(), &report::build(&stream, &sampler.finish().await, ended_ms))?;
         Ok(output)
     }
 }

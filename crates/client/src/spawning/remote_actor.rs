@@ -63,11 +63,11 @@ pub trait Snapshot: RemoteActor {
     /// Creates the actor from its last known state, as [`RemoteActor::create`] does without one.
     ///
     /// # Errors
-    /// As [`RemoteActor::create`].
+    /// See [`RemoteActor::create`].
     fn restore(args: Self::Args, state: Self::State, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 
-/// The surroundings of a spawned actor: its node, its name, and the cluster.
+/// The environment of a spawned actor: its node, its name, and the cluster.
 #[derive(Clone)]
 pub struct ActorEnv {
     actors: Actors,
@@ -87,7 +87,7 @@ impl ActorEnv {
         self.actors.node()
     }
 
-    /// The node's name, for people.
+    /// The node's display name.
     pub fn node_name(&self) -> &str {
         self.node_client.name()
     }
@@ -113,7 +113,7 @@ impl ActorEnv {
     /// connects when it is used for the first time.
     ///
     /// # Errors
-    /// [`ClusterError::NoScheduler`] if nobody leads the cluster, or another error of connecting.
+    /// [`ClusterError::NoScheduler`] if the cluster has no leader, or another error of connecting.
     pub async fn cluster(&self) -> Result<Cluster, ClusterError> {
         self.node_client.cluster().await
     }

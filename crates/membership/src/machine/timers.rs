@@ -1,4 +1,4 @@
-//! The machine's periodic work: heartbeats, probes, verdicts, batches of news, and the choice of the overlay.
+//! Periodic work: heartbeats, probes, suspicion timeouts, gossip batches and overlay selection.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use starling_core::ids::NodeId;
 use super::{Effect, Membership};
 use crate::detector::HEARTBEAT_INTERVAL;
 use crate::hash::distance;
-use crate::health::stretch;
-use crate::overlay::keep_least;
+use crate::health::scale_timeout;
+use crate::overlay::keep_smallest;
 use crate::{Ident, Message, Overlay, Profile, State};
 
 /// The time between two checks of the timeouts.
@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of peers through which a silent member is probed.
 const INDIRECT_PROBES: usize = 3;
 
-/// The least number of late peers that make a node doubt itself.
+/// The minimum number of late peers at which a node suspects that it is slow itself.
 const LATE_PEERS_MIN: usize = 3;
 
 impl<P: Profile> Membership<P> {
@@ -26,7 +26,7 @@ impl<P: Profile> Membership<P> {
         self.health.real_time(if self.has_changes() { self.check_at.min(self.news.due) } else { self.check_at })
     }
 
-    /// Does the work that is due. A suspect that `is_running` for certain is not taken for down.
+    /// Runs the timers that are due. A suspect for which `is_running` returns true is not declared down.
     pub fn tick(&mut self, time: Duration, is_running: impl Fn(&Ident<P>) -> bool) {
         self.advance(time);
         if self.now >= self.check_at {
@@ -39,8 +39,8 @@ impl<P: Profile> Membership<P> {
             }
         }
         if time >= self.heartbeat_at {
-            // Peers wait as much longer for a slow node. So an overloaded machine gets less to do.
-            self.heartbeat_at = time + stretch(HEARTBEAT_INTERVAL, self.announced_slowness());
+            // Peers extend their timeouts by the same factor, so an overloaded node can send fewer heartbeats.
+            self.heartbeat_at = time + scale_timeout(HEARTBEAT_INTERVAL, self.announced_slowness());
             self.send_to_all(self.heartbeat());
             self.is_overlay_stale |= self.table.forget_expired(self.now);
         }
@@ -49,7 +49,7 @@ impl<P: Profile> Membership<P> {
                 self.choose_overlay();
             }
             let peers: Vec<_> = self.peers.keys().copied().collect();
-            let next_due = self.now + stretch(self.size().news_interval(), self.health.slowness());
+            let next_due = self.now + scale_timeout(self.size().news_interval(), self.health.slowness());
             self.news.flush(next_due, &self.overlay.hubs, &peers, &mut self.effects);
         }
     }
@@ -69,7 +69,7 @@ impl<P: Profile> Membership<P> {
     fn check_silence(&mut self) {
         let overdue = self.detector.overdue(self.now, self.health.slowness(), |node| self.peers.contains_key(&node));
         if overdue.late_peers >= LATE_PEERS_MIN && 2 * overdue.late_peers > self.peers.len() {
-            self.health.note_deafness(self.now);
+            self.health.record_missed_heartbeats(self.now);
         }
         overdue.to_probe.into_iter().for_each(|node| self.probe(node));
         overdue.to_suspect.into_iter().for_each(|node| self.suspect(node, false));
@@ -79,7 +79,11 @@ impl<P: Profile> Membership<P> {
     fn probe(&mut self, target: NodeId) {
         let mut best = Vec::new();
         for &peer in self.peers.keys().filter(|peer| **peer != target && self.detector.state(**peer) == State::Alive) {
-            keep_least(&mut best, INDIRECT_PROBES, (!self.overlay.hubs.contains(&peer), distance(peer, target), peer));
+            keep_smallest(
+                &mut best,
+                INDIRECT_PROBES,
+                (!self.overlay.hubs.contains(&peer), distance(peer, target), peer),
+            );
         }
         let to = best.into_iter().map(|(.., peer)| peer).collect();
         self.effects.push(Effect::Send { to, message: Message::Ping { from: self.me().node(), to: target } });
@@ -94,9 +98,9 @@ impl<P: Profile> Membership<P> {
 
     fn choose_watched(&mut self) {
         let (me, hubs) = (self.me().node(), &self.overlay.hubs);
-        // Somebody has to miss a member whose peers have all gone with it.
+        // Some node must detect a member whose peers all failed together with it.
         let watches_all = hubs.contains(&me) || self.peers.is_empty();
-        // The probes of all gossip peers that are still to be dialed would go through the hubs.
+        // Probes of gossip peers that are not yet dialed would all go through the hubs.
         let is_watched = |node: &NodeId| !self.relies_on_hub() || hubs.contains(node) || self.detector.watches(*node);
         let near = self.overlay.nodes().filter(is_watched).chain(self.peers.keys().copied());
         let near = near.filter(|node| self.table.get_live(*node).is_some());

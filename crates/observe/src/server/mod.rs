@@ -1,4 +1,4 @@
-//! The web server: its routes, and the answers to wrong requests.
+//! The HTTP server: routing, middleware and error responses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::access::{Access, Tokens, Verdict};
+use crate::access::{Access, AccessDecision, TokenSource};
 use crate::api::Problem;
 use crate::assets;
-use crate::listener::{Caller, LimitedListener};
+use crate::listener::{LimitedListener, PeerAddr};
 use crate::names::own_names;
-use crate::source::{Asked, ClusterSource, Losses, Source, SourceError};
+use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses, SourceError};
 use crate::watcher::Watcher;
 
-mod answers;
+mod handlers;
 mod largest;
 mod live;
 mod nodes;
@@ -38,17 +38,17 @@ pub const PORT_DEFAULT: u16 = 8787;
 
 /// The number of ports that are tried after the first one.
 const PORTS_TRIED: u16 = 20;
-/// The longest time for an answer. A cluster without a leader does not answer before it has one.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+/// The response timeout. Queries to a cluster without a leader block until it has one.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of a dashboard.
 pub struct DashboardConfig {
     /// The address to listen on. If its port is in use, the next free one is taken.
     pub listen: SocketAddr,
-    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows that one through
-    /// its rotations. `None` in a cluster without a secret, where everybody may look.
+    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows its
+    /// rotations. `None` in a cluster without a secret, which needs no authentication.
     pub secret: Option<ClusterSecret>,
-    /// Tells the losses that a cluster with this status does not survive, in sentences.
+    /// Describes the failures that a cluster with this status would not survive, in sentences.
     pub losses: Losses,
 }
 
@@ -65,15 +65,15 @@ pub enum DashboardError {
     },
 }
 
-/// A running dashboard. It ends when this value is dropped.
+/// A running dashboard. Dropping it shuts it down.
 pub struct Dashboard {
     addr: SocketAddr,
-    /// Everything that the dashboard runs ends with this sender.
+    /// Dropping this sender stops all of the dashboard's tasks.
     _open: watch::Sender<()>,
 }
 
-/// Everything that the routes need.
-pub(crate) struct Site {
+/// The shared state of the request handlers.
+pub(crate) struct ServerState {
     watcher: Arc<Watcher>,
     access: Access,
     profiles: Semaphore,
@@ -89,7 +89,7 @@ impl Dashboard {
         Dashboard::of_node(node, config, false).await
     }
 
-    /// As [`Dashboard::start`], for the cluster of one user: people on this machine need the token, too.
+    /// Like [`Dashboard::start`], for a single-user cluster: local requests need the token too.
     ///
     /// # Errors
     /// The address cannot be used.
@@ -98,10 +98,10 @@ impl Dashboard {
     }
 
     async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
-        let source = ClusterSource { asked: Asked::Node(node.clone()), losses: config.losses };
+        let source = ClusterSource { asked: ClusterHandle::Node(node.clone()), losses: config.losses };
         let tokens = config.secret.map(|secret| match node.mesh().secret() {
-            Some(_) => Tokens::OfMesh(node.mesh().clone()),
-            None => Tokens::Fixed(secret),
+            Some(_) => TokenSource::OfMesh(node.mesh().clone()),
+            None => TokenSource::Fixed(secret),
         });
         let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone(), is_private).await?;
         let token_for = Box::new(move |ticket| tokens.as_ref()?.text_for(ticket));
@@ -110,9 +110,9 @@ impl Dashboard {
     }
 
     pub(crate) async fn of_source(
-        source: Box<dyn Source>,
+        source: Box<dyn DashboardSource>,
         listen: SocketAddr,
-        tokens: Option<Tokens>,
+        tokens: Option<TokenSource>,
         is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
         let listening = |source| DashboardError::Listen { addr: listen, source };
@@ -122,9 +122,13 @@ impl Dashboard {
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
         let access = Access::new(tokens, addr.port(), own_names(), is_private);
-        let site =
-            Arc::new(Site { watcher, access, profiles: Semaphore::new(profile::AT_ONCE_MAX), closed: closed.clone() });
-        let service = router(site).into_make_service_with_connect_info::<Caller>();
+        let site = Arc::new(ServerState {
+            watcher,
+            access,
+            profiles: Semaphore::new(profile::CONCURRENT_PROFILES_MAX),
+            closed: closed.clone(),
+        });
+        let service = router(site).into_make_service_with_connect_info::<PeerAddr>();
         let serving = axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(async move {
             // The sender sends nothing, so this returns when it is dropped.
             let _ = closed.changed().await;
@@ -166,62 +170,62 @@ async fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     }
 }
 
-fn router(site: Arc<Site>) -> Router {
+fn router(site: Arc<ServerState>) -> Router {
     let guarded = Router::new()
-        .route("/metrics", get(answers::metrics_text))
-        .route("/api/session", post(answers::session))
-        .route("/api/v1/overview", get(answers::overview))
+        .route("/metrics", get(handlers::metrics_text))
+        .route("/api/session", post(handlers::session))
+        .route("/api/v1/overview", get(handlers::overview))
         .route("/api/v1/stream", get(live::stream))
-        .route("/api/v1/tasks", get(answers::tasks))
-        .route("/api/v1/tasks/{task}", get(answers::task))
-        .route("/api/v1/jobs/{job}/graph", get(answers::graph))
-        .route("/api/v1/outputs", get(answers::outputs))
+        .route("/api/v1/tasks", get(handlers::tasks))
+        .route("/api/v1/tasks/{task}", get(handlers::task))
+        .route("/api/v1/jobs/{job}/graph", get(handlers::graph))
+        .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/logs", get(nodes::logs))
         .route("/api/v1/round-trips", get(nodes::round_trips))
         .route("/api/v1/scaling", get(scaling::scaling))
-        .route("/api/v1/actors", get(answers::actors))
+        .route("/api/v1/actors", get(handlers::actors))
         .route_layer(middleware::from_fn(limit_time))
-        // It limits its time itself.
+        // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&site), admit));
     Router::new()
         .route("/", get(assets::index))
-        // Links in the form of Dask's end in this.
+        // Dask's dashboard links end in this path.
         .route("/status", get(assets::index))
         .route("/app.js", get(assets::script))
         .route("/app.css", get(assets::style))
         .route("/api/openapi.json", get(assets::openapi))
-        .route("/health", get(answers::health))
-        .route("/ready", get(answers::ready))
+        .route("/health", get(handlers::health))
+        .route("/ready", get(handlers::ready))
         .merge(guarded)
         .fallback(not_found)
         .layer(middleware::map_response(restrict))
         .with_state(site)
 }
 
-/// The answer to a request for a name that another site may have pointed to this machine.
-const OTHER_NAME: &str = "this cluster has no secret, so its dashboard does not answer to this name: open it by the \
+/// The error message for an unrecognized `Host` header, which may be DNS rebinding.
+const UNKNOWN_HOST_MESSAGE: &str = "this cluster has no secret, so its dashboard does not answer to this name: open it by the \
                           machine's IP address or own name, or run the cluster with a secret";
 
-/// Lets a request pass if its sender may look.
+/// The authentication middleware.
 async fn admit(
-    State(site): State<Arc<Site>>,
-    ConnectInfo(Caller(peer)): ConnectInfo<Caller>,
+    State(site): State<Arc<ServerState>>,
+    ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
     request: Request,
     next: Next,
 ) -> Response {
-    let text = match site.access.judge(peer.ip(), request.headers()) {
-        Verdict::Admitted => return next.run(request).await,
-        Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
-        Verdict::OtherName => return problem(StatusCode::FORBIDDEN, OTHER_NAME),
-        Verdict::NoToken => format!(
+    let text = match site.access.authorize(peer.ip(), request.headers()) {
+        AccessDecision::Admitted => return next.run(request).await,
+        AccessDecision::CrossSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
+        AccessDecision::UnknownHost => return problem(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),
+        AccessDecision::NoToken => format!(
             "give the token: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
             command_name()
         ),
-        Verdict::WrongToken => {
-            tracing::warn!(%peer, "a wrong token for the dashboard");
-            site.access.slow_down().await;
+        AccessDecision::WrongToken => {
+            tracing::warn!(%peer, "rejected an invalid dashboard token");
+            site.access.delay_rejection().await;
             format!(
                 "this token is wrong, has ended, or is of another cluster: `{} dashboard` prints a link with the \
                  right one",
@@ -234,12 +238,12 @@ async fn admit(
     response
 }
 
-/// Gives up a request that the cluster does not answer. The live stream begins in time, and then goes on.
+/// The timeout middleware. It covers only the start of a response, so the live stream is not cut off.
 async fn limit_time(request: Request, next: Next) -> Response {
-    in_time(ANSWER_TIME_MAX, next.run(request)).await
+    with_timeout(RESPONSE_TIMEOUT, next.run(request)).await
 }
 
-async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Response {
+async fn with_timeout(limit: Duration, answer: impl Future<Output = Response>) -> Response {
     timeout(limit, answer).await.unwrap_or_else(|_| {
         let command = command_name();
         let text =
@@ -248,7 +252,7 @@ async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Res
     })
 }
 
-/// Keeps other sites from showing the page or reading its data, and the page from running other code than its own.
+/// Adds security headers that prevent framing, cross-origin reads and foreign scripts.
 async fn restrict(mut response: Response) -> Response {
     const HEADERS: [(&str, &str); 5] = [
         (
@@ -288,6 +292,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_that_does_not_answer_is_a_timeout() {
-        assert_eq!(in_time(Duration::ZERO, std::future::pending()).await.status(), StatusCode::GATEWAY_TIMEOUT);
+        assert_eq!(with_timeout(Duration::ZERO, std::future::pending()).await.status(), StatusCode::GATEWAY_TIMEOUT);
     }
 }

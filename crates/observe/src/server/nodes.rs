@@ -1,4 +1,4 @@
-//! The answers for which every node is asked: logs and round trips. They need no leader.
+//! Routes that query every node: logs and round-trip times. They need no leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use starling_actors::{MemberStatus, NodeLog};
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Role;
 
-use super::Site;
+use super::ServerState;
 use crate::api::{Level, LogLineView, LogsView, RoundTrip};
-use crate::source::Source;
+use crate::source::DashboardSource;
 
-/// The number of lines that all nodes together are asked for.
-const LINES_ASKED: usize = 2_000;
-/// The number of lines that each node is asked for in any case.
+/// The total number of log lines requested, divided among the nodes.
+const LINES_REQUESTED: usize = 2_000;
+/// The minimum number of lines requested from each node.
 const LINES_EACH_MIN: usize = 3;
-/// The largest number of lines in an answer.
+/// The maximum number of lines in an answer.
 const LINES_MAX: usize = 500;
 
-pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
+pub(super) async fn logs(State(site): State<Arc<ServerState>>) -> Json<LogsView> {
     let source = site.watcher.source();
     let members = members(source);
-    let lines_each = (LINES_ASKED / members.len().max(1)).max(LINES_EACH_MIN);
+    let lines_each = (LINES_REQUESTED / members.len().max(1)).max(LINES_EACH_MIN);
     let mut answers = ask(source, &members, lines_each as u32).await;
     let mut view = LogsView::default();
     for MemberStatus { node, name, .. } in members {
@@ -43,10 +43,10 @@ pub(super) async fn logs(State(site): State<Arc<Site>>) -> Json<LogsView> {
     Json(view)
 }
 
-pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<RoundTrip>> {
+pub(super) async fn round_trips(State(site): State<Arc<ServerState>>) -> Json<Vec<RoundTrip>> {
     let source = site.watcher.source();
     let members = members(source);
-    // An answer without lines is as small as a ping.
+    // A request for zero lines serves as a ping.
     let answers = ask(source, &members, 0).await;
     let view = |member: &MemberStatus| RoundTrip {
         node: member.node.to_string(),
@@ -55,12 +55,12 @@ pub(super) async fn round_trips(State(site): State<Arc<Site>>) -> Json<Vec<Round
     Json(members.iter().map(view).collect())
 }
 
-/// The nodes that answer questions.
-fn members(source: &dyn Source) -> Vec<MemberStatus> {
+/// The nodes that serve requests.
+fn members(source: &dyn DashboardSource) -> Vec<MemberStatus> {
     source.status().members.into_iter().filter(|member| member.role != Role::Client).collect()
 }
 
-async fn ask(source: &dyn Source, members: &[MemberStatus], lines_max: u32) -> BTreeMap<NodeId, NodeLog> {
+async fn ask(source: &dyn DashboardSource, members: &[MemberStatus], lines_max: u32) -> BTreeMap<NodeId, NodeLog> {
     let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
     source.logs(&nodes, lines_max).await.into_iter().map(|log| (log.node, log)).collect()
 }

@@ -1,4 +1,4 @@
-//! The data of a report: sums by function and by worker, and metrics over time.
+//! Aggregates the data of a performance report: totals by function and by worker, and metrics over time.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use crate::events::task_failure;
 use crate::lanes::recorded_bars;
 use crate::vitals::RecordedVitals;
 
-/// The number of moments for which there are metrics.
+/// The number of samples in the time series.
 const SAMPLES: u64 = 300;
 
-/// The data of a stream that has ended at this time, in milliseconds since 1970.
-pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recorded {
+/// Builds the report data for a task stream that ended at this time, in milliseconds since 1970.
+pub fn build(stream: &TaskStream, vitals_history: &RecordedVitals, ended_ms: u64) -> Recorded {
     let mut functions: BTreeMap<&str, FunctionView> = BTreeMap::new();
     let mut by_worker: BTreeMap<u32, FunctionView> = BTreeMap::new();
     for (worker, info) in &stream.workers {
@@ -32,12 +32,12 @@ pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recor
     let wall_us = stream.ended_us.saturating_sub(stream.began_us);
     let from_ms = ended_ms.saturating_sub(wall_us / 1_000);
     let workers = stream.workers.iter().map(|(worker, info)| {
-        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..past.view(*worker) };
+        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..vitals_history.view(*worker) };
         (worker.0, view)
     });
     let mut history = history(&rows, from_ms, wall_us, stream.workers.values().map(|worker| worker.nthreads).sum());
-    past.add_memory_to(&mut history);
-    let mut events: Vec<EventView> = failures(stream, from_ms).chain(past.events().iter().cloned()).collect();
+    vitals_history.add_memory_to(&mut history);
+    let mut events: Vec<EventView> = failures(stream, from_ms).chain(vitals_history.events().iter().cloned()).collect();
     events.sort_by_key(|event| event.at_ms);
     let overview = Overview {
         at_ms: ended_ms,
@@ -46,15 +46,15 @@ pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recor
         functions: (0..).zip(functions.into_values()).collect(),
         history,
         events,
-        transfers: past.transfers(wall_us / 1_000),
+        transfers: vitals_history.transfers(wall_us / 1_000),
         bars: Bars { from_ms, rows, forgotten: stream.forgotten },
         ..Overview::default()
     };
-    let moves = stream.workers.keys().map(|worker| (worker.0, past.moves(*worker))).collect();
+    let moves = stream.workers.keys().map(|worker| (worker.0, vitals_history.moves(*worker))).collect();
     Recorded { overview, by_worker, moves, is_partial: stream.is_partial }
 }
 
-/// The failures that have a message, the latest first. They are those of the last tasks that failed.
+/// The failures that have a message, latest first. Only the most recent failures have one.
 fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView> {
     let failed = stream.records.iter().rev().filter(|record| record.outcome == TaskOutcome::Failed);
     stream.failures.iter().rev().zip(failed).map(move |(failure, record)| {
@@ -63,7 +63,7 @@ fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView
     })
 }
 
-/// The busy threads and the ended tasks in each part of the time.
+/// The busy threads and finished tasks in each time bucket.
 fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample> {
     let part_us = wall_us.div_ceil(SAMPLES).max(1);
     let mut parts = vec![(0_u64, 0_u64); wall_us.div_ceil(part_us) as usize];
@@ -75,7 +75,7 @@ fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample
             let part = at as u64 * part_us;
             *busy_us += end.min(part + part_us) - begin.max(part);
         }
-        // A task that ended with the recording belongs to the last part.
+        // A task that finished exactly at the end of the recording belongs to the last bucket.
         let last = last.min(parts.len().saturating_sub(1));
         if let Some((_, ended)) = parts.get_mut(last) {
             *ended += 1;

@@ -1,17 +1,16 @@
-//! Blocks between two hosts: over a TCP connection that carries nothing else, without a multiplexer.
+//! Dedicated TCP connections for transferring blocks between hosts, bypassing the stream multiplexer.
 //!
-//! The node that wants blocks proposes the connection on a stream of an admitted bulk connection. Each side gives half
-//! of the material for the keys there, so that only these two nodes have them. Then the side that could dial before
-//! dials again, to the same address, so that no further port is needed. The new connection ends with the stream.
-//! If anything is in the way, the blocks go over that stream.
+//! The requesting node proposes the connection on a stream of an admitted bulk connection, where each side contributes
+//! half of the key material. The side that dialed the bulk connection then dials the same address again, so no extra
+//! port is needed. The new connection closes with the stream. If any step fails, blocks fall back to that stream.
 //!
 //! ```text
-//! opener                      answerer
-//!   proposal --------------->            on the stream of the mesh: id, half of the key material, who dials
+//! initiator                   responder
+//!   proposal --------------->            on the mesh stream: id, half of the key material, who dials
 //!          <---------------- the other half, or none
 //!   magic, id --------------- or -       on the new connection, from the side that dials
-//!          <---------------- welcome     encrypted, as all that follows
-//!   requests for blocks ---->
+//!          <---------------- welcome     encrypted from here on
+//!   block requests --------->
 //! ```
 
 mod cipher;
@@ -36,7 +35,7 @@ use tokio::sync::oneshot;
 
 use self::cipher::CipherKeys;
 pub(crate) use self::cipher::CipherStream;
-use super::block::within;
+use super::block::with_stall_timeout;
 use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::net::Conn;
@@ -44,33 +43,33 @@ use super::shared::MeshShared;
 use super::{addr, sockets};
 use crate::secret::hmac;
 
-/// The time that the two nodes have to connect.
+/// The timeout for establishing the connection.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first bytes of a connection for blocks. Those of libp2p begin with the length of a protocol's name, which is
-/// less than the first of these.
+/// The first bytes of a dedicated connection. A libp2p connection starts with the length of a protocol name, which is
+/// less than the first byte here.
 const MAGIC: [u8; 8] = *b"starling";
 
-/// The answerer's first byte on the new connection.
+/// The responder's first byte on the new connection.
 const WELCOME: u8 = 1;
 
 type ConnectionId = [u8; 16];
 type KeyHalf = [u8; 32];
 
-/// The opener's part of the agreement. It is secret.
+/// The initiator's half of the key agreement. It is secret.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Proposal {
     id: ConnectionId,
     half: KeyHalf,
-    /// True if the opener dials.
+    /// True if the initiator dials.
     dials: bool,
 }
 
-/// The connections for blocks that this node waits for.
+/// The inbound dedicated connections that this node expects.
 #[derive(Clone, Default)]
 pub(crate) struct AwaitedConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<TcpStream>>>>);
 
-/// A connection that this node waits for, until this is dropped.
+/// An expected connection. Dropping this unregisters it.
 struct AwaitedConnection {
     all: AwaitedConnections,
     id: ConnectionId,
@@ -88,9 +87,9 @@ impl AwaitedConnections {
         AwaitedConnection { all: self.clone(), id, arrival }
     }
 
-    /// Takes a new connection if it is inbound and for blocks, which is an error for the transport. Returns any other
-    /// one with all its bytes.
-    pub(crate) async fn sort_out(
+    /// Intercepts an inbound dedicated connection, which libp2p's transport sees as an error. Returns any other
+    /// connection unread.
+    pub(crate) async fn intercept(
         self,
         connected: tcp::tokio::TcpStream,
         point: ConnectedPoint,
@@ -105,7 +104,11 @@ impl AwaitedConnections {
         stream.read_exact(&mut id).await?;
         let awaited = self.lock().remove(&id).filter(|_| magic == MAGIC);
         let taken = awaited.is_some_and(|awaited| awaited.send(stream).is_ok());
-        Err(io::Error::other(if taken { "the connection is for blocks" } else { "nobody waits for the connection" }))
+        Err(io::Error::other(if taken {
+            "the connection is a dedicated block connection"
+        } else {
+            "unexpected block connection"
+        }))
     }
 }
 
@@ -127,14 +130,14 @@ async fn dial(conn: &Conn, id: ConnectionId) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Both nodes and both halves of the key material. The opener's come first.
-struct Agreement {
+/// The ids and key material of both nodes, the initiator's first.
+struct KeyAgreement {
     nodes: [NodeId; 2],
     halves: [KeyHalf; 2],
 }
 
-impl Agreement {
-    /// The key for what one side sends. Only who has seen both halves can make it.
+impl KeyAgreement {
+    /// Derives the key for one direction, which requires both halves.
     fn key(&self, sender: &[u8]) -> [u8; 32] {
         let mut mac = hmac(&self.halves.concat());
         mac.update(b"starling blocks, ");
@@ -143,35 +146,37 @@ impl Agreement {
         mac.finalize().into_bytes().into()
     }
 
-    fn opener_keys(&self) -> CipherKeys {
+    fn initiator_keys(&self) -> CipherKeys {
         CipherKeys { sending: self.key(b"opener"), receiving: self.key(b"answerer") }
     }
 
-    fn answerer_keys(&self) -> CipherKeys {
+    fn responder_keys(&self) -> CipherKeys {
         CipherKeys { sending: self.key(b"answerer"), receiving: self.key(b"opener") }
     }
 }
 
-/// True if the processor encrypts fast enough for a connection of its own to be of use.
-fn is_fast() -> bool {
+/// True if the CPU has AES instructions, without which a dedicated connection gains nothing.
+fn has_hardware_aes() -> bool {
     #[cfg(target_arch = "x86_64")]
-    let is_fast = std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
+    let has_hardware_aes =
+        std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
     #[cfg(target_arch = "aarch64")]
-    let is_fast = std::arch::is_aarch64_feature_detected!("aes") && std::arch::is_aarch64_feature_detected!("pmull");
+    let has_hardware_aes =
+        std::arch::is_aarch64_feature_detected!("aes") && std::arch::is_aarch64_feature_detected!("pmull");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    let is_fast = false;
-    is_fast
+    let has_hardware_aes = false;
+    has_hardware_aes
 }
 
-/// Proposes a connection for blocks to `node`, on a stream of `conn`, which must lead to that node and to no relay.
-/// `None` if there is none; then the stream can be used.
+/// Proposes a dedicated connection to `node` on a stream of `conn`, which must not be relayed. `None` if none was
+/// established, in which case the stream remains usable.
 pub(crate) async fn open(
     shared: &MeshShared,
     node: NodeId,
     conn: &Conn,
     mesh: &mut Blocks,
 ) -> io::Result<Option<Blocks>> {
-    if !is_fast() {
+    if !has_hardware_aes() {
         return Ok(None);
     }
     let (id, half) = (rand::random(), rand::random());
@@ -179,24 +184,24 @@ pub(crate) async fn open(
     mesh.write_header(&BlockRequest::Direct(Proposal { id, half, dials: conn.dialer })).await?;
     mesh.flush().await?;
     let Some(other_half) = mesh.read_header::<Option<KeyHalf>>().await? else { return Ok(None) };
-    let agreement = Agreement { nodes: [shared.node, node], halves: [half, other_half] };
+    let agreement = KeyAgreement { nodes: [shared.node, node], halves: [half, other_half] };
     let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.opener_keys()).await?;
+        let mut stream = connect(conn, id, awaited, &agreement.initiator_keys()).await?;
         let mut answer = [0];
         stream.read_exact(&mut answer).await?;
         if answer == [WELCOME] { Ok(stream) } else { Err(io::ErrorKind::InvalidData.into()) }
     };
-    match within(OPENING_TIMEOUT, opening).await {
+    match with_stall_timeout(OPENING_TIMEOUT, opening).await {
         Ok(stream) => Ok(Some(Blocks::on(BulkIo::Direct(Box::new(stream)), shared.limits.stall_timeout))),
         Err(error) => {
-            tracing::debug!(%node, %error, "no connection for blocks alone: they share one with other streams");
+            tracing::debug!(%node, %error, "no dedicated connection; falling back to a mesh stream");
             Ok(None)
         }
     }
 }
 
-/// Answers a proposal that `node` has made on a stream of `conn`, and serves the new connection until it ends or
-/// something comes on the stream.
+/// Answers a proposal from `node` on a stream of `conn`, and serves the new connection until it closes or data arrives
+/// on the stream.
 pub(crate) async fn serve(
     shared: &MeshShared,
     node: NodeId,
@@ -205,9 +210,9 @@ pub(crate) async fn serve(
     proposal: Proposal,
 ) -> io::Result<()> {
     let Proposal { id, half, dials } = proposal;
-    let permit = shared.pool.permit_arranged();
+    let permit = shared.pool.reserve_side_channel();
     // Only the side that has dialed before knows an address that works.
-    if permit.is_none() || !is_fast() || dials == conn.dialer {
+    if permit.is_none() || !has_hardware_aes() || dials == conn.dialer {
         mesh.write_header(&None::<KeyHalf>).await?;
         return mesh.flush().await;
     }
@@ -215,14 +220,15 @@ pub(crate) async fn serve(
     let own_half: KeyHalf = rand::random();
     mesh.write_header(&Some(own_half)).await?;
     mesh.flush().await?;
-    let agreement = Agreement { nodes: [node, shared.node], halves: [half, own_half] };
+    let agreement = KeyAgreement { nodes: [node, shared.node], halves: [half, own_half] };
     let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.answerer_keys()).await?;
+        let mut stream = connect(conn, id, awaited, &agreement.responder_keys()).await?;
         stream.write_all(&[WELCOME]).await?;
         stream.flush().await?;
         Ok(BulkIo::Direct(Box::new(stream)))
     };
-    bulk::serve_beside(shared, &shared.account_on(conn, node), mesh, within(OPENING_TIMEOUT, opening)).await
+    bulk::serve_side_channel(shared, &shared.account_on(conn, node), mesh, with_stall_timeout(OPENING_TIMEOUT, opening))
+        .await
 }
 
 /// Waits for the connection, or dials it if nothing is awaited.

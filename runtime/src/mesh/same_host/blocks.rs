@@ -1,7 +1,7 @@
-//! Blocks on a socket between two processes of one host.
+//! Zero-copy block transfer over a Unix socket.
 //!
-//! Before the bytes of a block come the places of its large buffers in shared memory, and the files of that memory. The
-//! other parts follow as on every stream of blocks. A buffer that lies in shared memory already is not copied again.
+//! Each block starts with the shared memory locations of its large buffers, and the file descriptors of that memory.
+//! The remaining buffers follow inline, as on any block stream. A buffer already in shared memory is not copied.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::FileSocket;
-use crate::mesh::block::{BlockShape, Received, invalid};
+use crate::mesh::block::{BlockShape, ReceivedBlock, invalid_data};
 use crate::mesh::bulk_io::{Blocks, BulkIo};
 use crate::value::Encoded;
 use crate::value::shared::{self, SharedWriter};
@@ -20,16 +20,16 @@ use crate::value::shared::{self, SharedWriter};
 /// The largest number of files that come with a block.
 const FILES_MAX: usize = 32;
 
-/// The largest number of bytes of a block that are copied into shared memory. The peer waits for the copy, and takes a
-/// long silence for the end.
+/// The maximum number of bytes of a block that are copied into shared memory. The peer waits during the copy, and would
+/// time out on a long one.
 const COPIED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// The place of a buffer in shared memory.
+/// The location of a buffer in shared memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BufferPlace {
-    /// The number of the buffer in its block.
+    /// The index of the buffer in its block.
     buffer: u32,
-    /// The number of the file among those that come with the block.
+    /// The index of the file descriptor among those sent with the block.
     file: u32,
     offset: u64,
 }
@@ -42,7 +42,7 @@ struct SharedBuffers {
 }
 
 impl SharedBuffers {
-    /// Finds or makes places for the buffers from `bytes_min` bytes on. May take long.
+    /// Locates the buffers of at least `bytes_min` bytes in shared memory, copying them there if needed. May be slow.
     fn of(buffers: &[Bytes], bytes_min: u64) -> SharedBuffers {
         let large = (0..).zip(buffers).filter(|(_, buffer)| buffer.len() as u64 >= bytes_min);
         let large: Vec<_> = large.map(|(number, buffer)| (number, buffer, shared::place_of(buffer))).collect();
@@ -56,10 +56,10 @@ impl SharedBuffers {
         let mut copied = Vec::new();
         let mut copied_nbytes = 0;
         for (number, buffer, place) in large {
-            // The peer keeps the whole memory, so it gets none of which it needs only a small part.
+            // The peer keeps the entire segment mapped, so do not share one of which it needs only a small part.
             let place = place.filter(|place| used[&Arc::as_ptr(&place.file)] >= place.memory_nbytes / 2);
             let place = place.filter(|place| place.seal().is_ok());
-            let numbered = place.and_then(|place| Some((found.number_of(&place.file)?, place.offset)));
+            let numbered = place.and_then(|place| Some((found.file_index(&place.file)?, place.offset)));
             if let Some((file, offset)) = numbered {
                 found.places.push(BufferPlace { buffer: number, file, offset });
             } else if copied_nbytes + buffer.len() as u64 <= COPIED_BYTES_MAX {
@@ -70,13 +70,13 @@ impl SharedBuffers {
         if !copied.is_empty()
             && let Err(error) = found.copy(&copied)
         {
-            tracing::debug!(%error, "buffers are not shared, but sent");
+            tracing::debug!(%error, "shared memory is unavailable; sending the buffers inline");
         }
         found
     }
 
-    /// The number of a file; `None` if it would be one too many. One number is left for copies.
-    fn number_of(&mut self, file: &Arc<File>) -> Option<u32> {
+    /// The index of a file; `None` at the limit. One index is reserved for copied buffers.
+    fn file_index(&mut self, file: &Arc<File>) -> Option<u32> {
         if let Some(number) = self.files.iter().position(|known| Arc::ptr_eq(known, file)) {
             return Some(number as u32);
         }
@@ -131,11 +131,11 @@ pub(crate) async fn write_block(blocks: &mut Blocks, value: &Encoded, bytes_min:
 }
 
 /// Reads a block with these lengths that [`write_block`] wrote.
-pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<Received> {
+pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
     shape.check(bytes_max)?;
     let (files, places): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
     if files as usize > FILES_MAX || places.is_empty() && files > 0 {
-        return Err(invalid("too many file descriptors with a block"));
+        return Err(invalid_data("too many file descriptors with a block"));
     }
     if places.is_empty() {
         return blocks.read_block(shape, bytes_max).await;
@@ -143,8 +143,8 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     let mut memories = Vec::with_capacity(files as usize);
     for _ in 0..files {
         blocks.read_byte().await?;
-        let file = socket(blocks)?.take_file().ok_or_else(|| invalid("a file descriptor is missing"))?;
-        // At least half of each memory belongs to the block.
+        let file = socket(blocks)?.take_file().ok_or_else(|| invalid_data("a file descriptor is missing"))?;
+        // At least half of each segment belongs to the block.
         let opening = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
         memories.push(opening.await.map_err(io::Error::other)??);
     }
@@ -153,11 +153,11 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     for BufferPlace { buffer, file, offset } in places {
         let buffer = buffer as usize;
         let length = rest.buffers.get_mut(buffer).map(std::mem::take);
-        let bytes = length.and_then(|length| part(memories.get(file as usize)?, offset, length));
-        buffers.push((buffer, bytes.ok_or_else(|| invalid("a buffer is not where it should be"))?));
+        let bytes = length.and_then(|length| checked_slice(memories.get(file as usize)?, offset, length));
+        buffers.push((buffer, bytes.ok_or_else(|| invalid_data("a shared buffer has an invalid location"))?));
     }
     let mut received = blocks.read_block(&rest, bytes_max).await?;
-    if let Received::Sound(value) = &mut received {
+    if let ReceivedBlock::Valid(value) = &mut received {
         for (buffer, bytes) in buffers {
             value.buffers[buffer] = bytes;
         }
@@ -165,8 +165,8 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     Ok(received)
 }
 
-/// Part of a memory; `None` if the memory ends before it.
-fn part(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
+/// A slice of a mapping; `None` if it is out of bounds.
+fn checked_slice(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
     let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
     (to <= memory.len()).then(|| memory.slice(from..to))
 }

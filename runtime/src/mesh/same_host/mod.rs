@@ -1,16 +1,16 @@
-//! Blocks between two processes of one host: over a Unix socket, with large buffers in memory that both map.
+//! Block transfer between processes on one host: a Unix socket, with large buffers in shared memory.
 //!
-//! The one that wants blocks asks for a socket on a stream of the mesh, so that both are admitted members. The other one
-//! listens for this one connection, under a random name that only the peer is told. The socket ends with that stream.
-//! If anything is in the way, such as another user or the network of another container, the blocks go over the mesh.
+//! The initiator requests the socket on a mesh stream, so both ends are authenticated. The responder accepts a single
+//! connection on a random abstract address that only the initiator learns. The socket closes with the stream. If any
+//! step fails, for example across users or network namespaces, blocks fall back to the mesh.
 //!
 //! ```text
-//! opener                      listener
-//!   mark of its host ------->            on the stream of the mesh
-//!          <---------------- invitation: name and token, if the marks are equal
+//! initiator                   responder
+//!   host fingerprint ------->            on the mesh stream
+//!          <---------------- invitation: address and token, if the fingerprints match
 //!   token ------------------>            on the socket
 //!          <---------------- welcome
-//!   requests for blocks ---->
+//!   block requests --------->
 //! ```
 
 pub(super) mod blocks;
@@ -34,7 +34,7 @@ use tokio::net::{UnixListener, UnixStream};
 pub(crate) use self::blocks::{read_block, write_block};
 pub(crate) use self::socket::FileSocket;
 use super::PeerAccount;
-use super::block::within;
+use super::block::with_stall_timeout;
 use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::shared::MeshShared;
@@ -47,12 +47,11 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The listener's answer to the right token.
 const WELCOME: u8 = 1;
 
-/// Equal for two processes that can connect over an abstract Unix socket, belong to the same user, and have the same
-/// limit of memory.
-pub(crate) type HostMark = [u8; 32];
+/// A hash that is equal for processes with the same network namespace, user and memory cgroup.
+pub(crate) type HostFingerprint = [u8; 32];
 
-/// The mark of this process; `None` if the system does not tell enough.
-static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
+/// The fingerprint of this process; `None` if `/proc` lacks the information.
+static OWN_FINGERPRINT: LazyLock<Option<HostFingerprint>> = LazyLock::new(|| {
     let boot = proc::boot_id()?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
     let network = proc::network_namespace()?;
@@ -60,48 +59,48 @@ static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
     mark.update(network.dev().to_le_bytes());
     mark.update(network.ino().to_le_bytes());
     mark.update(geteuid().as_raw().to_le_bytes());
-    // The system charges shared memory to the group of the process that wrote it. With limits of their own, one group
-    // could fill that of another one.
-    if let Some((device, inode)) = memory::limiting_group() {
+    // The kernel charges shared memory to the cgroup of the writer, so sharing across cgroups would let one consume the
+    // other's limit.
+    if let Some((device, inode)) = memory::limiting_cgroup() {
         mark.update(device.to_le_bytes());
         mark.update(inode.to_le_bytes());
     }
     Some(mark.finalize().into())
 });
 
-/// Asks the node at the other end of a stream of the mesh for a socket to it. `None` if it is on another host, or if the
-/// system is in the way; then the stream of the mesh can be used.
+/// Requests a Unix socket from the peer of a mesh stream. `None` if the peer is on another host or the socket cannot be
+/// connected, in which case the stream remains usable.
 pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Option<Blocks>> {
-    let Some(mark) = *OWN_MARK else { return Ok(None) };
+    let Some(mark) = *OWN_FINGERPRINT else { return Ok(None) };
     mesh.write_header(&BlockRequest::SameHost { mark }).await?;
     mesh.flush().await?;
     let Some(invitation) = mesh.read_header::<Option<Invitation>>().await? else { return Ok(None) };
     match accept_invitation(&invitation).await {
         Ok(socket) => Ok(Some(Blocks::on(BulkIo::Host(socket), stall))),
         Err(error) => {
-            tracing::debug!(%error, "no socket to a node on this host: its blocks come over the mesh");
+            tracing::debug!(%error, "no Unix socket to a node on this host; falling back to a mesh stream");
             Ok(None)
         }
     }
 }
 
-/// Answers a request for a socket, and serves the socket until it ends or something comes on the stream of the mesh.
+/// Answers a socket request, and serves the socket until it closes or data arrives on the mesh stream.
 pub(crate) async fn serve(
     shared: &MeshShared,
     account: &PeerAccount,
     mesh: &mut Blocks,
-    mark: HostMark,
+    mark: HostFingerprint,
 ) -> io::Result<()> {
     let is_wanted = shared.limits.shared_bytes_min < u64::MAX;
-    let permit = shared.pool.permit_arranged();
+    let permit = shared.pool.reserve_side_channel();
     let (invitation, listener) = (is_wanted && permit.is_some()).then(|| invite(mark)).flatten().unzip();
     mesh.write_header(&invitation).await?;
     mesh.flush().await?;
     let Some(listener) = listener else { return Ok(()) };
-    bulk::serve_beside(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
+    bulk::serve_side_channel(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
 }
 
-/// The way to a socket that waits for one connection. It is secret.
+/// The address and token of a single-use socket. Both are secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invitation {
     name: [u8; 16],
@@ -114,9 +113,9 @@ struct InvitedListener {
     token: [u8; 32],
 }
 
-/// Listens for one process with this mark; `None` if it is on another host, or if the system refuses.
-fn invite(mark: HostMark) -> Option<(Invitation, InvitedListener)> {
-    if *OWN_MARK != Some(mark) {
+/// Listens for one process with this fingerprint; `None` if it is on another host, or if binding fails.
+fn invite(mark: HostFingerprint) -> Option<(Invitation, InvitedListener)> {
+    if *OWN_FINGERPRINT != Some(mark) {
         return None;
     }
     let (name, token) = (rand::random(), rand::random());
@@ -131,9 +130,9 @@ fn listen(name: &[u8; 16]) -> io::Result<UnixListener> {
 }
 
 impl InvitedListener {
-    /// Waits for the invited process. Any other one that comes first ends the waiting, so nobody can try tokens.
+    /// Accepts one connection and checks its token. There is no second attempt, so tokens cannot be brute-forced.
     async fn accept(self) -> io::Result<FileSocket> {
-        within(OPENING_TIMEOUT, async {
+        with_stall_timeout(OPENING_TIMEOUT, async {
             let (stream, _) = self.listener.accept().await?;
             check_user(&stream)?;
             let mut socket = FileSocket::new(stream);
@@ -151,7 +150,7 @@ impl InvitedListener {
 
 /// Connects with the process that sent the invitation.
 async fn accept_invitation(invitation: &Invitation) -> io::Result<FileSocket> {
-    within(OPENING_TIMEOUT, async {
+    with_stall_timeout(OPENING_TIMEOUT, async {
         // Connecting to a Unix socket does not wait, since its queue is empty.
         let stream = StdUnixStream::connect_addr(&SocketAddr::from_abstract_name(invitation.name)?)?;
         stream.set_nonblocking(true)?;
@@ -182,7 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_invited_process_gets_a_socket() {
-        let (invitation, listener) = invite(OWN_MARK.unwrap()).unwrap();
+        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
         let (far, near) = tokio::join!(listener.accept(), accept_invitation(&invitation));
         let (mut far, mut near) = (far.unwrap(), near.unwrap());
         near.write_all(b"hello").await.unwrap();
@@ -193,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_without_the_token_is_refused() {
-        let (invitation, listener) = invite(OWN_MARK.unwrap()).unwrap();
+        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
         let guess = Invitation { token: [0; 32], ..invitation };
         let (far, near) = tokio::join!(listener.accept(), accept_invitation(&guess));
         assert!(far.is_err() && near.is_err());

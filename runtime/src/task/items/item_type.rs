@@ -1,13 +1,13 @@
-//! Operations on items whose type only the neighbours of a link know.
+//! A vtable of per-type operations, for connecting sinks without knowing their item type.
 
 use starling_core::failure::FailureCause;
 
-use super::elements::FlattenSink;
-use super::sink::{AnySink, Decode, Encode, RawSink, Sink, Stop};
+use super::flatten::FlattenSink;
+use super::sink::{AnySink, DecodeSink, EncodeSink, RawSink, Sink, Stop};
 use super::{Buckets, Makes};
 use crate::value::Data;
 
-/// Called for each item, in order. Returns true if the item goes on.
+/// A stateful filter, called once per item in order. Returns true to keep the item.
 pub type Gate = Box<dyn FnMut() -> bool>;
 
 /// The type of items, for code that links sinks without knowing it.
@@ -23,8 +23,8 @@ impl ItemType {
     /// The item type `A`.
     pub const fn of<A: Data>() -> ItemType {
         ItemType {
-            decode: |next| Ok(Box::new(Decode::<A> { next: next.typed()? })),
-            encode: Encode::<A>::erased,
+            decode: |next| Ok(Box::new(DecodeSink::<A> { next: next.typed()? })),
+            encode: EncodeSink::<A>::erased,
             elements: |next| AnySink::new::<A>(FlattenSink::new(next)),
             gate: |next, gate| Ok(AnySink::new::<A>(GatedSink::<A> { gate, next: next.typed()? })),
         }
@@ -40,12 +40,12 @@ impl ItemType {
         (self.encode)(next)
     }
 
-    /// A sink of lists of this type that gives the elements of each, encoded, to `next`.
+    /// A sink that flattens lists of this type, and pushes their encoded elements to `next`.
     pub fn elements(self, next: Box<dyn RawSink>) -> AnySink {
         (self.elements)(next)
     }
 
-    /// A sink that gives `next` only the items that the gate lets through.
+    /// A sink that forwards to `next` only the items that the gate accepts.
     pub fn gate(self, next: AnySink, gate: Gate) -> Makes<AnySink> {
         (self.gate)(next, gate)
     }

@@ -1,11 +1,11 @@
 //! Closures whose results borrow from their item: `|line: &str| -> impl Iterator<Item = &str> { .. }`.
 //!
-//! A borrowed result cannot be an item, since items outlive their step. But the next step can take it while it is
-//! there, so that a line's words are counted where they stand. `task!` writes such a closure as a function, since only
-//! a function's result may borrow from its argument, and gives it the captures by reference.
+//! Items outlive their step, so a borrowed result cannot be one. But the next step can consume it immediately, so that,
+//! for example, a line's words are counted without copying. `task!` turns such a closure into a function, since only a
+//! function's result can borrow from its argument, and passes the captures by reference.
 //!
-//! This serves strings: a sink takes a `&str` where it takes a `String` ([`Sink::push_str`]). Other borrowed results
-//! are cloned when they become items.
+//! This is zero-copy only for strings: a sink of `String` also accepts `&str` ([`Sink::push_str`]). Other borrowed
+//! results are cloned.
 
 use std::any::Any;
 use std::borrow::Borrow;
@@ -21,32 +21,32 @@ use crate::executor::Cancellation;
 use crate::value::{Data, Encoded};
 
 /// A string as a `&U`, if `U` is `str`.
-pub(super) fn text_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
+pub(super) fn str_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&str) -> &U>().map(|same| same(text))
 }
 
 /// A `&U` as a string, if `U` is `str`.
-fn as_text<U: ?Sized + 'static>(item: &U) -> Option<&str> {
+fn downcast_str<U: ?Sized + 'static>(item: &U) -> Option<&str> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&U) -> &str>().map(|same| same(item))
 }
 
 /// A string as a `&U`, or an error that names the expected type.
-pub(super) fn text_for<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
-    text_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
+pub(super) fn try_str_as<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
+    str_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
 }
 
 /// Gives a borrowed item to a sink of its type.
-fn push_lent<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item: &V) -> Result<(), Stop> {
-    match as_text(item) {
+fn push_borrowed<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item: &V) -> Result<(), Stop> {
+    match downcast_str(item) {
         Some(text) => next.push_str(text),
         None => next.push(item.to_owned()),
     }
 }
 
-/// Stands in a handle's type for the result of a closure that gives borrowed items. It has no values: the items are
-/// there only while a collection runs the closure.
+/// An uninhabited marker for the result type of a closure that yields borrowed items, which exist only while a
+/// collection runs the closure.
 pub struct Lends<V: ?Sized>(std::convert::Infallible, PhantomData<fn(&V)>);
 
 impl<V: ToOwned + ?Sized> IntoIterator for Lends<V> {
@@ -58,7 +58,7 @@ impl<V: ToOwned + ?Sized> IntoIterator for Lends<V> {
     }
 }
 
-/// A function of captures and an item that gives items that borrow from both.
+/// A function of captures and an item that yields items borrowed from either.
 pub trait GivesMany<'a, C, U: ?Sized, V: ?Sized + 'a>: 'static {
     /// The type that the function returns.
     type Many: IntoIterator<Item = &'a V>;
@@ -79,7 +79,7 @@ where
     }
 }
 
-/// A function that gives borrowed items, with its types: captures, item, given item, function.
+/// A function that yields borrowed items. Type parameters: captures, input item, output item, function.
 pub struct Many<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -101,13 +101,13 @@ where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ?Sized + 'static,
 {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<U::Owned, Lends<V>>()
     }
 }
 
-struct LentFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
+struct BorrowedFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
     f: F,
     captures: C,
     next: Box<dyn Sink<V::Owned>>,
@@ -115,7 +115,7 @@ struct LentFlatMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
     cancellation: Cancellation,
 }
 
-impl<C, U, V, F> LentFlatMapSink<C, U, V, F>
+impl<C, U, V, F> BorrowedFlatMapSink<C, U, V, F>
 where
     U: ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized + 'static,
@@ -125,12 +125,12 @@ where
         let (next, cancellation) = (&mut *self.next, &self.cancellation);
         self.f.give(&self.captures, item).into_iter().try_for_each(|item| {
             cancellation.stop_if_cancelled();
-            push_lent(next, item)
+            push_borrowed(next, item)
         })
     }
 }
 
-impl<C, U, V, F> Sink<U::Owned> for LentFlatMapSink<C, U, V, F>
+impl<C, U, V, F> Sink<U::Owned> for BorrowedFlatMapSink<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -142,7 +142,7 @@ where
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        self.look(text_for(text)?)
+        self.look(try_str_as(text)?)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -163,7 +163,7 @@ where
             open: Box::new(move |encoded, next| {
                 let (captures, next) = (captures(encoded)?, next.typed()?);
                 let cancellation = Cancellation::current();
-                let sink = LentFlatMapSink::<C, U, V, F> { f, captures, next, item: PhantomData, cancellation };
+                let sink = BorrowedFlatMapSink::<C, U, V, F> { f, captures, next, item: PhantomData, cancellation };
                 Ok(AnySink::new::<U::Owned>(sink))
             }),
             takes: ItemType::of::<U::Owned>(),
@@ -172,7 +172,7 @@ where
     }
 }
 
-/// A function that gives a part of its item, with its types: captures, item, part, function.
+/// A function that returns a reference into its item. Type parameters: captures, item, referent, function.
 pub struct One<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -194,21 +194,21 @@ where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized,
 {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<U::Owned, V::Owned>()
     }
 }
 
 /// A function with its captures.
-struct LentClosure<C, U: ?Sized, V: ?Sized, F> {
+struct BorrowingClosure<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     captures: C,
     #[allow(clippy::type_complexity)] // The item and its part.
     types: PhantomData<fn(&U) -> V>,
 }
 
-impl<C, U, V, F> Look<U::Owned, V::Owned> for LentClosure<C, U, V, F>
+impl<C, U, V, F> Look<U::Owned, V::Owned> for BorrowingClosure<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -220,16 +220,16 @@ where
     }
 
     fn look_str(&self, text: &str) -> Result<V::Owned, Stop> {
-        Ok((self.f)(&self.captures, text_for(text)?).to_owned())
+        Ok((self.f)(&self.captures, try_str_as(text)?).to_owned())
     }
 }
 
-struct LentMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
-    lent: LentClosure<C, U, V, F>,
+struct BorrowedMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
+    lent: BorrowingClosure<C, U, V, F>,
     next: Box<dyn Sink<V::Owned>>,
 }
 
-impl<C, U, V, F> Sink<U::Owned> for LentMapSink<C, U, V, F>
+impl<C, U, V, F> Sink<U::Owned> for BorrowedMapSink<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -237,11 +237,11 @@ where
     F: for<'a> Fn(&'a C, &'a U) -> &'a V + 'static,
 {
     fn push(&mut self, item: U::Owned) -> Result<(), Stop> {
-        push_lent(&mut *self.next, (self.lent.f)(&self.lent.captures, item.borrow()))
+        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, item.borrow()))
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        push_lent(&mut *self.next, (self.lent.f)(&self.lent.captures, text_for(text)?))
+        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, try_str_as(text)?))
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -256,8 +256,8 @@ where
     V: ?Sized,
     F: Copy,
 {
-    fn open(f: F, encoded: &Encoded) -> Result<LentClosure<C, U, V, F>, FailureCause> {
-        Ok(LentClosure { f, captures: captures(encoded)?, types: PhantomData })
+    fn open(f: F, encoded: &Encoded) -> Result<BorrowingClosure<C, U, V, F>, FailureCause> {
+        Ok(BorrowingClosure { f, captures: captures(encoded)?, types: PhantomData })
     }
 }
 
@@ -272,7 +272,7 @@ where
         let f = self.f;
         Some(Through {
             open: Box::new(move |encoded, next| {
-                Ok(AnySink::new::<U::Owned>(LentMapSink { lent: Self::open(f, encoded)?, next: next.typed()? }))
+                Ok(AnySink::new::<U::Owned>(BorrowedMapSink { lent: Self::open(f, encoded)?, next: next.typed()? }))
             }),
             takes: ItemType::of::<U::Owned>(),
             gives: ItemType::of::<V::Owned>(),
@@ -313,7 +313,7 @@ where
     }
 }
 
-/// Takes the place of the output of a closure that gives borrowed items and has none.
+/// The placeholder output of a closure that yields borrowed items.
 pub struct NoOutput(());
 
 impl NoOutput {

@@ -1,4 +1,4 @@
-//! Records of files whose formats have types of their own, on their way into the type that a closure takes.
+//! Records read from JSON and typed file formats, and their deserialization into a closure's parameter type.
 
 use std::fmt;
 
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use super::cell::Cell;
 
-/// A record in the form that a sink gets.
+/// A record as it is passed to a sink.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// The content of the record.
     pub content: Content<'a>,
-    /// True if the record becomes a `Result<_, String>`, so that one that does not fit is an item as well.
+    /// True if the record is deserialized as a `Result<_, String>`, so that invalid records become items too.
     pub is_kept: bool,
     /// The path of its file.
     pub path: &'a str,
-    /// The place of the record in its file.
+    /// The position of the record in its file.
     pub place: RecordPlace,
 }
 
-/// The place of a record in its file.
+/// The position of a record in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordPlace {
     /// The record starts at this byte.
@@ -50,7 +50,7 @@ pub enum Content<'a> {
     Cell(&'a Cell),
 }
 
-/// A record that [`Collect`](super::Collect) has stored as it stood in its file.
+/// An owned copy of a raw record, stored by [`Collect`](super::Collect).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredRecord {
     place: RecordPlace,
@@ -75,16 +75,16 @@ impl StoredRecord {
 }
 
 impl Record<'_> {
-    /// Turns the record into an `A`, or says what does not fit.
+    /// Deserializes the record as an `A`, or describes the mismatch.
     pub fn take<A: DeserializeOwned>(&self) -> Result<A, String> {
         if !self.is_kept {
             return match self.content {
-                Content::Json(text) => serde_json::from_slice(text).map_err(|error| json_misfit(&error)),
+                Content::Json(text) => serde_json::from_slice(text).map_err(|error| format_json_error(&error)),
                 Content::Cell(cell) => A::deserialize(cell).map_err(|error| error.to_string()),
             };
         }
         let taken = match self.content {
-            Content::Json(text) => json_result(text).map_err(|error| json_misfit(&error)),
+            Content::Json(text) => json_result(text).map_err(|error| format_json_error(&error)),
             Content::Cell(cell) => A::deserialize(ResultDeserializer(Ok(cell))).map_err(|error| error.to_string()),
         };
         taken.or_else(|message| {
@@ -98,13 +98,13 @@ impl Record<'_> {
     pub fn check(&self) -> Result<(), String> {
         match self.content {
             Content::Json(text) if !self.is_kept => {
-                serde_json::from_slice::<IgnoredAny>(text).map(drop).map_err(|error| json_misfit(&error))
+                serde_json::from_slice::<IgnoredAny>(text).map(drop).map_err(|error| format_json_error(&error))
             }
             _ => Ok(()),
         }
     }
 
-    /// A copy of the record that can be taken later.
+    /// An owned copy, for deserializing later.
     pub fn stored(&self) -> StoredRecord {
         let content = match self.content {
             Content::Json(text) => StoredContent::Json(text.to_vec()),
@@ -122,7 +122,7 @@ fn json_result<A: DeserializeOwned>(text: &[u8]) -> serde_json::Result<A> {
 }
 
 /// The error's column and message, without its line: a record that is a line is always line 1.
-fn json_misfit(error: &serde_json::Error) -> String {
+fn format_json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let message = text.rsplit_once(" at line ").map_or(&*text, |(message, _)| message);
     format!("column {}: {message}", error.column())
@@ -135,7 +135,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ResultDeserializer<D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
-        Err(D::Error::custom("records that are kept even if they do not fit need a Result as their type"))
+        Err(D::Error::custom("keeping invalid records requires a Result as the item type"))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

@@ -1,8 +1,8 @@
-//! Closures with their types, and the item-wise functions that can be made of them.
+//! Derives the operators that a closure supports (map, filter, fold, top-k and so on) from its signature, or *shape*.
 //!
-//! `task!` knows a closure's types only as the compiler does. So each capability below is a pair of traits, one for the
-//! shapes that have it and one for all, and method lookup picks the first that fits (`(&shape).filter()`). The result
-//! is boxed functions without types, which the collection's tasks find by the closure's id.
+//! `task!` cannot see a closure's inferred types, so it uses autoref specialization: each capability is a pair of
+//! traits, one for the shapes that support it and a fallback for all, and `(&shape).filter()` picks the first that
+//! applies. The results are boxed, type-erased functions that collection tasks look up by closure id.
 
 use std::borrow::Borrow;
 use std::collections::BinaryHeap;
@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use starling_core::failure::FailureCause;
 
 use super::block::{BlockBuilder, Bucket, Buckets, decode, encode_to};
-use super::lend::text_for;
+use super::lend::try_str_as;
 use super::scan::ScanSink;
-use super::sink::{AnySink, PairSink, Sink, Stop, mismatch, owned_text, same_type};
+use super::sink::{AnySink, PairSink, Sink, Stop, mismatch, owned_string, same_type};
 use super::table::{KeyTable, bucket_of};
 use super::{AnyKey, FoldFns, ItemFns, ItemType, Key, KeyFns, Through, TopK};
 use crate::executor::Cancellation;
@@ -44,7 +44,7 @@ impl<A: 'static, R, F: Fn(A) -> R + 'static> Apply<A, R> for ByValue<F> {
     }
 
     fn apply_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(owned_text(text)?))
+        Ok((self.0)(owned_string(text)?))
     }
 }
 
@@ -54,7 +54,7 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Apply<U::Owned,
     }
 
     fn apply_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(text_for(text)?))
+        Ok((self.0)(try_str_as(text)?))
     }
 }
 
@@ -73,7 +73,7 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Look<U::Owned, 
     }
 
     fn look_str(&self, text: &str) -> Result<R, Stop> {
-        Ok((self.0)(text_for(text)?))
+        Ok((self.0)(try_str_as(text)?))
     }
 }
 
@@ -92,7 +92,7 @@ impl<S, A: 'static, F: Fn(S, A) -> S + 'static> Step<S, A> for ByValue<F> {
     }
 
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop> {
-        Ok((self.0)(state, owned_text(text)?))
+        Ok((self.0)(state, owned_string(text)?))
     }
 }
 
@@ -102,16 +102,16 @@ impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> Step<S, U::O
     }
 
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop> {
-        Ok((self.0)(state, text_for(text)?))
+        Ok((self.0)(state, try_str_as(text)?))
     }
 }
 
-/// A function that makes a closure from its captures.
+/// A factory that rebuilds a closure from its captures.
 pub trait Make<C, W>: Fn(C) -> W + Clone + Send + Sync + 'static {}
 
 impl<C, W, M: Fn(C) -> W + Clone + Send + Sync + 'static> Make<C, W> for M {}
 
-/// A closure of one parameter with its types: captures, item, result, closure, maker.
+/// The signature of a unary closure. Type parameters: captures, item, result, closure, factory.
 pub struct Shape<C, A, R, W, M> {
     pub(super) make: M,
     types: PhantomData<fn(C, A, W) -> R>,
@@ -138,7 +138,7 @@ where
 }
 
 impl<C: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> Shape<C, A, R, W, M> {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
     }
@@ -156,7 +156,7 @@ macro_rules! capability {
             fn $method(&self) -> Option<$fns>;
         }
 
-        /// Serves every shape without the capability.
+        /// The fallback for shapes without the capability.
         pub trait $lacks {
             /// No functions.
             fn $method(&self) -> Option<$fns> {
@@ -178,7 +178,7 @@ capability!(
     HasFilter, LacksFilter, filter -> Through
 );
 capability!(
-    /// For `flat_map`: the result holds items.
+    /// For `flat_map`: the result is an iterable of items.
     HasFlatMap, LacksFlatMap, flat_map -> Through
 );
 capability!(
@@ -190,7 +190,7 @@ capability!(
     HasKey, LacksKey, key -> KeyFns
 );
 capability!(
-    /// For `topk`: takes the item by reference, and its result has an order.
+    /// For `topk`: takes the item by reference, and its result is `Ord`.
     HasOrder, LacksOrder, topk -> TopK
 );
 capability!(
@@ -410,7 +410,7 @@ impl<C: Data, A: Data, R: Data, W: Look<A, R>, M: Make<C, W>> HasKey for Shape<C
     }
 }
 
-/// A candidate of `topk`. The greater one is kept: the one with the larger key, and of equal ones the earlier.
+/// A top-k candidate. A larger key ranks higher, and among equal keys the earlier item.
 struct Candidate<K, A> {
     key: K,
     number: u64,
@@ -487,7 +487,7 @@ impl<C: Data, A: Data, R: Ord + 'static, W: Look<A, R>, M: Make<C, W>> HasOrder 
     }
 }
 
-/// A closure of two parameters with its types: captures, state, item, result, closure, maker.
+/// The signature of a binary closure. Type parameters: captures, state, item, result, closure, factory.
 pub struct FoldShape<C, S, A, R, W, M> {
     make: M,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
@@ -515,20 +515,20 @@ where
 }
 
 impl<C: Data, S: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> FoldShape<C, S, A, R, W, M> {
-    /// The entry points without any capability.
+    /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
     }
 }
 
-/// Folds all items. Without a zero the first item is the state, as when partial states are combined.
+/// Folds all items. Without an initial value, the first item is used, as when partial states are combined.
 struct FoldSink<W, S> {
     f: W,
     state: Option<S>,
 }
 
 /// The state after one more item.
-pub(super) fn stepped<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, item: A) -> Result<S, FailureCause> {
+pub(super) fn fold_item<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, item: A) -> Result<S, FailureCause> {
     match state {
         Some(state) => Ok(f.step(state, item)),
         None => same_type(item).ok_or_else(|| mismatch::<A>(std::any::type_name::<S>())),
@@ -537,14 +537,14 @@ pub(super) fn stepped<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, i
 
 impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldSink<W, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        self.state = Some(stepped(&self.f, self.state.take(), item)?);
+        self.state = Some(fold_item(&self.f, self.state.take(), item)?);
         Ok(())
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
         match self.state.take() {
             Some(state) => self.state = Some(self.f.step_str(state, text)?),
-            None => return self.push(owned_text(text)?),
+            None => return self.push(owned_string(text)?),
         }
         Ok(())
     }
@@ -565,7 +565,7 @@ struct FoldBySink<W, S, A> {
     scratch: Vec<u8>,
 }
 
-fn states_out<S: Data>(states: KeyTable<Option<S>>, buckets: u32) -> Result<Buckets, FailureCause> {
+fn encode_states<S: Data>(states: KeyTable<Option<S>>, buckets: u32) -> Result<Buckets, FailureCause> {
     states.into_buckets(buckets, |state, items| match state {
         Some(state) => items.push_value(state),
         None => Err(FailureCause::Codec { message: "a key was left without a state".into() }),
@@ -577,16 +577,16 @@ impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldBySink<W, S, A> {
         self.scratch.clear();
         (self.key)(&item, &mut self.scratch)?;
         let state = self.states.get_or_insert_with(&self.scratch, || self.zero.clone())?;
-        *state = Some(stepped(&self.f, state.take(), item)?);
+        *state = Some(fold_item(&self.f, state.take(), item)?);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
-        states_out(self.states, self.buckets)
+        encode_states(self.states, self.buckets)
     }
 }
 
-/// Combines the states that other tasks made for the same keys.
+/// Merges the partial states that other tasks computed for the same keys.
 struct MergeSink<W, S, A> {
     f: W,
     states: KeyTable<Option<S>>,
@@ -597,12 +597,12 @@ struct MergeSink<W, S, A> {
 impl<S: Data, A: Data, W: Step<S, A>> PairSink for MergeSink<W, S, A> {
     fn push_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Stop> {
         let state = self.states.get_or_insert_with(key, || None)?;
-        *state = Some(stepped(&self.f, state.take(), decode::<A>(value)?)?);
+        *state = Some(fold_item(&self.f, state.take(), decode::<A>(value)?)?);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
-        states_out(self.states, self.buckets)
+        encode_states(self.states, self.buckets)
     }
 }
 

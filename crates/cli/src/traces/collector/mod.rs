@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{HEADERS_VARIABLE, otlp};
 
-/// The largest number of spans in one request.
+/// The maximum number of spans in one request.
 const BATCH_MAX: usize = 2_048;
-/// The time for which spans wait for others.
+/// How long a batch collects spans before it is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The longest time that a request takes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: u32 = 3;
 /// The pause after a transient failure, unless the collector asks for a longer one.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-/// The limit of `Retry-After`, so that a wrong value or clock does not end a node's traces for good.
+/// The cap on `Retry-After`, so that a bad value or clock cannot stop a node's traces permanently.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// A collector, as one node uses it.
@@ -29,7 +29,7 @@ pub(super) struct Collector {
     client: Client,
     url: Url,
     node: String,
-    /// The end of the pause after the last transient failure. It also holds for later batches.
+    /// The end of the backoff after the last transient failure. It also applies to later batches.
     paused_until: Instant,
     has_warned: bool,
 }
@@ -55,12 +55,12 @@ impl Collector {
                     }
                 }
             };
-            // What has come until then is in the batch.
+            // Spans that arrive before the timeout join the batch.
             let _ = timeout(BATCH_DELAY, gathering).await;
             self.send(&batch).await;
             batch.clear();
             if waiting.lost() > 0 {
-                self.warn("it takes spans more slowly than tasks end");
+                self.warn("it accepts spans more slowly than tasks produce them");
             }
         }
     }
@@ -70,7 +70,7 @@ impl Collector {
         let body = otlp::request(&self.node, spans).to_string();
         for attempt in 1..=ATTEMPTS_MAX {
             sleep_until(self.paused_until).await;
-            let Err(Failure { problem, retry_delay }) = self.post(body.clone()).await else { return };
+            let Err(ExportFailure { problem, retry_delay }) = self.post(body.clone()).await else { return };
             self.paused_until = Instant::now() + retry_delay.unwrap_or_default();
             if retry_delay.is_none() || attempt == ATTEMPTS_MAX {
                 return self.warn(&problem);
@@ -78,16 +78,16 @@ impl Collector {
         }
     }
 
-    async fn post(&self, body: String) -> Result<(), Failure> {
+    async fn post(&self, body: String) -> Result<(), ExportFailure> {
         let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
         match request.send().await {
             Ok(response) if response.status().is_success() => Ok(()),
-            Ok(response) => Err(Failure::of_response(response.status(), response.headers())),
-            Err(error) => Err(Failure { problem: reason(&error), retry_delay: Some(RETRY_DELAY_MIN) }),
+            Ok(response) => Err(ExportFailure::of_response(response.status(), response.headers())),
+            Err(error) => Err(ExportFailure { problem: root_cause(&error), retry_delay: Some(RETRY_DELAY_MIN) }),
         }
     }
 
-    /// Warns of the first problem.
+    /// Logs a warning for the first problem only.
     fn warn(&mut self, problem: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
             // The address may contain a password.
@@ -98,14 +98,14 @@ impl Collector {
 }
 
 /// A request that has failed.
-struct Failure {
+struct ExportFailure {
     problem: String,
     /// `None` if the same request would fail again.
     retry_delay: Option<Duration>,
 }
 
-impl Failure {
-    fn of_response(status: StatusCode, headers: &HeaderMap) -> Failure {
+impl ExportFailure {
+    fn of_response(status: StatusCode, headers: &HeaderMap) -> ExportFailure {
         let problem = match status.as_u16() {
             401 | 403 => format!("it answers {status}; check the credentials in {HEADERS_VARIABLE}"),
             404 | 405 | 415 => format!("it answers {status}; the port for HTTP is usually 4318"),
@@ -113,7 +113,7 @@ impl Failure {
         };
         let is_transient = matches!(status.as_u16(), 429 | 502..=504);
         let delay = parse_retry_after(headers).unwrap_or_default().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        Failure { problem, retry_delay: is_transient.then_some(delay) }
+        ExportFailure { problem, retry_delay: is_transient.then_some(delay) }
     }
 }
 
@@ -126,13 +126,13 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// The first cause of an error, which tells most and names no password.
-fn reason(error: &reqwest::Error) -> String {
+/// The root cause of an error, which is the most informative and contains no password.
+fn root_cause(error: &reqwest::Error) -> String {
     let sources = std::iter::successors(std::error::Error::source(error), |&error| error.source());
     sources.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }
 
-/// True if the address is one of this machine alone.
+/// True for a loopback URL.
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

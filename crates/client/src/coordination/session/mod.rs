@@ -1,4 +1,5 @@
-//! A client's session: its requests, its leases, and the messages that `keeper` sends.
+//! The state of a client's coordination session: pending requests, held leases, and the outgoing queue that
+//! `session_link` sends.
 
 #[cfg(test)]
 mod tests;
@@ -16,14 +17,14 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use super::CoordinationError;
-use super::keeper;
+use super::session_link;
 use crate::locked::{Locked, Notifications, Notifies};
 use starling_link::LeaderRoute;
 use starling_link::background::spawn_on;
 
-/// The time between two pings of a session without leases or requests for leases.
+/// The ping interval of a session that neither holds nor requests a lease.
 const PING_IDLE: Duration = Duration::from_secs(60);
-/// The largest number of unanswered pings that the session remembers.
+/// The maximum number of unanswered pings that the session remembers.
 const PINGS_MAX: usize = 64;
 
 /// The client's current session. After it has ended, the next use opens another one.
@@ -46,7 +47,7 @@ impl ClientSessions {
             route().ok_or_else(|| CoordinationError::SchedulerLost("the client is not connected".to_owned()))?;
         let session = Arc::new(ClientSession::default());
         let runtime = route.runtime.clone();
-        spawn_on(&runtime, keeper::keep(Arc::clone(&session), SessionId(rand::random()), route));
+        spawn_on(&runtime, session_link::keep_connected(Arc::clone(&session), SessionId(rand::random()), route));
         *current = Some(Arc::clone(&session));
         Ok(session)
     }
@@ -66,7 +67,7 @@ pub(crate) struct ClientSession {
     state: Mutex<SessionState>,
     /// Notified when there are messages to send.
     pub(super) queued: Notify,
-    /// Notified when the leases, or the times of their ends, have changed.
+    /// Notified when leases or their expiry times change.
     pub(super) leases_changed: Notify,
 }
 
@@ -74,13 +75,13 @@ pub(crate) struct ClientSession {
 struct SessionState {
     next_number: u64,
     /// The requests without an answer, by number.
-    open: BTreeMap<u64, UnansweredRequest>,
+    open: BTreeMap<u64, InFlightRequest>,
     /// The messages for the current link, in order. Unanswered requests are sent again over the next link.
     queue: VecDeque<FromSession>,
-    seen: SeenAnswers,
+    seen: ReceivedReplies,
     leases: BTreeMap<u64, HeldLease>,
-    /// A time at which, or after which, the scheduler has heard from this session.
-    heard_at: Option<Instant>,
+    /// A lower bound on the time at which the scheduler last received a message from this session.
+    acknowledged_at: Option<Instant>,
     /// The times at which the unanswered pings were sent, by number.
     pings: BTreeMap<u64, Instant>,
     last_ping: u64,
@@ -92,12 +93,12 @@ struct SessionState {
     notifications: Notifications,
 }
 
-struct UnansweredRequest {
+struct InFlightRequest {
     ask: Ask,
     deadline: Option<Instant>,
     /// The time at which the request was last sent.
     sent_at: Instant,
-    /// `None` once nobody waits for the answer.
+    /// `None` if the caller has stopped waiting.
     answer: Option<oneshot::Sender<Result<Outcome, CoordinationError>>>,
 }
 
@@ -109,16 +110,16 @@ struct HeldLease {
     lost: watch::Sender<bool>,
 }
 
-/// The answers that have come. The coordinator numbers everything that it does for the session.
+/// The sequence numbers of the received replies. The coordinator numbers every operation of the session.
 #[derive(Default)]
-struct SeenAnswers {
-    /// All answers up to this number have come.
+struct ReceivedReplies {
+    /// All replies up to this number were received.
     upto: u64,
-    /// The answers beyond the next one that have come, too.
+    /// The replies received out of order, beyond `upto + 1`.
     beyond: BTreeSet<u64>,
 }
 
-impl SeenAnswers {
+impl ReceivedReplies {
     fn add(&mut self, seq: u64) {
         self.beyond.insert(seq);
         while self.beyond.remove(&(self.upto + 1)) {
@@ -132,8 +133,8 @@ impl ClientSession {
         Locked::new(&self.state)
     }
 
-    /// Sends a request and waits for the answer. If this is dropped, the request is cancelled, and anything that it was
-    /// granted is given back.
+    /// Sends a request and waits for the reply. Dropping the future cancels the request and releases anything that it
+    /// was granted.
     #[inline(never)]
     pub(super) fn ask(&self, ask: Ask, wait: Option<Duration>) -> BoxFuture<'_, Result<Outcome, CoordinationError>> {
         Box::pin(self.request(ask, wait))
@@ -159,8 +160,8 @@ impl ClientSession {
         (&mut request.answer).await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// Sends a request whose answer nobody waits for.
-    pub(super) fn say(&self, change: Change) {
+    /// Sends a request without waiting for the reply.
+    pub(super) fn send_one_way(&self, change: Change) {
         let mut state = self.lock();
         if state.ended.is_none() {
             state.begin(Ask::Change(change), None, None);
@@ -180,7 +181,9 @@ impl ClientSession {
     pub(super) fn holds(&self, token: u64) -> bool {
         let state = self.lock();
         let lease = state.leases.get(&token);
-        lease.is_some_and(|lease| state.heard_at.is_some_and(|heard_at| Instant::now() < heard_at + lease.length))
+        lease.is_some_and(|lease| {
+            state.acknowledged_at.is_some_and(|acknowledged_at| Instant::now() < acknowledged_at + lease.length)
+        })
     }
 
     /// Removes a lease. Returns whether it was held.
@@ -217,13 +220,13 @@ impl ClientSession {
     pub(super) fn link_opened(&self, hello_at: Instant) {
         let mut state = self.lock();
         let state = &mut *state;
-        state.was_heard(hello_at);
+        state.renew_leases(hello_at);
         state.pings.clear();
         state.queue.clear();
         let seen = state.seen.upto;
         for (number, open) in &mut state.open {
             if open.answer.is_none() {
-                // The request may have been carried out. If not, it need not wait.
+                // The request may have been executed. If not, it need not wait.
                 open.deadline = Some(Instant::now());
             }
             state.queue.push_back(open.request(*number, seen));
@@ -236,7 +239,7 @@ impl ClientSession {
         let mut state = self.lock();
         let now = Instant::now();
         let mut messages: Vec<FromSession> = state.queue.drain(..).collect();
-        let pause = state.ping_every();
+        let pause = state.ping_interval();
         if state.pinged_at.is_none_or(|at| at + pause <= now) {
             state.last_ping += 1;
             let number = state.last_ping;
@@ -255,7 +258,7 @@ impl ClientSession {
     }
 
     /// Handles a message of the coordinator. Fails if the session has ended.
-    pub(super) fn hear(&self, message: ToSession) -> Result<(), CoordinationError> {
+    pub(super) fn handle_message(&self, message: ToSession) -> Result<(), CoordinationError> {
         let mut state = self.lock();
         match message {
             ToSession::Opened => {}
@@ -263,7 +266,7 @@ impl ClientSession {
             ToSession::Answer { number, seq, outcome } => {
                 if let Some(open) = state.open.remove(&number) {
                     seq.into_iter().for_each(|seq| state.seen.add(seq));
-                    state.was_heard(open.sent_at);
+                    state.renew_leases(open.sent_at);
                     if let (Ask::Change(Change::Acquire { of, lease_ms, .. }), Ok(Outcome::Granted(token))) =
                         (&open.ask, &outcome)
                     {
@@ -280,14 +283,14 @@ impl ClientSession {
                     };
                     state = self.lock();
                     if let Some(Ok(outcome)) = unwanted {
-                        state.undo(&open.ask, outcome);
+                        state.release_abandoned_grant(&open.ask, outcome);
                     }
                 }
                 self.leases_changed.notify_one();
             }
             ToSession::Pong { number } => {
                 let sent_at = state.pings.remove(&number);
-                sent_at.into_iter().for_each(|sent_at| state.was_heard(sent_at));
+                sent_at.into_iter().for_each(|sent_at| state.renew_leases(sent_at));
                 self.leases_changed.notify_one();
             }
             ToSession::Lost { token } => {
@@ -301,14 +304,14 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Ends the leases that are over, and returns the earliest end of the others.
-    pub(super) fn end_leases(&self) -> Option<Instant> {
+    /// Expires overdue leases, and returns the next expiry time.
+    pub(super) fn expire_leases(&self) -> Option<Instant> {
         let mut state = self.lock();
-        if state.end_leases() {
+        if state.expire_leases() {
             self.queued.notify_one();
         }
-        let heard_at = state.heard_at?;
-        state.leases.values().map(|lease| heard_at + lease.length).min()
+        let acknowledged_at = state.acknowledged_at?;
+        state.leases.values().map(|lease| acknowledged_at + lease.length).min()
     }
 }
 
@@ -319,7 +322,7 @@ impl Notifies for SessionState {
 }
 
 impl HeldLease {
-    /// Tells those who watch the lease that it is lost.
+    /// Notifies the lease's watchers that it is lost.
     fn end(self, notifications: &mut Notifications) {
         notifications.run_later(move || {
             self.lost.send_replace(true);
@@ -336,37 +339,37 @@ impl SessionState {
     ) -> u64 {
         self.next_number += 1;
         let number = self.next_number;
-        let mut open = UnansweredRequest { ask, deadline, sent_at: Instant::now(), answer };
+        let mut open = InFlightRequest { ask, deadline, sent_at: Instant::now(), answer };
         let request = open.request(number, self.seen.upto);
         self.queue.push_back(request);
         self.open.insert(number, open);
         number
     }
 
-    /// Records that the scheduler has heard from this session at this time or later. Leases that were over before this
-    /// was known stay lost, because the scheduler may have given them to others.
-    fn was_heard(&mut self, at: Instant) {
-        self.end_leases();
-        self.heard_at = self.heard_at.max(Some(at));
+    /// Renews the leases: the scheduler received a message from this session at or after this time. Leases that have
+    /// already expired stay lost, because the scheduler may have granted them to other clients.
+    fn renew_leases(&mut self, at: Instant) {
+        self.expire_leases();
+        self.acknowledged_at = self.acknowledged_at.max(Some(at));
     }
 
-    /// Ends the leases that are over. Returns whether there were any.
-    fn end_leases(&mut self) -> bool {
-        let (now, Some(heard_at)) = (Instant::now(), self.heard_at) else { return false };
-        let is_over = |_: &u64, lease: &mut HeldLease| heard_at + lease.length <= now;
+    /// Expires overdue leases. Returns whether there were any.
+    fn expire_leases(&mut self) -> bool {
+        let (now, Some(acknowledged_at)) = (Instant::now(), self.acknowledged_at) else { return false };
+        let is_over = |_: &u64, lease: &mut HeldLease| acknowledged_at + lease.length <= now;
         let over: Vec<(u64, HeldLease)> = self.leases.extract_if(.., is_over).collect();
         let has_ended = !over.is_empty();
         for (token, lease) in over {
             let of = lease.of.clone();
             lease.end(&mut self.notifications);
-            // If the scheduler still counts the lease, others get it sooner this way.
+            // If the scheduler still considers the lease held, releasing it frees it sooner.
             self.begin(Ask::Change(Change::Release { of, token }), None, None);
         }
         has_ended
     }
 
-    /// Gives back what was granted to a request that nobody waits for.
-    fn undo(&mut self, ask: &Ask, outcome: Outcome) {
+    /// Releases whatever was granted to an abandoned request.
+    fn release_abandoned_grant(&mut self, ask: &Ask, outcome: Outcome) {
         let change = match (ask, outcome) {
             (Ask::Change(Change::Acquire { of, .. }), Outcome::Granted(token)) => {
                 self.leases.remove(&token);
@@ -381,7 +384,7 @@ impl SessionState {
     }
 
     /// The time between two pings, which is a third of the shortest lease that is held or requested.
-    fn ping_every(&self) -> Duration {
+    fn ping_interval(&self) -> Duration {
         let held = self.leases.values().map(|lease| lease.length);
         let asked = self.open.values().filter_map(|open| match &open.ask {
             Ask::Change(Change::Acquire { lease_ms, .. }) => Some(Duration::from_millis(u64::from(*lease_ms))),
@@ -391,8 +394,8 @@ impl SessionState {
     }
 }
 
-impl UnansweredRequest {
-    /// The message for this request, with the rest of its waiting time.
+impl InFlightRequest {
+    /// Builds the message for this request, with its remaining timeout.
     fn request(&mut self, number: u64, seen: u64) -> FromSession {
         self.sent_at = Instant::now();
         let left = |deadline: Instant| deadline.saturating_duration_since(self.sent_at).as_millis() as u64;
@@ -414,7 +417,7 @@ impl Drop for PendingRequest<'_> {
         let untaken = self.answer.try_recv();
         let mut state = self.session.lock();
         if let Ok(Ok(outcome)) = untaken {
-            state.undo(&self.ask, outcome);
+            state.release_abandoned_grant(&self.ask, outcome);
         } else if let Some(open) = state.open.get_mut(&self.number) {
             open.answer = None;
             state.queue.push_back(FromSession::Cancel { number: self.number });

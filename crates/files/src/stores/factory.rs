@@ -1,0 +1,146 @@
+//! Creates the object store for a URL, configured from the node's environment.
+//!
+//! Credentials and other settings use the variable names of each service's own tools, so no secret is in a plan or
+//! crosses the mesh.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hdfs_native_object_store::HdfsObjectStoreBuilder;
+use object_store::http::HttpBuilder;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+
+use super::azure::azure;
+use super::connection::{Connector, StoreProtocol, io_runtime};
+use super::gcs::gcs;
+use super::ranges::{Ranged, StoreKind};
+use super::s3::s3;
+use crate::paths::is_azure;
+
+/// The number of retries if a server does not answer. The last one comes after about ten seconds.
+const RETRIES_MAX: usize = 7;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An object store, with the hints for its error messages.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    pub store: Arc<Ranged>,
+    /// The name of the service in errors of tables.
+    pub name: &'static str,
+    /// The remedy if a file cannot be read or written.
+    pub remedy: Arc<str>,
+    /// The remedy if files cannot be listed.
+    pub list_remedy: Arc<str>,
+}
+
+impl Remote {
+    /// Wraps the store of a cloud, whose errors all have one remedy.
+    pub(super) fn of_bucket(
+        store: impl ObjectStore,
+        kind: StoreKind,
+        name: &'static str,
+        remedy: &str,
+    ) -> Result<Remote, MakeError> {
+        Ok(Remote { store: remote(store, kind)?, name, remedy: remedy.into(), list_remedy: remedy.into() })
+    }
+}
+
+/// An error from creating a store.
+#[derive(Debug, thiserror::Error)]
+pub enum MakeError {
+    /// No store has URLs of this scheme.
+    #[error("only paths and URLs with http://, https://, s3://, s3a://, gs://, az://, abfss:// and hdfs:// are known")]
+    UnknownScheme,
+    /// The URL lacks a host or bucket.
+    #[error("{0}")]
+    NoHost(&'static str),
+    /// A variable of the environment is wrong. The text names it and the remedy.
+    #[error("{0}")]
+    Environment(String),
+    #[error(transparent)]
+    Store(#[from] object_store::Error),
+    /// The configuration of HDFS is wrong.
+    #[error("{source}; {remedy}")]
+    Hdfs { source: object_store::Error, remedy: Arc<str> },
+    #[error("the threads that read remote files could not be started: {0}")]
+    Threads(#[from] io::Error),
+}
+
+/// Creates the store for URLs that begin with `scheme://host`, from these environment variables. Sends no request.
+/// For Azure, `host` includes the container before an `@`.
+pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+    match scheme {
+        "http" | "https" if host.is_empty() => Err(MakeError::NoHost("write it as http://HOST/PATH")),
+        "http" | "https" => http(&format!("{scheme}://{host}")),
+        "s3" | "s3a" if host.is_empty() => Err(MakeError::NoHost("write it as s3://BUCKET/PATH")),
+        "s3" | "s3a" => s3(host, environment),
+        "gs" | "gcs" if host.is_empty() => Err(MakeError::NoHost("write it as gs://BUCKET/PATH")),
+        "gs" | "gcs" => gcs(host, environment),
+        _ if is_azure(scheme) => azure(scheme, host, environment),
+        "hdfs" if host.is_empty() => Err(MakeError::NoHost("write it as hdfs://NAMENODE:PORT/PATH")),
+        "hdfs" => hdfs(&format!("hdfs://{host}")),
+        _ => Err(MakeError::UnknownScheme),
+    }
+}
+
+/// Returns true if the stores of this scheme support listing and writing.
+pub fn is_writable(scheme: &str) -> bool {
+    matches!(scheme, "s3" | "s3a" | "gs" | "gcs" | "hdfs") || is_azure(scheme)
+}
+
+fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>> {
+    Ok(Arc::new(Ranged { store: Arc::new(store), threads: io_runtime()?, service }))
+}
+
+fn retries(max_retries: usize) -> RetryConfig {
+    RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
+}
+
+/// Without credentials `object_store` asks for the machine's identity. On most machines nothing answers, so a few
+/// retries are enough.
+pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
+    retries(if has_credentials { RETRIES_MAX } else { 2 })
+}
+
+/// Creates the store for the web server at `base`, a URL without a path.
+pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
+    // The connector has an idle timeout instead of a total one.
+    let options = ClientOptions::new().with_timeout_disabled().with_allow_http(base.starts_with("http://"));
+    let store = HttpBuilder::new()
+        .with_url(base)
+        .with_client_options(options)
+        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Http })
+        .with_retry(retries(RETRIES_MAX))
+        .build()?;
+    Ok(Remote {
+        store: remote(store, StoreKind::Web)?,
+        name: "HTTP",
+        remedy: format!(
+            "{base} must answer on every node{}",
+            if base.starts_with("https:") {
+                "; if it has a certificate from a private CA, name that CA's file in SSL_CERT_FILE"
+            } else {
+                ""
+            }
+        )
+        .into(),
+        list_remedy: format!(
+            "{base} does not list files, as only servers with WebDAV do: name each file by its whole URL, and check that it \
+             exists"
+        )
+        .into(),
+    })
+}
+
+/// Creates the store for a name node, or for a name service configured under `HADOOP_CONF_DIR`.
+fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
+    let remedy: Arc<str> = format!(
+        "{namenode} and its data nodes must be reachable from every node; the name of a name service needs HADOOP_CONF_DIR, the \
+         directory with its core-site.xml and hdfs-site.xml"
+    )
+    .into();
+    let store = HdfsObjectStoreBuilder::new().with_url(namenode).with_io_runtime(io_runtime()?).build();
+    let store = store.map_err(|source| MakeError::Hdfs { source, remedy: Arc::clone(&remedy) })?;
+    Ok(Remote { store: remote(store, StoreKind::Hdfs)?, name: "HDFS", list_remedy: Arc::clone(&remedy), remedy })
+}

@@ -1,0 +1,35 @@
+//! Election safety: at most one leader per term and at any instant. Two incarnations of a node count as two leaders.
+
+use std::collections::BTreeMap;
+
+use starling_core::ids::{NodeId, Term};
+
+use super::world::ElectionCluster;
+
+/// The leader of each term.
+#[derive(Default)]
+pub(crate) struct ElectionSafetyCheck {
+    leaders: BTreeMap<Term, (NodeId, u64)>,
+}
+
+impl ElectionSafetyCheck {
+    /// Checks all nodes at one moment.
+    pub(crate) fn check(&mut self, world: &ElectionCluster) -> Result<(), String> {
+        let leading: Vec<_> =
+            world.running().filter_map(|(node, quorum)| Some((quorum.still_leads()?, (node.id, node.start)))).collect();
+        if leading.len() > 1 {
+            return Err(format!("two nodes lead at once: {leading:?}"));
+        }
+        for (term, leader) in leading {
+            let first = *self.leaders.entry(term).or_insert(leader);
+            if first != leader {
+                return Err(format!("term {} has two leaders, {first:?} and {leader:?}", term.0));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn terms(&self) -> u64 {
+        self.leaders.len() as u64
+    }
+}

@@ -1,0 +1,160 @@
+//! Task pipelining: an executor thread forwards queued tasks to its helper process before the current task finishes.
+//!
+//! A forwarded task stays assigned to that thread, which runs it next and finds it already started or finished. Until
+//! the process starts the task, it can be recalled to the queue. That happens when another thread is idle, when the
+//! thread's current task blocks or is abandoned, and when the worker revokes the task.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use starling_core::ids::{Attempt, TaskId};
+use starling_core::worker::Execution;
+
+use super::run::load_args;
+use super::{ExecutorShared, ExecutorState, ThreadState, current_executor};
+use crate::task::{TaskArgs, TaskDef, Tasks};
+
+/// A process that accepts pipelined tasks and runs them in order.
+pub trait TakesAhead: Send + Sync {
+    /// Accepts a task with these arguments. Returns false if it cannot.
+    fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool;
+
+    /// Releases all tasks that have not started, and returns them in order. Called under the executor's lock, so it
+    /// must not block or call the executor.
+    fn give_back(&self) -> Vec<(TaskId, Attempt)>;
+}
+
+/// The tasks that a thread has forwarded, in execution order.
+#[derive(Default)]
+pub(super) struct ForwardedTasks {
+    tasks: VecDeque<ForwardedTask>,
+    taker: Option<Arc<dyn TakesAhead>>,
+}
+
+struct ForwardedTask {
+    execution: Execution,
+    /// True if the task was cancelled or timed out after it had started.
+    is_cancelled: bool,
+}
+
+/// Forwards the next queued task to `taker`, if it calls the function `def` and no other thread is free to run it.
+/// Must be called on a task's thread. Returns false if no task was forwarded.
+pub fn pass_on(def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> bool {
+    let Some((shared, number)) = current_executor() else { return false };
+    let Some(next) = shared.reserve(number, def, taker) else { return false };
+    // Reading the arguments is slow, so it happens outside the executor's lock.
+    let is_taken = load_args(&next, &shared.store).is_ok_and(|mut args| taker.take(next.task, next.attempt, &mut args));
+    if !is_taken {
+        shared.requeue_rejected(number, next.task, next.attempt);
+    }
+    is_taken
+}
+
+/// Requeues the tasks that this thread has forwarded and that have not started.
+pub fn take_all_back() {
+    if let Some((shared, number)) = current_executor() {
+        let mut state = shared.state.lock();
+        state.recall_from(number);
+        shared.wake_threads(&mut state);
+    }
+}
+
+impl ExecutorShared {
+    /// Dequeues the next task so that this thread can forward it.
+    fn reserve(&self, number: usize, def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> Option<Execution> {
+        let mut state = self.state.lock();
+        let is_own = |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
+        if !matches!(state.thread_states.get(number), Some(ThreadState::Busy(_)))
+            || state.queue.len() <= state.searching + state.woken
+            || !state.queue.front().is_some_and(is_own)
+        {
+            return None;
+        }
+        let is_same = |before: &Arc<dyn TakesAhead>| Arc::ptr_eq(before, taker);
+        if !state.forwarded(number).taker.as_ref().is_some_and(is_same) {
+            state.recall_from(number);
+            state.forwarded(number).taker = Some(Arc::clone(taker));
+        }
+        let execution = state.queue.pop_front()?;
+        state.forwarded(number).tasks.push_back(ForwardedTask { execution: execution.clone(), is_cancelled: false });
+        self.queued.store(state.queue.len(), Ordering::Release);
+        Some(execution)
+    }
+
+    /// Requeues a task that the process did not accept.
+    fn requeue_rejected(self: &Arc<Self>, number: usize, task: TaskId, attempt: Attempt) {
+        let mut state = self.state.lock();
+        state.return_to_queue(number, &[(task, attempt)]);
+        self.wake_threads(&mut state);
+    }
+}
+
+impl ExecutorState {
+    fn forwarded(&mut self, number: usize) -> &mut ForwardedTasks {
+        if self.forwarded.len() <= number {
+            self.forwarded.resize_with(number + 1, ForwardedTasks::default);
+        }
+        &mut self.forwarded[number]
+    }
+
+    /// The next task that this thread has forwarded, and whether it has been cancelled since.
+    pub(super) fn next_forwarded(&mut self, number: usize) -> Option<(Execution, bool)> {
+        let next = self.forwarded.get_mut(number)?.tasks.pop_front()?;
+        Some((next.execution, next.is_cancelled))
+    }
+
+    /// Moves a thread's forwarded tasks that have not started to the front of the queue.
+    pub(super) fn recall_from(&mut self, number: usize) {
+        let Some(forwarded) = self.forwarded.get(number).filter(|forwarded| !forwarded.tasks.is_empty()) else {
+            return;
+        };
+        let not_begun = forwarded.taker.as_ref().map(|taker| taker.give_back()).unwrap_or_default();
+        self.return_to_queue(number, &not_begun);
+    }
+
+    /// As [`recall_from`](ExecutorState::recall_from), for all threads.
+    pub(super) fn recall_all(&mut self) {
+        for number in 0..self.forwarded.len() {
+            self.recall_from(number);
+        }
+    }
+
+    /// If this task was forwarded and has not started, requeues it along with the thread's other forwarded tasks.
+    pub(super) fn recall_with(&mut self, task: TaskId, attempt: Attempt) {
+        if let Some((number, _)) = self.find_forwarded(task, attempt) {
+            self.recall_from(number);
+        }
+    }
+
+    /// Marks a forwarded task as cancelled. The process has started it, but its thread has not reached it yet.
+    pub(super) fn cancel_forwarded(&mut self, task: TaskId, attempt: Attempt) {
+        if let Some((number, at)) = self.find_forwarded(task, attempt) {
+            self.forwarded[number].tasks[at].is_cancelled = true;
+        }
+    }
+
+    fn find_forwarded(&self, task: TaskId, attempt: Attempt) -> Option<(usize, usize)> {
+        self.forwarded.iter().enumerate().find_map(|(number, forwarded)| {
+            let at = forwarded.tasks.iter().position(|passed| passed.is(task, attempt))?;
+            Some((number, at))
+        })
+    }
+
+    fn return_to_queue(&mut self, number: usize, tasks: &[(TaskId, Attempt)]) {
+        let Some(forwarded) = self.forwarded.get_mut(number) else { return };
+        for &(task, attempt) in tasks.iter().rev() {
+            // The thread may have just reached the task, in which case it discovers that the task has not started.
+            let at = forwarded.tasks.iter().rposition(|passed| passed.is(task, attempt));
+            if let Some(passed) = at.and_then(|at| forwarded.tasks.remove(at)) {
+                self.queue.push_front(passed.execution);
+            }
+        }
+    }
+}
+
+impl ForwardedTask {
+    fn is(&self, task: TaskId, attempt: Attempt) -> bool {
+        self.execution.task == task && self.execution.attempt == attempt
+    }
+}
