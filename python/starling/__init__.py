@@ -1,4 +1,4 @@
-"""Starling runs Python functions, and Dask's collections, on a cluster.
+"""Starling runs Python functions, and Dask collections, on a cluster.
 
 >>> from starling import Client
 >>> with Client(n_workers=2) as client:
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from starling.batch import LSFCluster, PBSCluster, SGECluster, SLURMCluster
     from starling.ssh_cluster import SSHCluster
 else:
-    # A type checker would take every name for one of this package.
+    # Hidden from type checkers, which would otherwise accept any attribute of this package.
     def __getattr__(name):
         if name not in _IMPORTED_ON_USE:
             _distributed.missing(__name__, name)

@@ -1,4 +1,4 @@
-"""`python -m starling script.py`: runs a program for Dask on Starling, without a changed line."""
+"""`python -m starling script.py`: runs an unmodified Dask program on Starling."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ are Starling.
 
 
 def main() -> None:
-    """Runs the program that the command line names."""
+    """Runs the script, module or code given on the command line."""
     as_distributed()
     match sys.argv[1:]:
         case ["-h" | "--help", *_]:
@@ -57,7 +57,7 @@ def _read_script(script: str) -> bytes:
 
 
 def _run_as_main(source: str | bytes, path: str | None) -> None:
-    """Unlike with `runpy`, the code stays `__main__` for the threads and `atexit` handlers that outlast it."""
+    """Runs code as `__main__`. Unlike with `runpy`, the module stays in place for threads and `atexit` handlers."""
     module = sys.modules["__main__"] = types.ModuleType("__main__")
     if path is not None:
         module.__file__ = path

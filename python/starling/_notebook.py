@@ -1,4 +1,4 @@
-"""The progress of tasks and reports, as people see them."""
+"""Progress bars and performance reports."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ _EVERY_SECONDS: Final = 0.1
 
 
 def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None:
-    """Shows a progress bar. In a notebook it returns at once, and elsewhere it waits for the tasks.
+    """Shows a progress bar. In a notebook it returns immediately, and elsewhere it waits for the tasks.
 
     Parameters
     ----------
     *futures
-        Futures or persisted collections, also in nested lists and dicts.
+        Futures or persisted collections, possibly nested in lists and dicts.
     notebook
-        True for a bar in HTML, false for one on standard error. The default is true in a Jupyter kernel.
+        True for an HTML bar, false for a text bar on standard error. The default is true in a Jupyter kernel.
     **unused
-        Accepted for Dask's sake, and have no effect.
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -47,7 +47,7 @@ def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None
 
 
 def _follow(futures: Sequence[Future], show: Callable[[int, int, int], None]) -> None:
-    """Calls `show` with the numbers of ended, failed and all tasks, until all have ended."""
+    """Calls `show` with the counts of done, failed and total tasks, until all are done."""
     failed, shown_at = 0, 0.0
     for ended, future in enumerate(as_completed(futures), 1):
         failed += future.status != "finished"
@@ -78,18 +78,18 @@ def performance_report(
     *,
     client: Client | None = None,
 ) -> Iterator[None]:
-    """Writes an HTML page about the block: which worker ran which task when, the tasks by function, and failures.
+    """Writes an HTML report on the tasks run within the block: a timeline per worker, totals by function, and failures.
 
     Parameters
     ----------
     filename
-        A local path. URLs are refused.
+        A local path. URLs are not supported.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
     storage_options
-        Has to be empty.
+        Must be empty.
     stacklevel, mode
-        Accepted for Dask's sake, and have no effect: the page shows no source code, and needs no other file.
+        Accepted for compatibility with Dask, and ignored: the page shows no source code, and needs no other file.
 
     Examples
     --------

@@ -1,7 +1,7 @@
-"""What only Linux has, and the portable forms that other systems take instead.
+"""Linux-specific system calls, with portable fallbacks for other platforms.
 
-With `STARLING_PORTABLE=1`, Linux takes the portable forms too, so that tests reach them. `docs/platforms.md` lists the
-differences, and the node's side is `runtime/src/os/`. The tests of `sys.platform` are there for mypy.
+`STARLING_PORTABLE=1` selects the fallbacks on Linux too, so that tests cover them. `docs/platforms.md` lists the
+differences, and the node's side is `runtime/src/os/`. The `sys.platform` checks are there for mypy.
 """
 
 from __future__ import annotations
@@ -22,19 +22,20 @@ from collections.abc import Iterable
 from typing import Final
 
 IS_PORTABLE: Final = sys.platform != "linux" or os.environ.get("STARLING_PORTABLE", "") not in ("", "0")
-"""True if this process does without what only Linux has."""
+"""True if this process uses the portable fallbacks."""
 SEND_FLAGS: Final = 0 if IS_PORTABLE else int(getattr(socket, "MSG_NOSIGNAL", 0))
 """Python ignores SIGPIPE anyway, unless a task changes that."""
 RECEIVE_FLAGS: Final = 0 if IS_PORTABLE else int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
-"""For `recvmsg`, whose descriptors then go to :func:`close_on_exec`."""
+"""Flags for `recvmsg`. Pass the received descriptors to :func:`close_on_exec`."""
 CAN_SEND_WITHOUT_WAITING: Final = not IS_PORTABLE
-"""On a blocking socket, macOS may wait for room in spite of `MSG_DONTWAIT`."""
+"""On a blocking socket, macOS may block on a full buffer despite `MSG_DONTWAIT`."""
 NO_ROOM_FOR_DESCRIPTOR: Final = (errno.ETOOMANYREFS, errno.EMSGSIZE)
-"""Linux limits the descriptors that a user has in flight, and macOS does not wait for room for one."""
+"""Transient errors when sending a descriptor: Linux limits those in flight per user, and macOS fails on a full
+buffer."""
 IO_BYTES_MAX: Final = 1 << 30
 """macOS refuses to read or write 2 GiB at once."""
 
-# Python has these numbers only if the C library of its build had them, and conda's builds use an old one.
+# Python defines these constants only if it was built against a recent libc, and conda builds use an old one.
 _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _F_SETSIG: Final = 10
@@ -45,7 +46,7 @@ _SOCKET_BUFFER_BYTES: Final = 256 * 1024
 """About the default of Linux. That of macOS is 8 KiB."""
 _SHUTDOWN_POLL_SECONDS: Final = 0.1
 _WATCHDOG: Final = "trap '' HUP INT TERM; exec 3<&0; { read -r line <&3; kill -s KILL 0; } &"
-"""Kills its process group at the end of its input. In the background, it is not a child that a task could wait for."""
+"""Kills its process group on EOF. It runs in the background, so that it is not a child that a task could wait for."""
 
 libc: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -57,7 +58,7 @@ def last_error() -> OSError:
 
 
 def read_kernel_file(path: str) -> str:
-    """The text of a file in `/proc` or `/sys`. The portable forms have none, and raise `FileNotFoundError`."""
+    """Reads a file in `/proc` or `/sys`. In portable mode, raises `FileNotFoundError`."""
     if IS_PORTABLE:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
     with open(path) as file:
@@ -82,14 +83,14 @@ def process_age(pid: int | None) -> float:
 
 
 def be_killed_first() -> None:
-    """Has Linux kill this process, and not its node, when the machine runs out of memory."""
+    """Makes the OOM killer prefer this process over its node."""
     if not IS_PORTABLE:
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
             score.write("1000")
 
 
 def kill_group_on_close(pipe: int) -> None:
-    """Has this process's group killed when the other end of the pipe is closed. That does not need the GIL."""
+    """Arranges for this process group to be killed when the other end of the pipe closes, without needing the GIL."""
     if IS_PORTABLE:
         nowhere = subprocess.DEVNULL
         subprocess.run(["/bin/sh", "-c", _WATCHDOG], stdin=pipe, stdout=nowhere, stderr=nowhere, env={}, check=True)
@@ -100,7 +101,7 @@ def kill_group_on_close(pipe: int) -> None:
 
 
 def create_shared_file() -> int:
-    """The descriptor of a new, empty file without a name: in memory, or else in the folder for temporary files."""
+    """Creates an anonymous file, a memfd or else a temporary file, and returns its descriptor."""
     if IS_PORTABLE:
         with tempfile.TemporaryFile(buffering=0) as file:
             return os.dup(file.fileno())
@@ -111,7 +112,7 @@ def create_shared_file() -> int:
 
 
 def seal(descriptor: int) -> None:
-    """Lets nobody change a shared file any more. The portable form has no seals, so the node copies the file."""
+    """Makes a shared file immutable. Portable mode has no seals, so the node copies the file instead."""
     if not IS_PORTABLE:
         fcntl.fcntl(descriptor, _F_ADD_SEALS, _ALL_SEALS)
 
@@ -124,7 +125,7 @@ def write_some(descriptor: int, pieces: list[memoryview]) -> int:
 
 
 def stream_pair() -> tuple[socket.socket, socket.socket]:
-    """Two connected streams with buffers for bulk data."""
+    """A connected pair of stream sockets, with buffers sized for bulk data."""
     pair = socket.socketpair()
     for end in pair:
         # The program may have set a default timeout for sockets.
@@ -144,13 +145,13 @@ def close_on_exec(received: Iterable[int]) -> None:
 
 
 def wait_for_shutdown(connection: socket.socket) -> None:
-    """Waits until the parent process has shut down its end of the connection, or has ended. Takes no bytes from it."""
+    """Waits until the parent shuts down its end of the connection, or exits. Consumes no bytes."""
     if sys.platform == "linux" and not IS_PORTABLE:
         closed = select.poll()
         closed.register(connection, select.POLLRDHUP)
         closed.poll()
         return
-    # Unread bytes hide the end of the stream, but an orphan gets another parent.
+    # Unread bytes hide the EOF, so also watch for this process being reparented.
     parent = os.getppid()
     while os.getppid() == parent and not _is_at_end(connection):
         time.sleep(_SHUTDOWN_POLL_SECONDS)

@@ -1,7 +1,8 @@
-"""The values of queues and variables as strings, which the cluster keeps without Python.
+"""Encodes the values of queues and variables as strings, which the cluster stores without running Python.
 
-A string has the pieces of a pickle in Base64, with spaces between them. If the value has futures, the name of their
-*share* and their number come first: `crates/pyhost/src/session/shared_futures.rs`.
+A string consists of the pickle's buffers in Base64, separated by spaces. If the value contains futures, it starts with
+their count and, before that, the name of the *share* that keeps them alive:
+`crates/pyhost/src/session/shared_futures.rs`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from starling._core.session import Question, Session
 
 
 class Replaced(errors.StarlingError):
-    """No queue or variable has the value any more, so its futures may be gone."""
+    """The value was removed from its queue or variable, so its futures may have been released."""
 
 
 def dump(value: object, session: Session) -> str:
@@ -53,7 +54,7 @@ def unlink(text: str, session: Session) -> None:
 
 
 def unlink_later(text: str, session: Session) -> None:
-    """As :func:`unlink`, without waiting."""
+    """Like :func:`unlink`, without waiting."""
     if has_futures(text):
         with contextlib.suppress(errors.ClusterLost):
             Question(session, "share", {"request": {"unlink": {"name": text.partition(" ")[0]}}}).ask()

@@ -1,4 +1,4 @@
-"""Handles of actors: objects that live in a process of their own on a worker, whose methods anybody can call."""
+"""Actors: stateful objects that live in a dedicated process on a worker, and the handles that call their methods."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 _CALLS_MAX: Final = 4096
-"""The number of a process's unanswered calls of one actor. The next one waits."""
+"""The maximum number of outstanding calls from one process to one actor. Further calls block."""
 _LABEL_MAX: Final = 48
 _KEEPS_SLOT_SECONDS: Final = 1.0
-"""The time for which a task keeps its slot while it waits for an actor, which may need that slot itself."""
+"""How long a task keeps its slot while waiting for an actor, which may need that slot itself."""
 
 
 class ActorRestartedWarning(RuntimeWarning):
-    """An actor was constructed again, after its process or its worker had ended. Its earlier state is lost."""
+    """An actor was restarted after its process or worker died. Its previous state is lost."""
 
 
 class ActorInfo(NamedTuple):
-    """What a handle knows of its actor. It needs no import of the actor's class."""
+    """A handle's description of its actor, which can be loaded without importing the actor's class."""
 
     name: str
     type_name: str
@@ -50,13 +50,13 @@ class ActorInfo(NamedTuple):
     address: str
     python: tuple[int, int]
     kept_as: str | None = None
-    """For a named actor: the data set that exists until it is stopped."""
+    """For a named actor: the dataset that exists until it is stopped."""
 
 
 class _Ownership(NamedTuple):
     client: ClientBase
     inputs: list[call_format.Input]
-    """What the constructor has got. A restart needs it again, and the actor may use other actors among it."""
+    """The constructor's inputs. A restart needs them again, and they may include other actors that this one uses."""
 
 
 _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
@@ -64,21 +64,21 @@ _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
 _owners: weakref.WeakKeyDictionary[Task, _Ownership] = weakref.WeakKeyDictionary()
 _windows: weakref.WeakValueDictionary[str, threading.Semaphore] = weakref.WeakValueDictionary()
 _unanswered: dict[Task, Actor] = {}
-"""The calls without an answer. Each keeps its actor alive."""
+"""The outstanding calls. Each keeps its actor alive."""
 hosted: dict[tuple[object, str], Any] = {}
 """The objects of the actors in this process, by :func:`hosted_key`."""
 
 
 def hosted_key(name: str) -> tuple[object, str]:
-    """The key under which an actor finds its own object. Other threads of its process do not."""
+    """The key under which an actor finds its own instance. It differs for other slots in the same process."""
     return thread_context.slot.get(), name
 
 
 class Actor:
-    """The handle of an actor: the result of `client.submit(cls, actor=True)`.
+    """A handle to an actor: the result of `client.submit(cls, actor=True)`.
 
-    A call of a method returns an :class:`ActorFuture` at once. Reading an attribute waits for its value. The handle can
-    be passed to tasks and to other actors.
+    Calling a method returns an :class:`ActorFuture` immediately. Reading an attribute blocks until its value arrives.
+    The handle can be passed to tasks and to other actors.
 
     Examples
     --------
@@ -95,7 +95,7 @@ class Actor:
         if info.python != sys.version_info[:2]:
             version = ".".join(map(str, info.python))
             raise errors.VersionMismatch(f"the actor {info.name} runs Python {version}: use it with that version")
-        # In a task, `source` is the actor's present handle. From a queue, variable or data set, it is a future.
+        # In a task, `source` is the actor's current handle. From a queue, variable or dataset, it is a future.
         self._info: ActorInfo = source._info if isinstance(source, Actor) else info
         self._future = source if isinstance(source, Future) else None
         if task := _tasks.get(info.name):
@@ -105,7 +105,7 @@ class Actor:
 
     @property
     def key(self) -> Any:
-        """The key of the actor's future, or where there is none, the actor's name."""
+        """The key of the actor's future, or the actor's name if the handle has no future."""
         return self._future.key if self._future else self._info.name
 
     @property
@@ -170,7 +170,7 @@ class Actor:
 
 
 class BaseActorFuture(Generic[_T]):
-    """The future of a call of an actor's method. It can be awaited.
+    """The awaitable future of an actor method call.
 
     Examples
     --------
@@ -185,16 +185,16 @@ class BaseActorFuture(Generic[_T]):
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Raises
         ------
         Exception
-            That of the method.
+            Whatever the method raised.
         KilledWorker
-            The actor has ended before its answer. The call may have run, and is not repeated.
+            The actor died before responding. The call may have run, and is not retried.
         TimeoutError
-            There is no answer after `timeout` seconds. The call goes on.
+            There was no response within `timeout`. The call keeps running.
         """
         raise NotImplementedError
 
@@ -207,7 +207,7 @@ class BaseActorFuture(Generic[_T]):
 
 
 class EagerActorFuture(BaseActorFuture[_T]):
-    """The result of a call that an actor has made by its own handle."""
+    """The already computed result of a call that an actor made through its own handle."""
 
     def __init__(self, result: _T) -> None:
         self._result = result
@@ -264,7 +264,7 @@ class ActorFuture(BaseActorFuture[_T]):
         return self._load()
 
     def _confirm(self) -> None:
-        """Waits for a call of which the user wants no result, so that no answer can run code here."""
+        """Waits for a call whose result is unused, with restricted unpickling so that the response cannot run code."""
         incarnation, address, _ = plain_results.load(self._task)
         self._actor._note_incarnation(incarnation, address)
 
@@ -287,7 +287,7 @@ def submit_actor(
     name: str | None = None,
     kept_as: str | None = None,
 ) -> Future:
-    """Submits the task that starts an actor. Without a `name`, its handles in this process keep that task."""
+    """Submits the task that starts an actor. Without a `name`, the handles in this process keep the task alive."""
     session, is_owned = client._session, name is None
     key = client._key_scope.resolve(key)
     if key is not None and (known := session.find(key)):

@@ -1,5 +1,4 @@
-"""The client of `Client(asynchronous=True)`: whatever waits for the cluster is awaited, and does not hold up the event
-loop."""
+"""The asyncio client returned by `Client(asynchronous=True)`, whose methods do not block the event loop."""
 
 from __future__ import annotations
 
@@ -13,12 +12,12 @@ from starling.client import Client
 
 
 class AsyncClient(Client):
-    """A client whose methods and futures are awaited. It connects when it is awaited itself, or by `async with`.
+    """A client whose methods and futures are awaitable. It connects on `await client` or `async with`.
 
     Parameters
     ----------
     *args, **options
-        Those of :class:`Client`.
+        As for :class:`Client`.
     asynchronous
         Has no effect: `Client(asynchronous=True)` returns this class.
 

@@ -1,4 +1,4 @@
-"""The client: a program's or a task's handle on a cluster."""
+"""`Client`: the connection to a cluster, from a program or from a task."""
 
 from __future__ import annotations
 
@@ -56,16 +56,16 @@ class Client(
 ):
     """A connection to a cluster. Without `address` or `scheduler_file`, it starts a new one on this machine.
 
-    Each method that waits for the cluster takes `asynchronous=True`, and then returns an awaitable.
+    Every method that waits for the cluster accepts `asynchronous=True`, and then returns an awaitable.
 
     Parameters
     ----------
     address
-        The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. In a task, the address of a node of
-        its own cluster needs no secret: the client uses the worker's connection. A ticket from `starling ticket` stands
-        for both address and secret. With a viewer ticket, only calls that read the cluster's state work.
+        The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. Inside a task, an address of the
+        task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
+        `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls.
     timeout
-        The longest wait for the cluster to answer: seconds, or a string like `"10s"`.
+        The connection timeout, in seconds or as a string like `"10s"`.
     set_as_default
         True to make this the default client, and Dask's scheduler, until it is closed.
     asynchronous
@@ -79,11 +79,11 @@ class Client(
     scheduler_file
         A file with the scheduler's address, as `starling --scheduler-file` writes it.
     loop
-        Accepted for Dask's sake, and has no effect.
+        Accepted for compatibility with Dask, and ignored.
     **options
         The options of a new :class:`LocalCluster`. `security=None` or `True` and `connection_limit` are accepted for
-        Dask's sake, and have no effect. `serializers` and `deserializers` warn unless they allow pickle, and so does
-        `extensions`.
+        compatibility with Dask, and ignored. `serializers` and `deserializers` warn unless they allow pickle, and
+        `extensions` always warns.
 
     Examples
     --------
@@ -93,7 +93,7 @@ class Client(
     """
 
     _address: str | None = None
-    """The address by which it has joined."""
+    """The address with which this client connected."""
     _async_class: ClassVar[type[Client]]
     """:class:`AsyncClient`, which its module registers here."""
 
@@ -139,7 +139,7 @@ class Client(
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
         elif address is not None and not (secret_file or insecure) and (own := _client_of_task_at(address)):
-            # That one is the default already, and tasks seldom close their clients.
+            # The task's client is already the default, and tasks seldom close their clients.
             self._session, set_as_default = own._session, False
             self._key_scope = PrivateKeyScope(self._session)
         else:
@@ -153,7 +153,7 @@ class Client(
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
-        """The client of the tasks of a process."""
+        """Creates the client shared by the tasks of a worker process."""
         client = open_clients.of_slot = cls._without_subscriptions(session, None)
         stalls.watch_for_tasks(session)
         return client
@@ -178,7 +178,7 @@ class Client(
         Parameters
         ----------
         allow_global
-            False to warn outside of :meth:`as_current`, where Dask raises `ValueError`.
+            False to warn outside :meth:`as_current`, where Dask raises `ValueError`.
 
         Examples
         --------
@@ -191,8 +191,8 @@ class Client(
 
     @contextlib.contextmanager
     def as_current(self) -> Iterator[None]:
-        """Inside of the block, :meth:`current` and :func:`get_client` give this client on this thread or asyncio task,
-        and Dask computes with it. As in Dask, other threads meanwhile compute with the default client.
+        """A context manager that makes this the current client of the thread or asyncio task, for :meth:`current`,
+        :func:`get_client` and Dask computations. As in Dask, other threads meanwhile use the default client.
 
         Examples
         --------
@@ -204,24 +204,25 @@ class Client(
             yield
 
     def sql(self, query: str, parameters: Parameters | None = None, /, **tables: Files | Table | Frame) -> Query:
-        """Starts a SQL query over files and data frames, and returns the :class:`Query` that gives its rows.
+        """Starts a SQL query over files and data frames, and returns a :class:`Query` from which to get the result.
 
         Parameters
         ----------
         query
             One statement.
         parameters
-            A list of values for the placeholders `?` or `$1`, `$2`, ..., or a dict for `$name`. A value is never read
-            as SQL.
+            A list of values for the placeholders `?` or `$1`, `$2`, ..., or a dict for `$name`. Values are never
+            interpreted as SQL.
         **tables
-            The files of each table: a path, a glob, a URL, a list of these, or a :class:`Table` with options. Later
-            queries of this client can use the table, too. Or a frame of pandas, Polars, Arrow or Dask, which only
-            this query sees. The named levels of its index are columns.
+            The tables, by name. A path, glob, URL, list of these, or :class:`Table` with options stays registered for
+            this client's later queries. A pandas, Polars, Arrow or Dask data frame is visible only to this query, and
+            its named index levels become columns.
 
         Raises
         ------
         TypeError, ValueError
-            A parameter or column has no type in SQL, or a table has no paths. Errors of the query come with its rows.
+            A parameter or column has no SQL type, or a table has no paths. Query errors are raised when the result is
+            fetched.
 
         Examples
         --------
@@ -234,12 +235,12 @@ class Client(
         return Query(self, query, tables, parameters)
 
     def get_executor(self, **options: Any) -> ClientExecutor:
-        """An executor of `concurrent.futures` that runs its calls on the cluster.
+        """Returns a `concurrent.futures.Executor` that runs its calls on the cluster.
 
         Parameters
         ----------
         **options
-            Those of :class:`ClientExecutor`.
+            As for :class:`ClientExecutor`.
 
         Examples
         --------
@@ -251,17 +252,18 @@ class Client(
 
     @awaitable
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
-        """Cancels all tasks of this client, drops their results, and gives all later tasks new processes.
+        """Cancels all tasks of this client, drops their results, and runs later tasks in fresh processes.
 
-        These import modules again, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients
-        continue. With `processes=False` there are no new processes, so all state stays, and the call warns.
+        The new processes import modules again, and have none of the state set by tasks or :meth:`run`. Running tasks of
+        other clients continue. With `processes=False` no process can be restarted, so all state is kept and the call
+        warns.
 
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         wait_for_workers
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -285,12 +287,12 @@ class Client(
 
     @awaitable
     def close(self, timeout: float | str | None = None) -> None:
-        """Leaves the cluster, and ends one that this client has started.
+        """Disconnects, and shuts down the cluster if this client started it.
 
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -309,12 +311,13 @@ class Client(
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:
-        """As :meth:`close`, and also ends a batch or SSH cluster that this client was given. Other clusters go on.
+        """Like :meth:`close`, but also shuts down a batch or SSH cluster passed to this client. Other clusters keep
+        running.
 
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -374,7 +377,7 @@ def _async_variant(kind: type[Client]) -> type[Client]:
 
 
 def _client_of_task_at(address: str) -> Client | None:
-    """In a task whose cluster has a node at this address: the client of the tasks."""
+    """Returns the running task's client, if its cluster has a node at this address."""
     if addresses.is_ticket(address) or task_context.is_forked or task_context.is_waiting_for_tasks():
         return None
     client = open_clients.of_task()
@@ -382,14 +385,14 @@ def _client_of_task_at(address: str) -> Client | None:
 
 
 def _is_at(client: Client, address: str) -> bool:
-    """True if the client's cluster has a node at this address, or at one of those of this ticket."""
+    """True if the client's cluster has a node at this address, or at any address in this ticket."""
     given = address.strip().rpartition("@")[2].split(",") if addresses.is_ticket(address) else [address]
     endpoints = client._describe_scheduler()["endpoints"]
     return any(addresses.is_among(each, endpoints) for each in given)
 
 
 def default_client(c: Client | None = None) -> Client:
-    """The newest open client that was made with `set_as_default`.
+    """Returns the most recently created open client with `set_as_default=True`.
 
     Parameters
     ----------
@@ -399,7 +402,7 @@ def default_client(c: Client | None = None) -> Client:
     Raises
     ------
     ValueError
-        There is none.
+        There is no default client.
 
     Examples
     --------
@@ -410,19 +413,19 @@ def default_client(c: Client | None = None) -> Client:
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
-    """The client to use here, also in a task.
+    """Returns the current client, inside or outside a task.
 
-    It is that of the enclosing :meth:`Client.as_current`. Otherwise it is a client of the task's cluster, or outside of
-    tasks :func:`default_client`.
+    In order of precedence: the client of the enclosing :meth:`Client.as_current`, a client of the running task's
+    cluster, or :func:`default_client`.
 
     Parameters
     ----------
     address
-        The cluster to connect to if there is no such client, or if that belongs to another cluster.
+        The cluster to connect to if there is no current client, or if it belongs to another cluster.
     timeout
-        The longest wait for that connection in seconds; 60 by default.
+        The timeout for that connection in seconds; 60 by default.
     resolve_address
-        Accepted for Dask's sake, and has no effect.
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------

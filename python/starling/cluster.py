@@ -1,4 +1,4 @@
-"""Clusters that a program starts, and that grow and shrink."""
+"""The base class of cluster managers, with manual and adaptive scaling."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ class Job(NamedTuple):
 
     name: str
     addresses: tuple[str, ...]
-    """Those of its workers that have joined."""
+    """The addresses of the job's workers that have joined."""
 
     @property
     def address(self) -> str | None:
-        """That of its first worker; `None` while the job is pending."""
+        """The address of the first worker; `None` while the job is pending."""
         return self.addresses[0] if self.addresses else None
 
     @property
@@ -48,7 +48,8 @@ class Job(NamedTuple):
 
 
 class Cluster:
-    """A scheduler beside this program, and jobs of workers. It ends with :meth:`close` or with the program.
+    """The base class of cluster managers: a local scheduler, and jobs that run workers. The cluster shuts down on
+    :meth:`close`, or when the program exits.
 
     A subclass implements `_start_job`, `_stop_job` and, if it can, `_ended_jobs`. They may block, and are called by one
     thread at a time.
@@ -56,19 +57,19 @@ class Cluster:
     Parameters
     ----------
     workers_per_job, threads_per_worker, memory_per_worker
-        The size of a job, as far as it is known. Memory is in bytes.
+        The size of a job, if known. Memory is in bytes.
     name
-        The cluster's name, with which those of its jobs begin.
+        The cluster's name, which is also the prefix of its job names.
     host, interface, scheduler_port
         Where the scheduler listens. The default is loopback and a free port.
     dashboard_address
         The dashboard's address, by default on the scheduler's host; `None` for no dashboard.
     secret_file
-        The file with the cluster's secret, which is made if it is missing. The default is a new secret.
+        The file with the cluster's secret, created if missing. By default a new secret is generated.
     join
         The address of a running scheduler, to use in place of a new one.
     timeout
-        The longest wait for the scheduler.
+        How long to wait for the scheduler.
     asynchronous
         True if :meth:`close` and :meth:`wait_for_workers` are awaited.
 
@@ -84,9 +85,9 @@ class Cluster:
     """
 
     _jobs_max = _UNBOUNDED
-    """The number of jobs that there is room for, including those that are leaving."""
+    """The maximum number of jobs, including those that are retiring."""
     _replaces_jobs = True
-    """False if jobs end only when somebody wants that. Then a size that was reached is not kept up."""
+    """False if jobs end only on request. Ended jobs are then not replaced once the target size is reached."""
     _runs_in_threads = False
     """True if the tasks run in threads of this program."""
 
@@ -130,11 +131,11 @@ class Cluster:
         raise NotImplementedError
 
     def _stop_job(self, name: str) -> None:
-        """Frees what a job has taken: after its workers have left, while it is pending, or when the cluster closes."""
+        """Frees a job's resources: after its workers have retired, while it is pending, or when the cluster closes."""
         raise NotImplementedError
 
     def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
-        """Those of these jobs that have ended by themselves. It is called before each decision."""
+        """Returns the jobs among `names` that have exited on their own. Called before each scaling decision."""
         return ()
 
     def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
@@ -149,9 +150,9 @@ class Cluster:
         return self._jobs_max
 
     def _import_script(self) -> None:
-        """Has new processes import the program's script, if they are on this machine."""
+        """Makes new worker processes import the main script, if they are on this machine."""
 
-    # The size.
+    # Scaling.
 
     def scale(
         self,
@@ -161,16 +162,16 @@ class Cluster:
         *,
         jobs: int | None = None,
     ) -> _Requested:
-        """Sets the cluster's size, and ends :meth:`adapt`. Does not wait.
+        """Sets the cluster's target size, and stops adaptive scaling. Does not wait.
 
-        Workers finish their tasks and hand their results over before they leave. So the last one stays as long as it
-        has any, and so does one with an actor or with a result that cannot be pickled.
+        Retiring workers finish their tasks and hand over their results first. The last worker therefore stays while it
+        holds results, and so does a worker with an actor or an unpicklable result.
 
         Parameters
         ----------
         n, memory, cores, jobs
             The number of workers, their total memory such as `"100 GB"`, their total number of threads, or the number
-            of jobs. The largest counts, rounded up to whole jobs.
+            of jobs. The largest of these applies, rounded up to whole jobs.
         """
         count = max(self._in_jobs(math.ceil, n, jobs, cores, memory), default=0)
         self._check_room(count)
@@ -178,7 +179,7 @@ class Cluster:
         return _Requested()
 
     def adapt(self, minimum: int | None = None, maximum: float | None = None, **options: Any) -> Adaptive:
-        """Lets the number of workers follow the load.
+        """Turns on adaptive scaling, so that the number of workers follows the load.
 
         Parameters
         ----------
@@ -201,7 +202,7 @@ class Cluster:
         cores: float | None,
         memory: str | float | None,
     ) -> list[int]:
-        """Each of the given sizes as a number of jobs."""
+        """Converts each given size to a number of jobs."""
         sizes = {
             "workers": (workers, 1),
             "jobs": (jobs and jobs * self._workers_per_job, 1),
@@ -236,16 +237,16 @@ class Cluster:
         Parameters
         ----------
         n_workers
-            The least number of workers.
+            The minimum number of workers.
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Raises
         ------
         TimeoutError
             The wait has timed out.
         Exception
-            That with which a job could not be started.
+            The error that prevented a job from starting.
         """
         question, left = stalls.workers_question(self._companion.session, n_workers, timeout), deadline(timeout)
         try:
@@ -260,7 +261,7 @@ class Cluster:
             raise
         question.told()
 
-    # Its state.
+    # State.
 
     @property
     def scheduler_address(self) -> str:
@@ -291,16 +292,17 @@ class Cluster:
     def get_logs(
         self, cluster: bool = True, scheduler: bool = True, workers: bool | Iterable[str] = True
     ) -> dict[str, str]:
-        """The logs as strings, with the newest line last.
+        """Returns the logs as strings, with the newest line last.
 
         Parameters
         ----------
         cluster
-            True for the jobs that could not be started or stopped, under `"Cluster"`.
+            True to include failures to start or stop jobs, under `"Cluster"`.
         scheduler
             True for :meth:`Client.get_scheduler_logs`, under `"Scheduler"`.
         workers
-            True for :meth:`Client.get_worker_logs` under each worker's address, or the names or addresses of some.
+            True to include :meth:`Client.get_worker_logs` under each worker's address, or a list of worker names or
+            addresses.
 
         Examples
         --------
@@ -325,7 +327,7 @@ class Cluster:
 
     @property
     def asynchronous(self) -> bool:
-        """True if calls are to be awaited here."""
+        """True if methods return awaitables here."""
         return self._is_async and not event_loop.this_thread.is_blocking
 
     def get_client(self) -> Client:
@@ -347,16 +349,16 @@ class Cluster:
         threads = [worker["nthreads"] for worker in self._joined()]
         return f"<{type(self).__name__}: {self.scheduler_address}, {len(threads)} workers, {sum(threads)} threads>"
 
-    # Its end.
+    # Shutdown.
 
     @awaitable
     def close(self, timeout: float | None = None) -> None:
-        """Stops all jobs and ends the cluster.
+        """Stops all jobs, and shuts down the cluster.
 
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
         """
         self._scaler.close()
         self._companion.close()
@@ -394,7 +396,7 @@ def _close_all() -> None:
 
 
 class Adaptive:
-    """Lets the size of a cluster follow its load, until :meth:`stop`, `scale` or another `adapt`.
+    """Scales a cluster with its load, until :meth:`stop`, `scale` or another `adapt` is called.
 
     Dask's settings `distributed.adaptive.interval`, `wait-count` and `target-duration` replace the defaults.
 
@@ -403,18 +405,18 @@ class Adaptive:
     cluster
         The cluster.
     interval
-        The time between two decisions; 1 s by default.
+        The time between scaling decisions; 1 s by default.
     minimum, maximum
-        The bounds in workers. By default a local cluster grows until it has a thread for each core, and others without
-        a bound.
+        The bounds on the number of workers. By default a local cluster grows to one thread per core, and other clusters
+        are unbounded.
     wait_count
-        The number of intervals for which the load has to stay low before workers leave; 3 by default.
+        The number of intervals for which the load must stay low before workers are retired; 3 by default.
     target_duration
-        The time in which the known tasks should be done; 5 s by default. A shorter one gives more workers.
+        The desired time to finish the known tasks; 5 s by default. A shorter duration requests more workers.
     minimum_jobs, maximum_jobs, minimum_cores, maximum_cores, minimum_memory, maximum_memory
-        The bounds in other units. The tightest ones count.
+        The bounds in other units. The tightest bounds apply.
     worker_key
-        Accepted for Dask's sake, and has no effect: the workers of a job always leave together.
+        Accepted for compatibility with Dask, and ignored: the workers of a job always leave together.
 
     Examples
     --------
@@ -459,7 +461,7 @@ class Adaptive:
         cluster._scaler.follow(self._policy)
 
     def stop(self) -> None:
-        """Leaves the cluster at its present size. Workers that are leaving are not replaced."""
+        """Stops adaptive scaling, and keeps the current size. Retiring workers are not replaced."""
         scaler = self.cluster._scaler
         if scaler.policy is self._policy and self.cluster.status == "running":
             self.cluster.scale(jobs=min(max(scaler.size, self._policy.minimum), self._policy.maximum))
@@ -469,7 +471,7 @@ class Adaptive:
 
 
 class _Requested:
-    """What `scale` returns. Asynchronous programs await it, and a notebook shows nothing for it."""
+    """The return value of `scale`: awaitable for asynchronous programs, and not displayed in notebooks."""
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from ()
@@ -479,7 +481,7 @@ class _Requested:
 
 
 def _within(jobs: float) -> int:
-    """The number of jobs for a maximum. One below a whole job would let nothing run."""
+    """Rounds a maximum down to whole jobs, but a positive one to at least 1, or nothing could run."""
     return max(math.floor(jobs), int(jobs > 0))
 
 
@@ -516,7 +518,7 @@ def _listen_options(host: str | None, interface: str | None, port: int, dashboar
 
 
 def _dashboard_address(address: str) -> str:
-    """The first of Dask's addresses, without a scheme, and with an IP address in place of a host name."""
+    """Normalizes Dask's `dashboard_address`: takes the first address, drops the scheme, and resolves the host name."""
     address = address.partition(",")[0].rpartition("://")[2] or ":8787"
     if not (named := re.fullmatch(r"([A-Za-z][\w.-]*)(:\d+)?", address)):
         return address

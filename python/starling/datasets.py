@@ -1,7 +1,7 @@
-"""Values with futures that the cluster keeps under a name.
+"""Published datasets: named values, which may contain futures, that the cluster keeps.
 
-The first output of a data set is the pickled value. Its futures are pickled as the numbers of the other outputs. A task
-returns that pickle, so that the ledger has it with the tasks that compute the others.
+A dataset's first output is the pickled value, in which futures are replaced by the indices of the other outputs. A task
+returns that pickle, so that the ledger stores it along with the tasks that compute the other outputs.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from starling.future import Future
 ACTOR_PREFIX: Final = "starling.actor/"
 SHARE_PREFIX: Final = "starling.share/"
 _RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
-"""The beginnings of the names of the data sets that keep named actors, and the futures in queues and variables."""
+"""The name prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 _DURABLE: Final = b'{"durable": true}'
 
 
 class Datasets(MutableMapping[str, Any]):
-    """The published data sets of a cluster by their names: the mapping :attr:`Client.datasets`.
+    """The published datasets of a cluster, by name: the mapping behind :attr:`Client.datasets`.
 
     Parameters
     ----------
@@ -53,11 +53,11 @@ class Datasets(MutableMapping[str, Any]):
         Parameters
         ----------
         name
-            The data set's name.
+            The dataset's name.
         value
-            Anything that can be pickled, also with futures and persisted collections.
+            Any picklable value. It may contain futures and persisted collections.
         override
-            True to replace a data set of this name. Otherwise that raises `KeyError`, as an assignment does.
+            True to replace an existing dataset with this name. Otherwise that raises `KeyError`, as assignment does.
         """
         if not isinstance(name, str):
             raise TypeError(f"the name of a data set is {name!r}: give a string")
@@ -73,7 +73,7 @@ class Datasets(MutableMapping[str, Any]):
 
     def __getitem__(self, name: str) -> Any:
         tasks: list[Task] = []
-        # The first answer tells how many tasks the outputs need.
+        # The first response gives the number of outputs, each of which needs a task.
         while (count := self._ask("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
             tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
         tasks[0].wait()
@@ -102,7 +102,8 @@ class Datasets(MutableMapping[str, Any]):
 
 
 def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:
-    """Pickles a value with its futures as numbers from `first` on. Returns the pieces, and the futures' tasks."""
+    """Pickles a value, with its futures replaced by indices from `first`. Returns the buffers and the futures'
+    tasks."""
     numbers: dict[Task, int] = {}
 
     def reduce_future(future: Future) -> tuple[Any, ...]:
@@ -114,7 +115,7 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
 
 
 def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: ClientBase) -> Any:
-    """Undoes :func:`dump_with_futures`. `tasks` has the client's task for each number."""
+    """The inverse of :func:`dump_with_futures`. `tasks` has the client's task for each number."""
     _loading.client, _loading.tasks, _loading.suffix = client, tasks, None
     try:
         value = serialization.loads(pieces)
@@ -128,22 +129,22 @@ def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Clien
 
 
 class _Loading(threading.local):
-    """The data set that this thread loads."""
+    """The dataset that this thread loads."""
 
     client: ClientBase
     tasks: list[Task]
     suffix: str | None
-    """What was added to the keys that other futures have, if there was one."""
+    """The suffix added to keys that collided with existing futures, if any did."""
 
 
 _loading = _Loading()
 
 
 def _future(number: int, key: Any, is_named: bool = False) -> Future:
-    """Called by pickles: the future of the output with this number."""
+    """Referenced by pickles: the future of the output with this number."""
     session = _loading.client._session
     task = _loading.tasks[number]
-    # Dask's graphs name a future by its key. A second task of this key would hide the first.
+    # Dask graphs refer to a future by its key, so a second task with this key would shadow the first.
     task.is_named = is_named or not has_token(key)
     if task.is_named and session.is_taken(key, task):
         _loading.suffix = _loading.suffix or uuid.uuid4().hex

@@ -7,15 +7,15 @@ from typing import Final
 
 
 class StarlingError(Exception):
-    """An error of Starling itself, and not of a task's function."""
+    """An error raised by Starling itself, rather than by a task's function."""
 
 
 class ClusterLost(StarlingError, ConnectionError):
-    """The cluster or the process that connects to it is gone. Make a new `Client`."""
+    """The connection to the cluster was lost. Create a new `Client`."""
 
 
 class FutureCancelledError(concurrent.futures.CancelledError):
-    """The task was cancelled, or one that it needs."""
+    """The task or one of its dependencies was cancelled."""
 
 
 class KilledWorker(StarlingError):
@@ -27,25 +27,25 @@ class TaskTimeout(StarlingError, TimeoutError):
 
 
 class TaskError(StarlingError):
-    """The task failed, and its exception could not be sent: the text is that of the exception."""
+    """The task failed with an exception that could not be serialized. The message is that exception's text."""
 
 
 class VersionMismatch(StarlingError):
-    """The client and a worker run different versions of Python, `Client.get_versions` has found other packages, or the
+    """The client and a worker run different Python versions, `Client.get_versions` found mismatched packages, or the
     installed Dask or xarray lacks something that the operation needs."""
 
 
 class VersionMismatchWarning(Warning):
-    """A worker has other versions than the client, with which tasks may fail or give other results. Or the installed
-    Dask or xarray lacks something that Starling needs."""
+    """A worker's package versions differ from the client's, so tasks may fail or give different results. Or the
+    installed Dask or xarray lacks something that Starling needs."""
 
 
 class StallWarning(RuntimeWarning):
-    """A task or a wait cannot or may not end until somebody changes the cluster. The message says why. It goes on."""
+    """A task or a wait may never finish unless the cluster changes. The message says why. The wait continues."""
 
 
 class ProcessEnded(KilledWorker):
-    """Every process that ran the task ended, as by `os._exit`, a crash in compiled code, or lack of memory."""
+    """Every process that ran the task died, for example from `os._exit`, a crash in native code, or the OOM killer."""
 
 
 RAISED: Final = 1
@@ -58,10 +58,10 @@ OTHER: Final = 7
 
 
 class NativeError(StarlingError):
-    """With Dask's setting `starling.native` at `require`, a frame did not run on the engine. At `compare`, the engine's
-    result differs from that of Python's tasks."""
+    """With `starling.native` set to `require`, a DataFrame computation could not run on the SQL engine. With `compare`,
+    the engine's result differs from the result of the Python tasks."""
 
 
 class NativeWarning(RuntimeWarning):
-    """Python tasks run a data frame computation that would have run on the SQL engine, because the engine is not
-    available, does not know an expression of the installed Dask, or has failed. The result is the same."""
+    """A DataFrame computation fell back from the SQL engine to Python tasks, because the engine is unavailable, does
+    not support an expression of the installed Dask, or failed. The result is the same."""

@@ -1,4 +1,4 @@
-"""A client as an executor of the standard library."""
+"""A `concurrent.futures.Executor` backed by a client."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class ClientExecutor(concurrent.futures.Executor):
         Parameters
         ----------
         fn, *args, **kwargs
-            The call. Keyword arguments of :meth:`Client.submit` are taken as options.
+            The function and its arguments. Keyword arguments of :meth:`Client.submit` are treated as task options.
         """
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
@@ -64,7 +64,7 @@ class ClientExecutor(concurrent.futures.Executor):
         future.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls.
+        """Stops accepting new calls.
 
         Parameters
         ----------

@@ -1,4 +1,4 @@
-"""Futures, and waiting for many of them."""
+"""`Future`, and the functions that wait for many futures: `wait` and `as_completed`."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
 
 
 class Future:
-    """The result of a task, which may not have run yet. It can be an argument of further tasks, and be awaited.
+    """A handle to the result of a task that may not have run yet. It can be passed to other tasks, and awaited.
 
-    The cluster keeps the result as long as a future of it exists. :meth:`Client.submit` and :meth:`Client.map` return
-    futures, and `Future(key)` makes another one of the same task.
+    The cluster keeps the result as long as a future refers to it. :meth:`Client.submit` and :meth:`Client.map` return
+    futures, and `Future(key)` creates another future for an existing task.
 
     Parameters
     ----------
     task
         The key of one of the client's futures.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
     key
         For internal use.
 
@@ -50,7 +50,7 @@ class Future:
     ('finished', True, False)
     """
 
-    # Libraries put attributes of their own on futures. The dict is made for the first one.
+    # Libraries set their own attributes on futures. The `__dict__` is allocated only when they do.
     __slots__ = ("__dict__", "__weakref__", "_task", "client", "key")
 
     def __init__(self, task: Task | Hashable, client: ClientBase | None = None, key: Any = None) -> None:
@@ -62,8 +62,8 @@ class Future:
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
-        # Dask finds the futures in its graphs by `isinstance(future, TaskRef)`. Inheriting from that class would have
-        # every process import Dask, which takes longer than all the rest.
+        # Dask finds futures in its graphs with `isinstance(future, TaskRef)`. Really inheriting from that class would
+        # make every process import Dask, which would dominate startup time.
         return task_ref_class(Future)
 
     def substitute(self, subs: dict[Any, Any], key: Any = None) -> Any:
@@ -72,7 +72,7 @@ class Future:
         Parameters
         ----------
         subs
-            The replacements by the keys that they replace.
+            Maps keys to their replacements.
         key
             The key of the replacement in the new graph.
 
@@ -92,7 +92,7 @@ class Future:
 
     @property
     def type(self) -> Any:
-        """The type of the result, or `None` while there is none. For a large result, a task finds it out."""
+        """The type of the result, or `None` if there is no result yet. For a large result, this runs a task."""
         if self.status != FINISHED:
             return None
         if self._task._value is not None:
@@ -114,12 +114,12 @@ class Future:
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Raises
         ------
         Exception
-            That of the task, with its traceback.
+            Whatever the task raised, with its traceback.
         TimeoutError
             The wait has timed out. The task continues.
 
@@ -133,17 +133,17 @@ class Future:
         left = deadline(timeout)
         self._task.wait(left())
         if self._task.failure is not None:
-            # Raised here, since each further call would stand in the traceback before the task's own lines.
+            # Raised here, since every helper call would add a frame to the traceback before the task's own.
             raise self._task.failure.exception()
         return self._load(left())
 
     def _load(self, timeout: float | None = None) -> Any:
-        """The result of a task that has ended."""
+        """The result of a task that is done."""
         return self._task.fetch().load(self._task._session, timeout)
 
     def _once_ended(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
-        """Waits for the end of the task, and returns the answer. With an asynchronous client, both are to be
-        awaited."""
+        """Waits for the task, and returns `answer(remaining_timeout)`, or an awaitable of it for an asynchronous
+        client."""
         if self.client.asynchronous:
             return self._once_ended_async(answer, timeout)
         left = deadline(timeout)
@@ -163,12 +163,12 @@ class Future:
         return await event_loop.in_thread(answer, left())
 
     def exception(self, timeout: float | str | None = None) -> BaseException | None:
-        """Waits until the task has ended, and returns its exception; `None` if it has a result.
+        """Waits for the task, and returns its exception, or `None` if it succeeded.
 
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Examples
         --------
@@ -178,7 +178,7 @@ class Future:
         return self._once_ended(self._exception, timeout)  # type: ignore[no-any-return]
 
     def _exception(self, timeout: float | None = None) -> BaseException | None:
-        """The exception of a task that has ended."""
+        """The exception of a task that is done."""
         return None if self._task.failure is None else self._task.failure.exception()
 
     def traceback(self, timeout: float | str | None = None) -> types.TracebackType | None:
@@ -187,7 +187,7 @@ class Future:
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Examples
         --------
@@ -200,14 +200,14 @@ class Future:
         return self._once_ended(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
 
     def cancel(self, reason: str | None = None, msg: str | None = None, asynchronous: bool | None = None) -> None:
-        """Cancels the task and its dependents, however many futures of them exist.
+        """Cancels the task and its dependents, even if other futures refer to them.
 
         Parameters
         ----------
         asynchronous
             True to return an awaitable. The default is `client.asynchronous`.
         reason, msg
-            Accepted for Dask's sake, and have no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -252,12 +252,12 @@ class Future:
         self._task = Released(self._task)
 
     def add_done_callback(self, function: Callable[[Future], Any]) -> None:
-        """Calls a function once the task has ended. Until then the task is kept, even if no future of it is left.
+        """Calls a function when the task is done. The task is kept alive until then, even without any futures.
 
         Parameters
         ----------
         function
-            Gets this future, on the thread for callbacks. Its exceptions are printed.
+            Called with this future, on the callback thread. Its exceptions are printed.
 
         Examples
         --------
@@ -279,7 +279,7 @@ class Future:
         return reduce_future(self)
 
     def __dask_tokenize__(self) -> tuple[Any, ...]:
-        # Dask keeps one frame for each token, which must not be that of a cancelled task or of another client.
+        # Dask caches expressions by token, so a cancelled task or another client's task must get a different one.
         return "starling.Future", self.key, id(self._task._session), self._task.number
 
     def __eq__(self, other: object) -> bool:
@@ -303,14 +303,14 @@ def _find_by_key(key: Any, client: ClientBase | None) -> tuple[Task, ClientBase,
 
 
 def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
-    """The futures in a value, as a list.
+    """Returns a list of the futures contained in a value.
 
     Parameters
     ----------
     collections
-        Futures and persisted collections of Dask, also in lists, tuples, sets and dicts, however nested.
+        Futures and persisted Dask collections, possibly nested in lists, tuples, sets and dicts.
     client
-        Accepted for Dask's sake, and has no effect.
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -343,7 +343,7 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
 def _may_hold_futures(value: Any) -> bool:
     if not isinstance(value, Collection) or isinstance(value, (str, bytes, bytearray, memoryview, range)):
         return False
-    # Of arrays and series, only those of objects can.
+    # Arrays and series can hold futures only with the `object` dtype.
     return str(getattr(value, "dtype", "object")) == "object" and getattr(value, "ndim", 1) > 0
 
 
@@ -367,7 +367,7 @@ class DoneAndNotDoneFutures(NamedTuple):
     not_done: set[Future]
 
     def __await__(self) -> Generator[Any, None, DoneAndNotDoneFutures]:
-        # Without futures, `wait` cannot tell whether it is awaited.
+        # With no futures, `wait` cannot know whether the client is asynchronous, so the result is always awaitable.
         yield from ()
         return self
 
@@ -378,9 +378,9 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
     Parameters
     ----------
     fs
-        Futures or persisted collections, also in nested lists and dicts.
+        Futures or persisted collections, possibly nested in lists and dicts.
     timeout
-        The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
     return_when
         `"ALL_COMPLETED"` or `"FIRST_COMPLETED"`.
 
@@ -408,7 +408,7 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
 
 
 def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> None:
-    """Waits on this thread until so many of the futures have ended."""
+    """Blocks until `count` of the futures are done."""
     left, ended = deadline(timeout), threading.Event()
     _when_ended(futures, count, ended.set)
     if futures and not futures[0]._task._session.wait_for(ended, left()):
@@ -428,7 +428,7 @@ async def _wait_async(futures: list[Future], timeout: float | str | None, count:
 
 
 def _when_ended(futures: list[Future], count: int, callback: Callable[[], None]) -> None:
-    """Calls `callback` once so many of the futures have ended."""
+    """Calls `callback` once `count` of the futures are done."""
     pending = [future._task for future in futures if not future.done()]
     missing, lock = count - (len(futures) - len(pending)), threading.Lock()
     if missing <= 0:
@@ -464,20 +464,21 @@ def _wake_all(wakers: deque[Callable[[], None]]) -> None:
 
 
 class as_completed:  # noqa: N801 - the name that Dask and the standard library give it
-    """An iterator, also for `async for`, that yields futures as their tasks end. More may be added at any time.
+    """An iterator, also for `async for`, that yields futures as they complete. More can be added at any time.
 
     Parameters
     ----------
     futures
-        The first futures.
+        The initial futures.
     with_results
         True to yield pairs of the future and its result.
     raise_errors
-        False to yield the type, exception and traceback of a failed future in place of its result.
+        False to yield `(type, exception, traceback)` as the result of a failed future, instead of raising.
     timeout
-        The time from now after which a wait raises `TimeoutError`: seconds, or a string like `"10s"`.
+        The overall timeout, counted from now, in seconds or as a string like `"10s"`. A wait beyond it raises
+        `TimeoutError`.
     loop
-        Accepted for Dask's sake, and has no effect.
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -502,12 +503,12 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         timeout: float | str | None = None,
     ) -> None:
         self.futures: Counter[Future] = Counter()
-        """The futures that have not ended, each with the number of times that it was added."""
+        """The pending futures, each with the number of times that it was added."""
         self.queue: queue.SimpleQueue[Future] = queue.SimpleQueue()
-        """Those that have ended, and are still to be yielded."""
+        """The completed futures that have not been yielded yet."""
         self.lock = threading.RLock()
-        """Is held while a future moves from one to the other. joblib takes it to empty both."""
-        # What wakes those who await the next future.
+        """Held while a future moves from `futures` to `queue`. joblib takes it to clear both."""
+        # Callbacks that wake the coroutines awaiting the next future.
         self._wakers: deque[Callable[[], None]] = deque()
         self._session: Session | None = None
         self._left = deadline(timeout)
@@ -550,7 +551,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         Parameters
         ----------
         futures
-            Futures of tasks, or of calls of actors.
+            Task futures or actor futures.
         """
         for future in futures:
             self.add(future)
@@ -570,7 +571,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         return not self.queue.empty()
 
     def clear(self) -> None:
-        """Forgets all futures.
+        """Removes all futures.
 
         Examples
         --------
@@ -624,7 +625,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             return future, (type(unpicklable), unpicklable, unpicklable.__traceback__)
 
     def next_batch(self, block: bool = True) -> list[Any]:
-        """Takes all futures that have ended by now.
+        """Returns all futures that have completed so far.
 
         Parameters
         ----------

@@ -20,7 +20,7 @@ from starling.future import Future
 
 
 class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """Runs joblib's calls on the cluster of a client: the given one, or that of :func:`starling.get_client`."""
+    """Runs joblib calls on the cluster of the given client, by default the one from :func:`starling.get_client`."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
@@ -31,7 +31,7 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._futures: set[Future] = set()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """The number of calls that run at the same time: the cluster decides that, unless there is to be only one."""
+        """The number of concurrent calls: the cluster's thread count, unless `n_jobs` is 1."""
         if n_jobs == 0:
             raise ValueError("n_jobs is 0: give -1 for the whole cluster")
         with event_loop.blocking():

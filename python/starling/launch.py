@@ -1,7 +1,7 @@
 """Starts a node with the options of `dask worker`: `python -m starling.launch OPTION...`.
 
-Batch jobs and SSH connections run this, since they know an interpreter on the other machine and not where its program
-`starling` is. It replaces itself with that program. Options that are not listed here go there unchanged.
+Batch jobs and SSH connections run this, since they know the remote Python interpreter but not the path of the
+`starling` binary. It `exec`s that binary, and passes unknown options through unchanged.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _REPEATABLE = ("--nthreads", "--memory-limit", "--death-timeout", "--scheduler-t
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Becomes a node."""
+    """Replaces this process with a node."""
     options, others = _parser().parse_known_args(arguments)
     command = [program(), *_node_arguments(options), *others]
     if options.local_directory:
@@ -43,7 +43,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--resources", help="NAME=AMOUNT, separated by commas or spaces")
     parser.add_argument("--job-lifetime", type=float, help="as --lifetime, in seconds from the start of --job-pid")
     parser.add_argument("--job-pid", type=int, help="the process of the job's script")
-    # Dask takes the last of a repeated option, by which `worker_extra_args` override the job's. A node would refuse it.
+    # In Dask the last of a repeated option wins, which lets `worker_extra_args` override. A node rejects repeats.
     for name in _REPEATABLE:
         parser.add_argument(name, dest=name)
     parser.add_argument("--nanny", "--no-nanny", "--dashboard", action="store_true", help="without effect")
@@ -68,7 +68,7 @@ def _node_arguments(options: argparse.Namespace) -> list[str]:
 
 
 def _memory_bytes(limit: str) -> int:
-    """A limit in one of Dask's forms: a size, a fraction of the machine's memory, or `None`. 0 stands for none."""
+    """Parses a Dask memory limit: a size, a fraction of the machine's memory, or `None`. Returns 0 for no limit."""
     if re.fullmatch(r"0?\.\d+|1\.0", limit):
         return int(float(limit) * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
     return 0 if limit.lower() == "none" else parse_bytes(limit)

@@ -41,44 +41,44 @@ _WITHOUT_EFFECT: Final = {
 }
 """Options of Dask that every client accepts, since no result depends on them."""
 _ONLY_EMPTY: Final = {"blocked_handlers", "service_kwargs", "services", "worker_class", "worker_services"}
-"""Options of Dask that are accepted with their defaults."""
+"""Dask options that are accepted only with their default values."""
 _PREFIX: Final = "worker"
 
 
 class LocalCluster(Cluster):
-    """A cluster on this machine, which ends with this object's :meth:`close` or with the program.
+    """A cluster on this machine. It shuts down on :meth:`close`, or when the program exits.
 
     Parameters
     ----------
     n_workers
-        The number of workers at the start; 1 by default. With 0, call :meth:`scale` or :meth:`adapt`.
+        The initial number of workers; 1 by default. With 0, call :meth:`scale` or :meth:`adapt`.
     threads_per_worker
-        The number of tasks that each runs at a time, each task in a process of its own. By default the first workers
-        share the cores that this program may use. With `n_workers=0` the default is 1.
+        The number of tasks that each worker runs concurrently, each in its own process. By default the initial workers
+        divide the available cores among themselves. With `n_workers=0` the default is 1.
     processes
         False to run tasks in threads of this program, so that they share its modules and their state. Then a timeout
         or a cancellation cannot stop a task, a crash in a task ends the program, and `memory_limit` covers only
         results.
     memory_limit
-        The memory of each worker with its processes. By default they share it as they share the cores.
+        The memory limit of each worker, including its processes. By default memory is divided like the cores.
     resources
-        What each worker offers to tasks.
+        The abstract resources of each worker, such as `{"gpu": 1}`.
     local_directory
-        The folder for temporary files, also for results that do not fit into `memory_limit`.
+        The directory for temporary files, and for results that spill beyond `memory_limit`.
     env
-        Further environment variables for the processes of tasks.
+        Additional environment variables for the worker processes.
     preload, preload_argv
         Scripts or modules that each process runs before its first task, and their arguments.
     name, host, interface, scheduler_port, dashboard_address, secret_file, timeout, asynchronous
         As for :class:`Cluster`.
     scheduler_kwargs
-        Another place for `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
+        An alternative way to pass `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
     ip
         Another name for `host`.
     **others
-        `dashboard=False` gives no dashboard. `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`,
+        `dashboard=False` disables the dashboard. `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`,
         `protocol`, `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address`
-        are accepted for Dask's sake, and have no effect.
+        are accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -152,7 +152,7 @@ class LocalCluster(Cluster):
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
-        # The first task that asks for its worker's folder makes this one.
+        # Created lazily, by the first task that accesses `local_directory`.
         self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
@@ -200,11 +200,11 @@ class LocalCluster(Cluster):
         self._companion.session.ask("start_worker", name=name)
 
     def _stop_job(self, name: str) -> None:
-        """A worker ends when it has left, or with the companion."""
+        """Does nothing: a worker stops once it has retired, or with the companion."""
 
     def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
-        # It looks once for each new size, for workers that were retired by hand. At other times an absent worker is
-        # more likely starved of CPU time, and a replacement would make that worse.
+        # Check only once per new size, to find manually retired workers. At other times an absent worker is more likely
+        # starved of CPU time, and a replacement would make that worse.
         if self._checked_policy is self._scaler.policy:
             return ()
         self._checked_policy = self._scaler.policy
@@ -217,18 +217,18 @@ class LocalCluster(Cluster):
         return {int(found[1]): job for job in jobs if (found := re.fullmatch(rf"{_PREFIX}-(\d+)", job.name))}
 
     def _import_script(self) -> None:
-        """Has the processes run the script's top level now. It may clear a folder that tasks are about to fill."""
+        """Makes the processes import the script now, since its top level may clear a directory that tasks will fill."""
         if (self._program is not None and self._program.script is not None) or self._preload.scripts:
             self._companion.session.ask("start_processes")
 
     @awaitable
     def close(self, timeout: float | None = None) -> None:
-        """Ends the cluster.
+        """Shuts down the cluster.
 
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
         """
         if self._threads is not None:
             self._threads.close_workers()
@@ -248,7 +248,7 @@ def _check_options(others: dict[str, Any], of_scheduler: Iterable[str]) -> None:
 
 
 def _port_if_free(port: int) -> int:
-    """The port, or 0 for any, so that a program that names one can run twice on a machine."""
+    """Returns the port if it is free, or else 0, so that a program with a fixed port can run twice on one machine."""
     if 0 < port < 2**16:
         try:
             socket.create_server(("127.0.0.1", port)).close()

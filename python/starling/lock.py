@@ -1,4 +1,4 @@
-"""Locks and semaphores of the whole cluster."""
+"""Distributed locks and semaphores."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ _Self = TypeVar("_Self", bound="_Leased")
 _SLOT_SECONDS: Final = 0.25
 """The time for which a task that waits for a lock keeps its slot."""
 _PROCESS_SECONDS: Final = 5.0
-"""The further time for which it keeps its process. It may hold a lock of that process, which the next task would take
-after ours. Only a holder that waits for queued tasks needs the room."""
+"""The additional time for which it keeps its process to itself. It may hold a process-local lock that the next task
+would take after ours. Sharing the process is needed only if the holder waits for queued tasks."""
 
 _sharing: set[Question] = set()
-"""The questions of the tasks of this process that have waited for longer."""
+"""The lock requests of this process's tasks that have waited longer than that."""
 
 
 def _wait_for_lease(question: Question) -> Any:
-    """Asks, and waits for the answer. A task gives way to others in steps."""
+    """Sends the request and waits. A blocked task yields in stages: first its slot, and then its process."""
     session = question.ask()._session
     keeping = (None, _SLOT_SECONDS), (wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS, _PROCESS_SECONDS)
     if _sharing or not any(session.wait_for(question.arrived, seconds, flags) for flags, seconds in keeping):
@@ -46,12 +46,12 @@ def _wait_for_lease(question: Question) -> Any:
 
 
 def _wait_in_place(question: Question) -> Any:
-    """Asks, and waits for the answer. No other task runs instead."""
+    """Sends the request and waits, without yielding the task's slot."""
     return question.answer(flags=None)
 
 
 class _Leased:
-    """What has a limited number of holders at a time."""
+    """The base class of locks and semaphores: a named resource with a limited number of leases."""
 
     _leases: int | None = None
     _wait = staticmethod(_wait_for_lease)
@@ -91,13 +91,14 @@ class _Leased:
         return ask(self._client, question, lambda _: None, wait=_wait_in_place)
 
     def get_value(self) -> int:
-        """The number of its holders in the whole cluster."""
+        """Returns the number of leases currently held across the cluster."""
         client = self._own_client()
         question = Question(client._session, "holders", {"name": self.name, "leases": self._leases})
         return ask(client, question, int, wait=_wait_in_place)
 
     def close(self) -> Any:
-        """Releases what this object holds. The cluster keeps nothing of a lock or semaphore without holders."""
+        """Releases all leases held by this object. The cluster keeps no state for a lock or semaphore without
+        holders."""
         return in_thread(self._release_all) if is_awaited(self._own_client()) else self._release_all()
 
     def _release_all(self) -> None:
@@ -108,7 +109,7 @@ class _Leased:
         raise NotImplementedError
 
     def __await__(self: _Self) -> Generator[Any, None, _Self]:
-        # Dask's has to be awaited before its first use.
+        # Dask's semaphore must be awaited before its first use.
         yield from ()
         return self
 
@@ -135,14 +136,14 @@ class _Leased:
 
 
 class Lock(_Leased):
-    """A lock that one program or task of the cluster holds at a time. It can be sent to tasks.
+    """A distributed lock, held by one client or task at a time. It can be passed to tasks.
 
     Parameters
     ----------
     name
-        The name in the whole cluster. The default is a new, unique one.
+        The cluster-wide name. By default a unique name is generated.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
 
     Examples
     --------
@@ -161,14 +162,14 @@ class Lock(_Leased):
         super().__init__(name, client)
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
-        """Takes the lock, and returns true. Returns false if it was not free in time.
+        """Acquires the lock. Returns true on success, and false if it was not available in time.
 
         Parameters
         ----------
         blocking
-            False not to wait.
+            False to return immediately.
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._own_client()):
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
@@ -183,13 +184,14 @@ class Lock(_Leased):
 
 
 class _FileLock(Lock):
-    """The lock under which Dask and xarray write a file. Its holders wait for no task, so nobody has to give way."""
+    """The lock under which Dask and xarray write a file. Its holders never wait for tasks, so waiters keep their
+    slots."""
 
     _wait = staticmethod(_wait_in_place)
 
     @classmethod
     def of(cls, path: object) -> _FileLock:
-        """The lock of this file, or a new one for something else."""
+        """The lock for this path, or a new lock if `path` is not a path."""
         if not isinstance(path, (str, os.PathLike)):
             return cls()
         return cls(f"file-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}")
@@ -199,16 +201,16 @@ class _FileLock(Lock):
 
 
 class Semaphore(_Leased):
-    """A semaphore that a limited number of programs and tasks hold at a time. It can be sent to tasks.
+    """A distributed semaphore, which limits how many clients and tasks hold it at a time. It can be passed to tasks.
 
     Parameters
     ----------
     max_leases
-        That number. All users of a name must give the same one.
+        The maximum number of concurrent leases. All users of a name must pass the same value.
     name
-        The name in the whole cluster. The default is a new, unique one.
+        The cluster-wide name. By default a unique name is generated.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
 
     Examples
     --------
@@ -227,12 +229,12 @@ class Semaphore(_Leased):
         self._leases: int = max_leases
 
     def acquire(self, timeout: float | str | None = None) -> bool:
-        """Takes a lease, and returns true. Returns false if none was free in time.
+        """Acquires a lease. Returns true on success, and false if none was available in time.
 
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         return self._acquire(seconds(timeout))
 

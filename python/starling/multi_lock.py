@@ -1,4 +1,4 @@
-"""Several locks of the whole cluster, taken together."""
+"""`MultiLock`: acquires several distributed locks together."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from starling.lock import Lock
 if TYPE_CHECKING:
     from starling.client import Client
 _RETRY_SECONDS: Final = (0.01, 0.1)
-"""The range of the pause between two searches for free locks. It is random so that rivals do not meet again."""
+"""The range of the delay between attempts. It is jittered so that competing callers do not collide again."""
 
 
 class MultiLock:
-    """The locks of these names. Holders whose names overlap exclude each other, and never deadlock. The names are not
-    those of :class:`Lock`.
+    """A set of named locks, acquired together. Holders with overlapping names exclude each other, and never deadlock.
+    The namespace is separate from that of :class:`Lock`.
 
-    It can be sent to tasks.
+    It can be passed to tasks.
 
     Parameters
     ----------
     names
         The names, in any order.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
 
     Examples
     --------
@@ -52,16 +52,16 @@ class MultiLock:
         return self._client
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None, num_locks: int | None = None) -> Any:
-        """Takes the locks, and returns true. If they are not free in time, it takes none and returns false.
+        """Acquires the locks, and returns true. If they are not available in time, acquires none and returns false.
 
         Parameters
         ----------
         blocking
-            False not to wait.
+            False to return immediately.
         timeout
-            The longest wait.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         num_locks
-            The number of locks to take, whichever are free. Such a caller polls, and has no place in their queues.
+            Acquire only this many of the locks, whichever are free. Such a caller polls instead of queueing.
         """
         names = sorted(set(map(str, self.names)))
         if not 0 <= (num_locks or 0) <= len(names):
@@ -72,7 +72,7 @@ class MultiLock:
     async def _acquire(self, locks: list[Any], count: int, left: Callable[[], float | None]) -> bool:
         import asyncio
 
-        # All take their locks in the same order, and one who needs only some waits for none.
+        # Locks are always acquired in sorted order, and a caller that needs only some never blocks on one.
         wait = left if count == len(locks) else lambda: 0.0
         while not await _take(locks, count, wait):
             if left() == 0:
@@ -82,7 +82,7 @@ class MultiLock:
         return True
 
     def release(self) -> Any:
-        """Gives the locks back. Raises `ValueError` if they are not held."""
+        """Releases the locks. Raises `ValueError` if they are not held."""
         held, self._held = self._held, None
         if held is None:
             raise ValueError(f"the locks {self.names} are not held: acquire them first")
@@ -121,7 +121,7 @@ class MultiLock:
 
 
 async def _take(locks: list[Any], count: int, wait: Callable[[], float | None]) -> bool:
-    """Takes so many of the locks, or none."""
+    """Acquires `count` of the locks, or none."""
     missing = count
     try:
         for index, lock in enumerate(locks):

@@ -15,15 +15,15 @@ class _Text(str):
 
 
 def explain(*collections: Any) -> str:
-    """What `compute` would run on the engine, with its SQL, and why the rest runs as Python's tasks.
+    """Explains which parts of a computation would run on the SQL engine, with their SQL, and why the rest would not.
 
-    The collections are not computed, and no client is needed. The answer depends on Dask's setting `starling.native`,
-    on the installed Dask and pandas, and on whether the default client's program has SQL.
+    The collections are not computed, and no client is needed. The plan depends on the `starling.native` Dask setting,
+    on the installed Dask and pandas, and on whether the default client's `starling` binary includes SQL.
 
     Parameters
     ----------
     *collections
-        Frames, series or scalars of dask.dataframe, which are to be computed together.
+        Dask DataFrames, Series or scalars that would be computed together.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""SQL queries. The rows come in Arrow's stream format, which pandas, Polars and others read without a copy."""
+"""SQL query handles. Results arrive as an Arrow IPC stream, which pandas, Polars and others read without a copy."""
 
 from __future__ import annotations
 
@@ -75,12 +75,12 @@ class Query:
         self._client = client
         self._lock = threading.RLock()
         self._is_prefetched = not frames
-        # What has the rows now. Each holder replaces the one before, whose memory is then freed.
+        # The current holder of the rows. Each holder replaces the previous one, whose memory is then freed.
         self._rows: Task | StoredRows
         self._follow(start_query(client._session, request, frames), frames)
 
     def _follow(self, task: Task, sources: object) -> None:
-        """Expects the rows from this task, which must not keep the query alive."""
+        """Makes this task the holder of the rows. Its callback must not keep the query alive."""
         task.sources, self._rows = sources, task
         advance = weakref.WeakMethod(self._advance)
 
@@ -91,7 +91,7 @@ class Query:
         task.when_done(on_done)
 
     def _advance(self, is_wanted: bool = False) -> Task | StoredRows:
-        """Asks for rows that wait on the workers, if the client is to get them. Returns their holder at once."""
+        """Requests rows stored on the workers, if the client wants them. Returns the current holder without waiting."""
         with self._lock:
             rows = self._rows
             if isinstance(rows, Task) and rows.status != PENDING:
@@ -102,12 +102,12 @@ class Query:
             return self._rows
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
-        """Waits for the rows, and returns them as a table of pyarrow.
+        """Waits for the query, and returns the result as a `pyarrow.Table`.
 
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         import pyarrow
 
@@ -121,15 +121,15 @@ class Query:
         return pyarrow.concat_tables(fetch.load(self._client._session, left()) for fetch in fetches)
 
     def to_dask(self, **options: Any) -> dask.dataframe.DataFrame:
-        """Waits for the query, and returns its rows as a frame of Dask.
+        """Waits for the query, and returns the result as a Dask DataFrame.
 
-        A large result stays on the workers. That of a query over only files does so if this is called before it ends.
-        With `ORDER BY` the partitions follow each other in that order. The index of each counts from 0.
+        A large result stays on the workers. For a query that reads only files, this requires calling `to_dask` before
+        the query finishes. With `ORDER BY`, the partitions are in sort order. Each partition's index starts at 0.
 
         Parameters
         ----------
         **options
-            Those of `pyarrow.Table.to_pandas`.
+            Passed to `pyarrow.Table.to_pandas`.
 
         Raises
         ------
@@ -149,17 +149,17 @@ class Query:
         return partitions_to_dask(self._client, rows, options)
 
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
-        """Waits for the rows, and returns them as a frame of pandas.
+        """Waits for the query, and returns the result as a pandas DataFrame.
 
         Parameters
         ----------
         **options
-            Those of `pyarrow.Table.to_pandas`.
+            Passed to `pyarrow.Table.to_pandas`.
         """
         return self.to_arrow().to_pandas(**options)
 
     def to_polars(self) -> polars.DataFrame:
-        """Waits for the rows, and returns them as a frame of Polars."""
+        """Waits for the query, and returns the result as a Polars DataFrame."""
         import polars
 
         frame = polars.from_arrow(self.to_arrow())

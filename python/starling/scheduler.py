@@ -1,4 +1,4 @@
-"""What functions and plugins get in place of Dask's scheduler. The real one runs no Python."""
+"""An emulation of Dask's `Scheduler` object, for `run_on_scheduler` and plugins. The real scheduler runs no Python."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ _logger: Final = logging.getLogger("starling.scheduler")
 
 
 class Scheduler:
-    """The argument `dask_scheduler` of :meth:`Client.run_on_scheduler`. Its process has one, and runs all functions,
-    handlers and plugins on one event loop.
+    """The `dask_scheduler` argument of :meth:`Client.run_on_scheduler`. A single instance runs all functions, handlers
+    and plugins on one event loop.
 
     Attributes
     ----------
@@ -60,7 +60,7 @@ class Scheduler:
         self.loop = self.io_loop = event_loop.shared_loop()
         self._client = open_clients.get()
         self._observer, self._observing = Observer(self._client._session), asyncio.Lock()
-        # The pickles of the registered plugins, from which the next process makes them again.
+        # The pickles of the registered plugins, from which a restarted process restores them.
         self._registered: dict[str, bytes] = {}
         self._stored = Variable(_PLUGINS_VARIABLE, self._client)
         with contextlib.suppress(TimeoutError):
@@ -71,7 +71,7 @@ class Scheduler:
         thread_context.at_exit(functools.partial(event_loop.run_on, self.loop, self._close))
 
     def identity(self) -> dict[str, Any]:
-        """As :meth:`Client.scheduler_info`."""
+        """Like :meth:`Client.scheduler_info`."""
         with event_loop.blocking():
             return self._client.scheduler_info()
 
@@ -143,10 +143,10 @@ class Scheduler:
         advice = "this object only stands in for Dask's scheduler, so ask the client about tasks and workers"
         raise AttributeError(f"there is no Scheduler.{name}: {advice}")
 
-    # What clients call.
+    # Methods that clients call by name, so they cannot be renamed.
 
     async def _run(self, function: Callable[..., Any], args: Any, kwargs: Any, waits: bool) -> Any:
-        # The function may read what a plugin has counted of the client's last tasks.
+        # The function may read plugin state that should reflect the client's latest tasks.
         await self._notify_plugins()
         if "dask_scheduler" in _parameters_of(function):
             kwargs = {**kwargs, "dask_scheduler": self}

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from starling.scheduler import Scheduler
 
 NEVER_CALLED: Final = ("update_graph", "restart", "add_client", "remove_client", "valid_workers_downscaling")
-"""Dask's further hooks."""
+"""Hooks of Dask's `SchedulerPlugin` that Starling does not support."""
 _CALLED: Final = ("start", "add_worker", "remove_worker", "transition", "log_event", "before_close", "close")
 
 
@@ -44,15 +44,15 @@ class SchedulerPlugin:
     """
 
     idempotent: bool = False
-    """True if a plugin of the same name stays when this one is registered."""
+    """True to keep an already registered plugin with the same name, instead of replacing it."""
 
     async def start(self, scheduler: Scheduler) -> None:
-        """Called at the registration, which fails if this does, and after a restart of the process.
+        """Called on registration, which fails if this raises, and again after the process restarts.
 
         Parameters
         ----------
         scheduler
-            The stand-in for Dask's scheduler.
+            The emulated Dask scheduler.
         """
 
     def add_worker(self, scheduler: Scheduler, worker: str) -> Any:
@@ -61,7 +61,7 @@ class SchedulerPlugin:
         Parameters
         ----------
         scheduler
-            The stand-in for Dask's scheduler.
+            The emulated Dask scheduler.
         worker
             The worker's address.
         """
@@ -72,7 +72,7 @@ class SchedulerPlugin:
         Parameters
         ----------
         scheduler
-            The stand-in for Dask's scheduler.
+            The emulated Dask scheduler.
         worker
             The worker's address.
         stimulus_id

@@ -1,6 +1,6 @@
-"""Events, queues and variables that all programs and tasks of a cluster share.
+"""Distributed coordination primitives: events, variables and queues, shared by all clients and tasks of a cluster.
 
-Each has a name, and can be sent to tasks. Without a name it is a new one.
+Each is identified by its name, and can be passed to tasks. Without a name, a unique one is generated.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 
 
 class _Shared:
-    """Something with a name."""
+    """The base class of the named coordination primitives."""
 
     def __init__(self, name: str | None = None, client: Client | None = None) -> None:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
@@ -33,7 +33,7 @@ class _Shared:
 
     @assignable_property
     def client(self) -> Client:
-        """The client that was given, or else the default one at the first use."""
+        """The client passed to the constructor, or else the default client at the time of first use."""
         return self._resolved_client()
 
     def _resolved_client(self) -> Client:
@@ -56,7 +56,7 @@ class _Shared:
     def _store(
         self, value: Any, make_question: Callable[[str], Question], then: Callable[[Any], None], may_wait: bool
     ) -> None:
-        """Sends a value. If the cluster does not take it, its futures are released."""
+        """Sends a value. If the cluster rejects it, its futures are released."""
         client = self._resolved_client()
 
         def send() -> Any:
@@ -64,7 +64,7 @@ class _Shared:
             question = make_question(text).if_refused(
                 lambda: _shared_values.unlink_later(text, client._session), len(text) > _TEXT_BYTES_MAX
             )
-            # A write that is withdrawn may have happened all the same.
+            # A cancelled write may still have taken effect.
             question.runs_to_end = _shared_values.has_futures(text) and not may_wait
             return ask(client, question, then)
 
@@ -74,7 +74,7 @@ class _Shared:
         return cast(None, send_when_awaited() if is_awaited(client) else send())
 
     def __await__(self: _T) -> Generator[Any, None, _T]:
-        # Dask's are made by `await Queue()`.
+        # Asynchronous Dask code writes `await Queue()`.
         yield from ()
         return self
 
@@ -95,7 +95,7 @@ def _nothing(answer: object) -> None:
 
 
 def _in_time(then: Callable[[Any], _T], late: str) -> Callable[[Any], _T]:
-    """As `then`, but raises `TimeoutError` with this text if there is no answer."""
+    """Wraps `then`, so that an empty response raises `TimeoutError` with this message."""
 
     def take(answer: Any) -> _T:
         if answer is None:
@@ -106,14 +106,14 @@ def _in_time(then: Callable[[Any], _T], late: str) -> Callable[[Any], _T]:
 
 
 class Event(_Shared):
-    """A flag that all programs and tasks of the cluster can set and wait for. It can be sent to tasks.
+    """A distributed event, which all clients and tasks can set and wait for. It can be passed to tasks.
 
     Parameters
     ----------
     name
-        The name in the whole cluster. The default is a new, unique one.
+        The cluster-wide name. By default a unique name is generated.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
 
     Examples
     --------
@@ -127,7 +127,7 @@ class Event(_Shared):
     """
 
     def set(self) -> None:
-        """Sets the event, which wakes all who wait for it."""
+        """Sets the event, and wakes all waiters."""
         return self._ask("set_event", _nothing)
 
     def clear(self) -> None:
@@ -144,20 +144,20 @@ class Event(_Shared):
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         return self._ask("await_event", bool, wait_ms=_milliseconds(timeout))
 
 
 class Variable(_Shared):
-    """A value that all programs and tasks of the cluster can read and replace. It can be sent to tasks.
+    """A distributed variable, which all clients and tasks can read and set. It can be passed to tasks.
 
     Parameters
     ----------
     name
-        The name in the whole cluster. The default is a new, unique one.
+        The cluster-wide name. By default a unique name is generated.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
 
     Examples
     --------
@@ -176,7 +176,7 @@ class Variable(_Shared):
         value
             Up to 700 KB when pickled. It may be or contain futures, whose results the cluster then keeps.
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
         """
         return self._store(value, self._replacement, _nothing, may_wait=False)
 
@@ -189,7 +189,7 @@ class Variable(_Shared):
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
 
         def read(then: Callable[[str], Any]) -> Any:
@@ -214,16 +214,16 @@ class Variable(_Shared):
 
 
 class Queue(_Shared):
-    """A queue for all programs and tasks of the cluster. Each value goes to one caller. It can be sent to tasks.
+    """A distributed FIFO queue. Each value is delivered to one consumer. It can be passed to tasks.
 
     Parameters
     ----------
     name
-        The name in the whole cluster. The default is a new, unique one.
+        The cluster-wide name. By default a unique name is generated.
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
     maxsize
-        The number of values at which :meth:`put` waits; 0 for no such limit.
+        The size at which :meth:`put` blocks; 0 for no such limit.
 
     Examples
     --------
@@ -248,23 +248,23 @@ class Queue(_Shared):
         value
             Up to 700 KB when pickled. It may be or contain futures, whose results the cluster then keeps.
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         limits = {"maxsize": self.maxsize, "wait_ms": _milliseconds(timeout)}
         check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
         return self._store(value, lambda text: self._question("put", value=text, **limits), check, self.maxsize > 0)
 
     def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
-        """Waits for a value and takes it out, or raises `TimeoutError`.
+        """Waits for a value, and removes and returns it. Raises `TimeoutError` if none arrives in time.
 
-        A value that arrives while Ctrl-C ends the wait goes back to the end of the queue.
+        A value that arrives just as Ctrl-C interrupts the wait is put back at the end of the queue.
 
         Parameters
         ----------
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         batch
-            True for a list of the values that are there. A number waits for that many, and allows no timeout.
+            True to return a list of all available values. An integer waits for that many, and cannot have a timeout.
         """
         if batch:
             if batch is not True and timeout is not None:
@@ -320,7 +320,7 @@ class Queue(_Shared):
         return self._ask("length", int)
 
     def close(self) -> None:
-        """Accepted for Dask's sake, and has no effect: a queue exists as long as it has values."""
+        """Accepted for compatibility with Dask, and ignored: a queue exists as long as it has values."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Queue, (self.name, None, self.maxsize)

@@ -1,4 +1,4 @@
-"""A cluster on machines that `ssh` reaches."""
+"""`SSHCluster`: deploys a cluster over SSH."""
 
 from __future__ import annotations
 
@@ -19,39 +19,40 @@ from starling.cluster import Cluster, parse_bytes
 
 _CONNECT_SECONDS: Final = 5
 _LOGINS_MAX: Final = 8
-"""The logins to one host at a time. By default, sshd drops connections while 10 are not authenticated."""
+"""The maximum number of concurrent logins per host. By default, sshd drops connections beyond 10 unauthenticated
+ones."""
 
 
 class SSHCluster(Cluster):
     """A scheduler on the first host, and workers on the others. It returns once all have started.
 
-    :meth:`scale` and :meth:`adapt` choose how many of the hosts have workers. All nodes end with this program.
+    :meth:`scale` and :meth:`adapt` choose how many of the hosts run workers. All nodes exit with this program.
 
     Parameters
     ----------
     hosts
-        The machines, as `ssh` takes them. One may be named several times.
+        The machines, in any form that `ssh` accepts. A host may be listed several times.
     connect_options
-        A dict, or one for each host, with `username`, `port`, `client_keys`, `known_hosts`, `config`, `tunnel`,
-        `proxy_command`, `connect_timeout` or `keepalive_interval`. `~/.ssh/config` holds, too.
+        A dict, or one dict per host, with `username`, `port`, `client_keys`, `known_hosts`, `config`, `tunnel`,
+        `proxy_command`, `connect_timeout` or `keepalive_interval`. `~/.ssh/config` also applies.
     worker_options
         `n_workers` for each host, and their `nthreads`, `memory_limit`, `resources`, `local_directory`, `host`,
         `interface` or `preload`. Any other key is an option of a node, such as `spill_limit`.
     scheduler_options
         A dict with `host`, `interface`, `port`, `contact_address`, `dashboard` or `dashboard_address`.
     remote_python
-        The command of the interpreter there, or one for each host; by default the path of this program's.
+        The command that starts Python on the hosts, or one command per host; by default `sys.executable`.
     name, asynchronous
         As for :class:`starling.cluster.Cluster`.
     timeout
-        The longest wait for the scheduler, and then for the workers.
+        How long to wait for the scheduler, and then for the workers.
     worker_class, loop, security, silence_logs
-        Accepted for Dask's sake, and have no effect. Other classes than Dask's own, and certificates, are refused.
+        Accepted for compatibility with Dask, and ignored. Custom worker classes and certificates raise an error.
 
     Raises
     ------
     RuntimeError, TimeoutError
-        If a node does not start, with its last output. The others are ended.
+        A node did not start. The message includes its last output, and the other nodes are stopped.
 
     Examples
     --------
@@ -141,12 +142,12 @@ class SSHCluster(Cluster):
 
     @awaitable
     def close(self, timeout: float | None = None) -> None:
-        """Ends the workers, and then the scheduler.
+        """Shuts down the workers, and then the scheduler.
 
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
         """
         try:
             super().close()
@@ -169,7 +170,7 @@ class SSHCluster(Cluster):
         self._nodes[name] = neighbours[-count:]
 
     def _read_secret(self) -> str:
-        """The present secret. The companion replaces the file after a rotation."""
+        """The current secret. The companion replaces the file after a rotation."""
         return Path(self.secret_file).read_text().strip()
 
     def _stop_job(self, name: str) -> None:
@@ -194,7 +195,7 @@ def _for_each_host(option: str, value: Any, count: int) -> Sequence[Any]:
 
 
 def _arguments(options: Mapping[str, Any]) -> list[str]:
-    """Keyword arguments as options of a command."""
+    """Converts keyword arguments to command line options."""
     arguments = []
     for name, value in options.items():
         option = "--" + name.replace("_", "-")

@@ -1,4 +1,4 @@
-"""The worker of a task, and the program that a node starts to run tasks."""
+"""`Worker` and `get_worker`, and the entry point of worker processes: `python -m starling.worker`."""
 
 from starling._worker.main import main
 from starling._worker.slot import Worker, get_worker

@@ -1,1 +1,1 @@
-"""The implementation of `Client`: its methods by subject, and the helpers that only these use."""
+"""The implementation of `Client`: its methods grouped by topic, and their helpers."""

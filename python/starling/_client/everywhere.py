@@ -1,4 +1,5 @@
-"""Calls that run on each worker, beside its tasks. A worker's other processes repeat them before their next task."""
+"""Broadcast calls, as in `Client.run`. They bypass the task queue, and a worker's other processes replay them before
+their next task."""
 
 from __future__ import annotations
 
@@ -19,12 +20,12 @@ from starling._protocol.call_format import PickledCall
 
 
 def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> PickledCall:
-    """Pickles a call, whose function may ask for the worker."""
+    """Pickles a call whose function may take a `dask_worker` argument."""
     return call_format.pickle_call(call_format.pickle_function(with_worker(function)), args, kwargs)
 
 
 def with_worker(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The function, which gets the worker if it has the parameter `dask_worker`."""
+    """Wraps the function so that it receives the worker, if it has a `dask_worker` parameter."""
     # Not everything that can be called has a signature.
     with contextlib.suppress(TypeError, ValueError):
         if "dask_worker" in inspect.signature(function).parameters:
@@ -37,8 +38,8 @@ def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> 
 
 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
-    """Starts a call on these workers, each given by its name, its host or its address, or on all that
-    can run it. Returns the tasks by these names, or by the addresses."""
+    """Starts a call on the given workers (names, hosts or addresses), or on all with a compatible Python. Returns the
+    tasks keyed by the given names, or else by address."""
     present = session.ask("workers")
     able = [worker["address"] for worker in present if versions.runs_here(worker)]
     tasks: dict[str, Task] = {}
@@ -55,8 +56,8 @@ def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **
 
 
 def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -> dict[str, Any]:
-    """Waits for the tasks of :func:`start`."""
-    # An error here must not withdraw the call from the other workers.
+    """Waits for the tasks returned by :func:`start`, and returns their results by worker."""
+    # An error here must not cancel the call on the other workers.
     keep(tasks)
     found: dict[str, Any] = {}
     for name, task in tasks.items():
@@ -66,7 +67,7 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
             if error is None:
                 pieces = task.fetch().pieces(session)
                 found[name] = serialization.loads(pieces)
-                # A thread of this process has left a result here that cannot be pickled.
+                # With `processes=False`, an unpicklable result was pinned in this process.
                 pinned_results.unpin_reference(pieces[0])
         except TypeError as unpicklable:
             error = unpicklable
@@ -78,6 +79,6 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
 
 
 def keep(tasks: dict[str, Task]) -> None:
-    """Lets the tasks of :func:`start` run to their ends."""
+    """Keeps the tasks returned by :func:`start` alive until they complete."""
     for task in tasks.values():
         call_when_done(task, lambda: None)

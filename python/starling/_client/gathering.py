@@ -1,4 +1,4 @@
-"""The results of futures in nested lists, tuples, sets and dicts."""
+"""`Client.gather`: fetches the results of futures nested in lists, tuples, sets and dicts."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from starling._protocol.pinned_results import UnpicklableResultError
 from starling.future import Future, collect
 
 _FETCHES_MAX: Final = 64
-"""The number of results that are on their way at a time. Each may take a descriptor."""
+"""The maximum number of concurrent fetches. Each may hold a file descriptor."""
 
 
 def tasks_of(futures: Any) -> list[Task]:
-    """The tasks of the futures, each once."""
+    """The distinct tasks behind the futures."""
     found: list[Future] = []
     collect(futures, found)
     return list(dict.fromkeys([future._task for future in found]))
 
 
 def gather(futures: Any, skips: bool) -> Any:
-    """Waits for the results. Unless it `skips` failed tasks, it returns the `Failure` of the first one to fail."""
+    """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
     results: dict[Task, Any] = {}
     fetches: deque[tuple[Task, Fetch]] = deque()
-    # The number of the session's failures when these tasks were last looked through.
+    # The session's failure count when these tasks were last scanned for failures.
     failures = 0
     for task in tasks:
         while task.status == PENDING:
@@ -59,7 +59,7 @@ def _load(task: Task, fetch: Fetch, results: dict[Task, Any], skips: bool) -> No
 
 
 async def gather_async(futures: Any, skips: bool) -> Any:
-    """Awaits the results, and raises a failure. The wait for the tasks takes no thread."""
+    """Awaits the results, and raises the first failure. Waiting for the tasks does not occupy a thread."""
     await _until_ended(futures, skips)
     gathered = await in_thread(gather, futures, skips)
     if isinstance(gathered, Failure):
@@ -68,7 +68,7 @@ async def gather_async(futures: Any, skips: bool) -> Any:
 
 
 async def _until_ended(futures: Any, skips: bool) -> None:
-    """Waits until :func:`gather` has to wait for no task."""
+    """Waits until :func:`gather` would not block on any task."""
     tasks = {task.number: task for task in tasks_of(futures)}
 
     def register(wake: Callable[[], None]) -> None:
@@ -84,12 +84,12 @@ async def _until_ended(futures: Any, skips: bool) -> None:
         if tasks:
             await called_back(register)
     finally:
-        # The callbacks of pending tasks stay, and must not keep all others.
+        # Callbacks stay registered on pending tasks, and must not keep all the other tasks alive.
         tasks.clear()
 
 
 def _replace(value: Any, results: Mapping[Task, Any]) -> Any:
-    """The value with results in place of futures, and with `None` for those that have none."""
+    """Substitutes results for the futures in a nested value, and `None` for futures without a result."""
     if isinstance(value, Future):
         return results.get(value._task)
     kind = type(value)
@@ -103,7 +103,7 @@ def _replace(value: Any, results: Mapping[Task, Any]) -> Any:
 
 
 def like(container: Any, items: list[Any]) -> Any:
-    """The items in a container of the same built-in type, or in the same named tuple. Otherwise they stay a list."""
+    """Packs the items into the same type of tuple, set or named tuple as `container`. Any other type gives a list."""
     if isinstance(container, tuple) and hasattr(container, "_make"):
         return container._make(items)
     return type(container)(items) if type(container) in (tuple, set, frozenset) else items

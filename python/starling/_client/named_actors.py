@@ -1,4 +1,5 @@
-"""Actors that outlast their client. The task of each is a data set, so the cluster keeps it and can run it again."""
+"""Named actors, which outlive their client. Each actor's task is published as a dataset, so the cluster keeps it and
+can rerun it."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 _NAME_BYTES_MAX: Final = 200
 SCHEDULER: Final = "starling.scheduler"
-"""The name of the actor that stands in for Dask's scheduler."""
+"""The name of the actor that emulates Dask's scheduler."""
 
 
 def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs: Any, options: bytes) -> Actor | None:
@@ -40,13 +41,14 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
 
 
 def find(client: Client, name: str) -> Actor | None:
-    """Waits until the actor runs. `None` if there is none. Raises the error of a restart that has failed."""
+    """Waits until the actor is running. Returns `None` if it does not exist, and raises the error of a failed
+    restart."""
     task = _task_of(client, name)
     return _handle(client, name, task) if task else None
 
 
 def stop(client: Client, name: str) -> bool:
-    """False if there is no such actor."""
+    """Stops the actor. Returns false if it does not exist."""
     return bool(client._session.ask("unpublish", name=_data_set(name)))
 
 
@@ -62,7 +64,7 @@ def _task_of(client: Client, name: str) -> Task | None:
 
 
 def _exception(name: str, failure: Failure) -> BaseException:
-    """That of the constructor, which is the user's own code unless the actor is ours."""
+    """The constructor's exception. It is fully unpickled only for user-defined actors."""
     return plain_results.exception(failure) if name == SCHEDULER else failure.exception()
 
 
@@ -76,7 +78,7 @@ def _handle(client: Client, name: str, task: Task) -> Actor:
 
 
 def _resolve(module: str, name: str) -> Any:
-    """Has the pickle of a handle give the fields of its :class:`ActorInfo`."""
+    """Resolves the names in a pickled handle to stubs that yield the fields of its :class:`ActorInfo`."""
     stand_ins = {
         "Actor": lambda fields, source: fields,
         "ActorInfo": type("Fields", (), {"__new__": lambda _, *fields: fields}),

@@ -1,4 +1,4 @@
-"""The way to the process that stands in for Dask's scheduler: a named actor, which starts when it is first needed."""
+"""Access to the process that emulates Dask's scheduler: a named actor that is started on first use."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def find(client: Client) -> Actor | None:
     except (errors.ClusterLost, errors.VersionMismatch):
         raise
     except (errors.StarlingError, errors.FutureCancelledError):
-        # The cluster has given it up, and the next one needs its name.
+        # The cluster has abandoned this actor. Free its name for the next one.
         named_actors.stop(client, named_actors.SCHEDULER)
         return None
 
 
 def _start(client: Client) -> Actor | None:
-    # Libraries open ports there, and tell workers the host of the scheduler's address.
+    # Libraries open ports in this process, and point workers at the host of the scheduler's address.
     with event_loop.blocking():
         host = urllib.parse.urlsplit(client.scheduler_info().get("address", "")).hostname
     options = _options(host, None, None, _PRIORITY_MAX, True, "scheduler")

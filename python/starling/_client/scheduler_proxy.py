@@ -1,4 +1,4 @@
-"""`client.scheduler`: the calls by which libraries ask Dask's scheduler directly."""
+"""`client.scheduler`: emulates the RPC handle through which libraries call Dask's scheduler directly."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _OF_CLIENT: Final = {
     "processing": "processing",
     "retire_workers": "retire_workers",
 }
-"""Handlers of Dask's scheduler, with the client's method that has the same parameters and answer."""
+"""Maps handlers of Dask's scheduler to the `Client` methods with the same parameters and result."""
 
 
 class SchedulerProxy:
@@ -33,20 +33,20 @@ class SchedulerProxy:
 
     @property
     def address(self) -> str:
-        """`tcp://HOST:PORT` of the scheduler that leads now."""
+        """`tcp://HOST:PORT` of the current leader."""
         return self._client._describe_scheduler()["address"]  # type: ignore[no-any-return]
 
     addr = address
 
     async def who_has(self, keys: Iterable[Any] | None = None) -> dict[Any, list[str]]:
-        """The addresses of the workers that hold the results of these futures of the client, by their keys."""
+        """Maps the keys of this client's futures to the addresses of the workers that hold their results."""
         client, wanted = self._client, list(self._client.futures if keys is None else keys)
         futures = [Future(task, client, key) for key, task in client._session.find_all(wanted).items()]
         held = await in_thread(client.who_has, futures)
         return {key: list(held.get(key, ())) for key in wanted}
 
     async def set_metadata(self, keys: list[str], value: Any) -> None:
-        """As the client's method."""
+        """See :meth:`Client.set_metadata`."""
         await in_thread(self._client.set_metadata, keys, value)
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:

@@ -1,1 +1,1 @@
-"""What every part of a client builds on: the session, the event loop, and the current client and task."""
+"""The foundation of the client: the session, the event loop, and the current client and task."""

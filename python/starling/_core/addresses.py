@@ -1,6 +1,6 @@
 """The addresses of schedulers, `tcp://HOST:PORT`, and of workers, `tcp://HOST:PORT/ID`.
 
-`crates/pyhost/src/address.rs` makes them. Most functions here are also those of `distributed.comm`.
+`crates/pyhost/src/address.rs` generates them. Most functions here mirror `distributed.comm`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+
 
 
 def parse_address(addr: str, strict: bool = False) -> tuple[str, str]:
-    """The scheme of an address, and the rest. Without `strict`, a missing scheme is `tcp`."""
+    """Splits an address into scheme and location. Unless `strict`, a missing scheme defaults to `tcp`."""
     if not isinstance(addr, str):
         raise TypeError(f"the address is a {type(addr).__qualname__}: give a string")
     scheme, _, location = addr.rpartition("://")
@@ -26,7 +26,7 @@ def parse_address(addr: str, strict: bool = False) -> tuple[str, str]:
 
 
 def unparse_address(scheme: str, loc: str) -> str:
-    """Undoes :func:`parse_address`."""
+    """The inverse of :func:`parse_address`."""
     return f"{scheme}://{loc}"
 
 
@@ -46,7 +46,7 @@ def parse_host_port(address: str | tuple[str, int], default_port: str | int | No
 
 
 def unparse_host_port(host: str, port: int | None = None) -> str:
-    """Undoes :func:`parse_host_port`."""
+    """The inverse of :func:`parse_host_port`."""
     host = f"[{host}]" if ":" in host and not host.startswith("[") else host
     return host if port is None else f"{host}:{port}"
 
@@ -62,25 +62,25 @@ def get_address_host(addr: str) -> str:
 
 
 def resolve_address(addr: str) -> str:
-    """The address with an IP address in place of a host's name."""
+    """Replaces the host name in an address by its IP address."""
     (scheme, location), (host, port) = parse_address(addr), parse_host_port(addr)
     return unparse_address(scheme, unparse_host_port(ensure_ip(host), port) + "".join(location.partition("/")[1:]))
 
 
 def get_local_address_for(addr: str) -> str:
-    """The address of this machine, without a port, from which it reaches another one."""
+    """The local address, without a port, through which this machine reaches `addr`."""
     ip = ensure_ip(get_address_host(addr))
     return unparse_address(parse_address(addr)[0], unparse_host_port(get_ip(ip)))
 
 
 def ensure_ip(hostname: str) -> str:
-    """An IP address of a host, of IPv4 if it has one."""
+    """Resolves a host name to an IP address, preferring IPv4."""
     found = socket.getaddrinfo(hostname or "localhost", None, type=socket.SOCK_STREAM)
     return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])
 
 
 def get_ip(host: str = "198.51.100.1", port: int = 80) -> str:
-    """The IP address from which this machine reaches a host, or that of loopback if it has no route there.
+    """The local IP address through which this machine reaches a host, or the loopback address if there is no route.
 
     Only the routing table is read, and nothing is sent. The default is an address that is reserved for documentation,
     so it gives the interface of the default route.
@@ -95,12 +95,12 @@ def get_ip(host: str = "198.51.100.1", port: int = 80) -> str:
 
 
 def is_ticket(address: object) -> bool:
-    """True for the text of a ticket, whole or not, which must stay out of messages and of other processes."""
+    """True for a ticket, even a truncated one. Tickets are secrets, and must not reach messages or other processes."""
     return isinstance(address, str) and "starling://" in address
 
 
 def to_join(address: str) -> str:
-    """An address as the program's `--join` takes it."""
+    """Formats an address for the `--join` option of `starling`."""
     scheme, location = parse_address(address)
     if scheme not in ("tcp", "tls"):
         raise ValueError(f"Starling has no protocol {scheme!r}: give tcp://HOST:PORT, which is encrypted")
@@ -108,7 +108,7 @@ def to_join(address: str) -> str:
 
 
 def is_among(address: str, endpoints: Collection[str]) -> bool:
-    """True if an address that a program has given leads to one of these `HOST:PORT`."""
+    """True if a user-supplied address resolves to one of these `HOST:PORT` endpoints."""
     try:
         multiaddress = re.match(r"/\w+/([^/]+)/tcp/(\d+)", address)
         host, port = multiaddress.groups() if multiaddress else parse_host_port(address, DEFAULT_PORT)
@@ -118,7 +118,7 @@ def is_among(address: str, endpoints: Collection[str]) -> bool:
 
 
 def is_named(worker: Mapping[str, Any], name: str) -> bool:
-    """True if this is the worker's address, name, host, IP address, `HOST:PORT`, or the beginning of its id."""
+    """True if `name` is the worker's address, name, host, IP address, `HOST:PORT`, or a prefix of its id."""
     location, _, short_id = parse_address(name)[1].partition("/")
     if name in (worker["name"], worker["host"]) or worker["id"].startswith(name):
         return True
@@ -128,7 +128,7 @@ def is_named(worker: Mapping[str, Any], name: str) -> bool:
 
 
 def select(workers: list[dict[str, Any]], names: str | Iterable[str] | None) -> list[dict[str, Any]]:
-    """The workers that have one of these names, or without names all."""
+    """The workers that match any of the names, or all workers if no names are given."""
     wanted = [names] if isinstance(names, str) else list(names or ())
     ids: set[str] = set()
     for name in wanted:

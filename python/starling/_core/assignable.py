@@ -1,4 +1,4 @@
-"""A property whose name a user's subclass may also use for an attribute of its own."""
+"""A non-data `property`, so that a user's subclass can assign an instance attribute of the same name."""
 
 from __future__ import annotations
 

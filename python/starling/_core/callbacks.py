@@ -1,4 +1,4 @@
-"""Callbacks for the end of a task: on the callback thread, or as awaitables."""
+"""Task completion callbacks, run on a dedicated thread or exposed as awaitables."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from starling._core.session import Task
 
 
 async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
-    """Gives `register` a function, and waits until any thread has called it. The wait takes no thread."""
+    """Passes a callback to `register`, and waits until some thread calls it. Waiting does not occupy a thread."""
     import asyncio
 
     loop = asyncio.get_running_loop()
@@ -23,7 +23,7 @@ async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
             called.set_result(None)
 
     def call() -> None:
-        # The loop may be closed, and then nobody waits any more.
+        # The loop may be closed, in which case nobody is waiting.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(tell)
 
@@ -33,13 +33,13 @@ async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
 
 _Callback = Callable[[], Any]
 _followed: set[Task] = set()
-"""The tasks with callbacks. The session does not keep them."""
+"""Strong references to the tasks that have callbacks. The session holds only weak ones."""
 _callback_queue: queue.SimpleQueue[_Callback] | None = None
 _callback_lock = threading.Lock()
 
 
 def call_when_done(task: Task, function: _Callback) -> None:
-    """Keeps the task until it has ended, and then calls `function` on the thread for callbacks."""
+    """Keeps the task alive until it completes, and then calls `function` on the callback thread."""
 
     def ended() -> None:
         _followed.discard(task)
@@ -50,7 +50,7 @@ def call_when_done(task: Task, function: _Callback) -> None:
 
 
 def _callbacks() -> queue.SimpleQueue[_Callback]:
-    """The queue of the thread that runs the users' callbacks, which may wait for other futures."""
+    """The queue of the callback thread. User callbacks get their own thread because they may wait for other futures."""
     global _callback_queue
     with _callback_lock:
         if _callback_queue is None:
@@ -65,7 +65,7 @@ def _call_back(called: queue.SimpleQueue[_Callback]) -> None:
         try:
             function()
         except Exception:
-            # As the standard library's futures do: the callback's author sees it, and the next one is called.
+            # As in `concurrent.futures`: report the exception, and continue with the next callback.
             import traceback
 
             traceback.print_exc()

@@ -1,4 +1,4 @@
-"""What all groups of the client's methods share."""
+"""The base class of the mixins that make up `Client`."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 
 class ClientBase:
-    """A session with a cluster, and an event loop. :class:`starling.Client` unites the subclasses."""
+    """A cluster session and an event loop. :class:`starling.Client` combines the subclasses."""
 
     id: str
     cluster: Cluster | None
     _session: Session
     _key_scope = KeyScope()
     _is_async = False
-    """True for a client that was made with `asynchronous=True`."""
+    """True for a client that was created with `asynchronous=True`."""
 
     @property
     def _runs_in_threads(self) -> bool:
-        """True if the cluster is this program's, with `processes=False`."""
+        """True if this program started the cluster with `processes=False`."""
         return self.cluster is not None and self.cluster._runs_in_threads
 
     def _check_task_timeout(self, task_timeout: object) -> None:
@@ -42,7 +42,7 @@ class ClientBase:
 
     @assignable_property
     def asynchronous(self) -> bool:
-        """True if calls are to be awaited here: for an asynchronous client, and on the thread of :attr:`loop`."""
+        """True if methods return awaitables here: for an asynchronous client, and on the thread of :attr:`loop`."""
         thread = event_loop.this_thread
         return (self._is_async or thread.runs_loop) and not thread.is_blocking
 
@@ -65,9 +65,9 @@ class ClientBase:
         Parameters
         ----------
         func, *args, **kwargs
-            The call.
+            The coroutine function and its arguments.
         asynchronous
-            True to return an awaitable at once. The default is :attr:`asynchronous`.
+            True to return an awaitable immediately. The default is :attr:`asynchronous`.
         callback_timeout
             The time after which the call is cancelled, and raises `TimeoutError`.
 

@@ -18,7 +18,7 @@ _UNITS: Final = {
 
 
 def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
-    """A time limit in seconds, which may be written as in `"10s"` or `"100 ms"`."""
+    """Converts a timeout, which may be a string like `"10s"` or `"100 ms"`, to seconds."""
     if isinstance(timeout, datetime.timedelta):
         return timeout.total_seconds()
     if timeout is not None and not isinstance(timeout, (int, float, str)):
@@ -32,7 +32,7 @@ def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
 
 
 def deadline(timeout: float | str | None) -> Callable[[], float | None]:
-    """A function that tells the seconds that are left."""
+    """Starts a countdown, and returns a function that gives the remaining seconds."""
     limit = seconds(timeout)
     if limit is None:
         return lambda: None

@@ -1,7 +1,7 @@
-"""The event loop of `client.loop`, and the rule by which a call blocks or is awaited.
+"""The event loop behind `client.loop`, and the decorators that make a method either block or return an awaitable.
 
-Clients need no loop themselves. Libraries run their coroutines on this one, which starts on a thread of its own when
-it is first used, and serves all clients of the process. asyncio is imported late, since workers import this module.
+Clients need no loop themselves. Libraries run their coroutines on this one, which starts on its own thread on first use
+and is shared by all clients of the process. asyncio is imported lazily, since workers import this module.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 _THREADS_MAX: Final = 64
-"""The number of awaited calls of one loop that run at a time. Further ones wait for their turn."""
+"""The maximum number of concurrent :func:`in_thread` calls per loop. Additional calls wait."""
 
 
 class _ThisThread(threading.local):
     runs_loop = False
     """True on the thread of :func:`shared_loop`."""
     is_blocking = False
-    """True inside of :func:`blocking`."""
+    """True inside :func:`blocking`."""
     turns: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
-    """The loop that has last called :func:`in_thread` here, and what bounds its threads."""
+    """The loop that last called :func:`in_thread` on this thread, and the semaphore that limits its threads."""
 
 
 this_thread: Final = _ThisThread()
@@ -41,7 +41,7 @@ this_thread: Final = _ThisThread()
 
 @contextlib.contextmanager
 def blocking() -> Iterator[None]:
-    """Inside of the block, the calls of all clients and futures on this thread wait, and are not awaited."""
+    """Makes the methods of all clients and futures block on this thread, instead of returning awaitables."""
     before, this_thread.is_blocking = this_thread.is_blocking, True
     try:
         yield
@@ -51,7 +51,7 @@ def blocking() -> Iterator[None]:
 
 def awaitable(method: _Method) -> _Method:
     """Makes a blocking method return a coroutine if it is called with `asynchronous=True`, or if its object is
-    `asynchronous`. The method itself always runs inside of :func:`blocking`."""
+    `asynchronous`. The method itself always runs inside :func:`blocking`."""
 
     @functools.wraps(method)
     def call(self: Any, /, *args: Any, asynchronous: bool | None = None, **options: Any) -> Any:
@@ -64,8 +64,8 @@ def awaitable(method: _Method) -> _Method:
 
 
 def awaitable_eagerly(method: _Method) -> _Method:
-    """As :func:`awaitable`, for a short method without a result. A blocking client runs it at once, so that it takes
-    effect also if nobody awaits it."""
+    """Like :func:`awaitable`, for a quick method without a result. A blocking client runs it immediately, so that it
+    takes effect even if it is never awaited."""
     lazy = awaitable(method)
 
     @functools.wraps(method)
@@ -84,7 +84,7 @@ class _Done:
 
 
 async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
-    """Awaits a blocking call. Unlike `asyncio.to_thread`, one that was given up does not keep the program alive."""
+    """Awaits a blocking call. Unlike with `asyncio.to_thread`, an abandoned call does not block interpreter exit."""
     import asyncio
 
     outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
@@ -95,7 +95,7 @@ async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any)
                 with blocking():
                     outcome.set_result((function(*args, **options), None))
             except BaseException as error:
-                # As an exception of the future, asyncio would take a cancelled task for its own cancellation.
+                # With `set_exception`, asyncio would mistake a cancelled cluster task for its own cancellation.
                 outcome.set_result((None, error))
 
     loop = asyncio.get_running_loop()
@@ -113,7 +113,7 @@ def _unpack(result: Any, error: BaseException | None) -> Any:
 
 
 async def call_within(call: Callable[[], Any], timeout: float | None) -> Any:
-    """Calls a function, and awaits what it returns if that can be awaited."""
+    """Calls a function, and awaits its result with a timeout if it is awaitable."""
     import asyncio
 
     result = call()
@@ -131,7 +131,7 @@ def run_on(
     call: Callable[[], Awaitable[Any]],
     wait: Callable[[threading.Event], object] = threading.Event.wait,
 ) -> Any:
-    """Runs a coroutine on the loop of another thread, and waits for it by `wait`. Ctrl-C cancels it."""
+    """Runs a coroutine on another thread's loop, and blocks in `wait` until it completes. Ctrl-C cancels it."""
     import asyncio
 
     if running_asyncio_loop() is loop.asyncio_loop:
@@ -141,7 +141,7 @@ def run_on(
         try:
             return await call(), None
         except (Exception, SystemExit, KeyboardInterrupt) as error:
-            # The last two would end the loop.
+            # The last two would stop the loop.
             return None, error
 
     outcome, ended = asyncio.run_coroutine_threadsafe(run(), loop.asyncio_loop), threading.Event()
@@ -154,7 +154,7 @@ def run_on(
 
 
 class PlainLoop:
-    """What `client.loop` is where Tornado is not installed: the part of its `IOLoop` that schedules calls."""
+    """The fallback for `client.loop` without Tornado: the subset of `IOLoop` that schedules callbacks."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.asyncio_loop = loop
@@ -187,7 +187,7 @@ _shared_lock = threading.Lock()
 
 
 def shared_loop() -> Any:
-    """The loop of the clients that are not asynchronous."""
+    """The loop shared by all blocking clients."""
     global _shared
     import asyncio
 
@@ -202,7 +202,7 @@ def shared_loop() -> Any:
 def _serve(loop: asyncio.AbstractEventLoop, started: concurrent.futures.Future[Any]) -> None:
     this_thread.runs_loop = True
     loop.call_soon(lambda: started.set_result(running_loop()))
-    # A library may stop what it takes for the loop of its own client.
+    # A library may stop the loop, assuming that it belongs to its own client.
     while True:
         with contextlib.suppress(SystemExit, KeyboardInterrupt):
             loop.run_forever()

@@ -1,4 +1,4 @@
-"""The keys that a program chooses by hand, where several clients use one session."""
+"""Namespaces for user-chosen task keys, for when several clients share one session."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from starling._core.session import Session, Task, with_suffix
 
 
 class KeyScope:
-    """A key means the same task for all clients of the session."""
+    """The default scope: a key refers to the same task for all clients of the session."""
 
     def resolve(self, key: Any) -> Any:
-        """The key by which the session knows this client's task of that name."""
+        """Translates this client's key to the key that the session uses."""
         return key
 
     def add(self, task: Task) -> None:
-        """Notes that this client has chosen the task's key."""
+        """Records that this client chose the task's key."""
         task.is_named = True
 
 
 class PrivateKeyScope(KeyScope):
-    """For a client that a task makes: its answers must not depend on the other tasks of its process."""
+    """The scope of a client created inside a task, whose results must not depend on other tasks in the process."""
 
     def __init__(self, session: Session) -> None:
         self._session, self._suffix = session, uuid.uuid4().hex

@@ -1,4 +1,4 @@
-"""The open clients of this process: which is the default, which is current, and with which Dask computes."""
+"""The registry of this process's open clients: the default client, the current client, and Dask's scheduler."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 client_class: type[Client]
 """`starling.client` registers its class here, for the lower layers that create clients."""
 listeners: Final[list[Callable[[Client | _Scheduler | None, bool], None]]] = []
-"""Are called after each change, with the scheduler that Dask is to use, and whether any client is open."""
+"""Called after each change, with the scheduler that Dask should use, and whether any client is open."""
 
 current: Final[contextvars.ContextVar[Client | None]] = contextvars.ContextVar("current_client", default=None)
 """The client of the enclosing :func:`as_current`."""
@@ -26,13 +26,13 @@ current: Final[contextvars.ContextVar[Client | None]] = contextvars.ContextVar("
 _lock = threading.RLock()
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
 _defaults: list[Client] = []
-"""The open clients that were made with `set_as_default`. A program need not keep them."""
+"""Strong references to the open clients created with `set_as_default`, so that the program need not keep any."""
 _current_blocks = 0
-"""The number of open blocks of :func:`as_current` on all threads."""
+"""The number of active :func:`as_current` blocks across all threads."""
 _fallback: _Scheduler | None = None
 """Dask's scheduler while there is no default client."""
 of_slot: Client | None = None
-"""The client of this process's tasks, once one has asked for it. It is never closed."""
+"""The client shared by this process's tasks, created on first use. It is never closed."""
 
 
 def add(client: Client, is_default: bool) -> None:
@@ -61,7 +61,7 @@ def is_open(client: Client) -> bool:
 
 
 def default() -> Client | None:
-    """The default client that was made last and is open, or else that of the tasks."""
+    """The newest open default client, or else the tasks' client."""
     with _lock:
         return next(filter(is_open, reversed(_defaults)), of_slot)
 
@@ -79,7 +79,7 @@ def find() -> Client | None:
 
 
 def get() -> Client:
-    """As :func:`find`, but raises `ValueError` if there is none."""
+    """Like :func:`find`, but raises `ValueError` if there is none."""
     return required(find())
 
 
@@ -91,7 +91,7 @@ def required(client: Client | None) -> Client:
 
 
 def connected_to(address: str) -> Client | None:
-    """An open client that was made with this address."""
+    """An open client that was created with this address."""
     with _lock:
         return next((client for client in _clients if client._address == address and is_open(client)), None)
 
@@ -116,7 +116,7 @@ def _count_blocks(count: int) -> None:
 
 
 def serve_tasks(has_distributed: bool) -> None:
-    """In a slot: has Dask compute on the cluster. Without the real `distributed`, it finds the stand-in by itself."""
+    """In a slot: makes Dask compute on the cluster. Without the real `distributed`, Dask finds the shim by itself."""
     global _fallback
     _fallback = TASKS_SCHEDULER if has_distributed else None
     for listener in listeners:
@@ -124,7 +124,7 @@ def serve_tasks(has_distributed: bool) -> None:
 
 
 def _tell_dask() -> None:
-    """Makes the last default client Dask's scheduler. An asynchronous one cannot be that."""
+    """Sets the newest blocking default client as Dask's scheduler."""
     with _lock:
         scheduler = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
         scheduler = TASKS_SCHEDULER if _current_blocks else scheduler
@@ -134,7 +134,7 @@ def _tell_dask() -> None:
 
 
 class _Scheduler:
-    """A scheduler for Dask that always blocks. Without a client it is `scheduler="starling"`, and uses that of
+    """A blocking Dask scheduler. Without a client it implements `scheduler="starling"`, and uses
     :func:`starling.get_client`."""
 
     _client: Client | None = None
@@ -153,7 +153,7 @@ class _Scheduler:
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler inside of `as_current`, and of tasks for which Dask would look into the real `distributed`."""
+"""The scheduler inside `as_current`, and in tasks where Dask would otherwise consult the real `distributed`."""
 
 
 @atexit.register

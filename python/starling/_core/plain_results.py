@@ -1,4 +1,4 @@
-"""The outcomes of the calls that a client makes for its own purposes. None of them can run code in the client."""
+"""Restricted unpickling of the results and exceptions of internal calls, so that they cannot run code in the client."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from starling._protocol import error_format, exception_pickles, plain_pickles, w
 
 _ASSEMBLE: Final = ("starling._exceptions", "_assemble")
 _TEXT: Final = re.compile(r"^(?:([\w.]+)\.)?(\w+)(?:: (.*)|$)", re.MULTILINE | re.DOTALL)
-"""The module, class and message in the text of an exception. A `SyntaxError` has indented lines before them."""
+"""Matches the module, class and message of a formatted exception. A `SyntaxError` has indented lines before them."""
 
 
 def load(task: Task, resolve: plain_pickles.Resolve | None = None) -> Any:
@@ -34,8 +34,8 @@ def load(task: Task, resolve: plain_pickles.Resolve | None = None) -> Any:
 
 
 def exception(failure: Failure) -> BaseException:
-    """As `failure.exception()`, without calling a constructor. The exception keeps its class if this process has
-    imported that, and its arguments and attributes if they are plain data."""
+    """Like `failure.exception()`, but calls no constructor. The exception keeps its class if that is already imported,
+    and its arguments and attributes if they are plain data."""
     try:
         return error_format.unpack(failure.reason, failure.text, failure.pickled, _load_exception)
     except Exception:
@@ -44,7 +44,7 @@ def exception(failure: Failure) -> BaseException:
 
 @dataclasses.dataclass
 class _Parts:
-    """What a pickle makes in place of an exception."""
+    """The inert placeholder that is unpickled instead of an exception."""
 
     kind: type[Exception]
     args: tuple[Any, ...]
@@ -65,7 +65,7 @@ def _load_exception(pickled: bytes, text: str) -> BaseException:
     with contextlib.suppress(Exception):
         if isinstance(parts := plain_pickles.loads(pickled, _resolve), _Parts):
             return parts.assemble()
-    # A class of the program's script comes with its code, and tblib has a pickle of its own for all exceptions.
+    # Classes from the user's script are pickled by value, and tblib installs its own reducer for all exceptions.
     if found := _TEXT.search(text):
         module, name, message = found.groups()
         with contextlib.suppress(Exception):
@@ -83,7 +83,7 @@ def _resolve(module: str, name: str) -> Callable[..., _Parts]:
 
 def _find_class(module: str, name: str, fallback: str = "") -> type[Exception]:
     for source in (module.replace("__mp_main__", "__main__"), fallback):
-        # A lazy module would answer an attribute by an import.
+        # `getattr` on a lazy module would trigger an import.
         found = getattr(sys.modules.get(source), "__dict__", {}).get(name)
         if isinstance(found, type) and issubclass(found, Exception):
             return found

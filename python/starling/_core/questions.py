@@ -1,4 +1,4 @@
-"""Questions that may wait for long, which an asynchronous client awaits."""
+"""Long-running requests to the cluster, which block or are awaited depending on the client."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _T = TypeVar("_T")
 
 
 def is_awaited(client: ClientBase) -> bool:
-    """True for an asynchronous client on the thread of an event loop. Other threads wait themselves."""
+    """True for an asynchronous client on an event loop's thread. On other threads, calls block."""
     if not client.asynchronous:
         return False
     import asyncio
@@ -32,8 +32,8 @@ def ask(
     give_back: Callable[[Any], None] = lambda _: None,
     wait: Callable[[Question], Any] = Question.answer,
 ) -> _T:
-    """What `then` makes of the answer; if :func:`is_awaited`, an awaitable of that. If Ctrl-C or a cancellation
-    ends the wait, the answer goes to `give_back`. Threads get the answer by `wait`."""
+    """Sends a request, and returns `then(answer)`, or an awaitable of it if :func:`is_awaited`. If Ctrl-C or a
+    cancellation interrupts the wait, the answer is passed to `on_late_answer`. Blocking callers wait through `wait`."""
     if is_awaited(client):
         return cast(_T, _ask_async(question, then, give_back))
     try:

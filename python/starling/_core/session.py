@@ -1,6 +1,6 @@
-"""A client's side of a connection: its tasks, their ends, and questions to the cluster.
+"""The client side of a connection: task state, result fetches, and RPCs to the cluster.
 
-One thread reads the connection. It is the one that runs the callbacks of :meth:`Task.when_done`, which must not block.
+One reader thread handles incoming frames. It runs the :meth:`Task.when_done` callbacks, which must not block.
 """
 
 from __future__ import annotations
@@ -38,24 +38,24 @@ _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _TOKEN: Final = re.compile("(?![0-9]{12})[0-9a-f]{12}|[0-9]{15}")
-"""A piece of a hash, of a UUID or of an object's id, and not a date with its time."""
+"""Matches part of a hash, UUID or object id, but not a timestamp."""
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
 _FIRED_MAX: Final = 100_000
-"""The largest number of tasks in one request to fire and forget."""
+"""The maximum number of tasks per fire-and-forget request."""
 _SCATTERED_MIN: Final = 1024 * 1024
-"""From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
+"""The size from which a call's arguments are scattered to a worker, instead of passing through the scheduler."""
 
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
 
 def has_token(key: Any) -> bool:
-    """True if the key has a hash or UUID, so that all tasks of this key do the same."""
+    """True if the key contains a hash or UUID, so that equal keys imply the same computation."""
     return _TOKEN.search(str(key)) is not None
 
 
 def with_suffix(key: Any, suffix: str) -> Any:
-    """The key with a longer name. The keys of one collection keep a common one."""
+    """Appends a suffix to the key's name. The keys of one collection still share a name."""
     return (with_suffix(key[0], suffix), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
 
 
@@ -63,12 +63,12 @@ def _show_warning(text: str) -> None:
     try:
         warnings.warn(text, RuntimeWarning, stacklevel=1)
     except RuntimeWarning:
-        # The program has made warnings errors, but no caller could catch one on the thread that reads.
+        # Warnings are configured as errors, but no caller could catch one on the reader thread.
         print(f"RuntimeWarning: {text}", file=sys.stderr)
 
 
 class _Latch:
-    """As `threading.Event` for one wait of one thread, in a fraction of its time."""
+    """A faster `threading.Event`, for a single wait by a single thread."""
 
     __slots__ = ("_signals",)
 
@@ -112,7 +112,7 @@ class Failure:
 
 
 class Task:
-    """A task or scattered value of this client. The cluster keeps the output until this object is gone."""
+    """A task or scattered value of this client. The cluster keeps its output until this object is collected."""
 
     __slots__ = (
         "__weakref__",
@@ -131,27 +131,27 @@ class Task:
     )
 
     sources: object
-    """Set for queries and their partitions: what keeps the scattered tables that they may be computed from again."""
+    """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
     _successor: Task
-    """The task that has taken over the key, if one has. Graphs with a future of this one find that."""
+    """The newer task with the same key, if any. Graphs that contain a future of this task resolve to the successor."""
 
     def __init__(self, session: Session, number: int, key: Any) -> None:
         self._session = session
         self.number = number
         self.key = key
         self.is_named = False
-        """True if the key says nothing about the value, since the program has chosen it."""
+        """True if the user chose the key, so that it does not identify the value."""
         self.status = PENDING
         self.failure: Failure | None = None
-        # The value if it was small enough to come with the news of its end.
+        # The result, if it was small enough to arrive inline with the completion message.
         self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
         self._fetches: deque[Fetch] | None = None
-        # True from a cancellation until the cluster reports the end, which is known here by then.
+        # True from a cancellation until the cluster's completion message arrives, which is then ignored.
         self._has_stale_end = False
 
     def __del__(self) -> None:
-        # This runs at any moment and on any thread, so that it must take no lock.
+        # This can run at any time on any thread, so it must not take a lock.
         session = self._session
         session._by_number.pop(self.number, None)
         session._gone.append(self.key)
@@ -159,7 +159,7 @@ class Task:
             session._connection.release(self.number)
 
     def when_done(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` once the task has ended: at once, or later on the thread that reads."""
+        """Calls `callback` when the task is done: immediately, or later on the reader thread."""
         with self._session._lock:
             if self.status == PENDING:
                 if self._callbacks is None:
@@ -169,7 +169,7 @@ class Task:
         callback()
 
     def wait(self, timeout: float | None = None, flags: int | None = 0) -> None:
-        """Waits until the task has ended. `flags` are those of :meth:`Session.wait_for`."""
+        """Waits until the task is done. For `flags`, see :meth:`Session.wait_for`."""
         if self.status != PENDING:
             return
         ended = _Latch()
@@ -178,7 +178,7 @@ class Task:
             raise TimeoutError(f"{self.key} has not ended in time: it continues, and you can wait again")
 
     def wait_or_fail(self, failures: int) -> None:
-        """Waits until the task has ended, or until the session has more than so many failures."""
+        """Waits until the task is done, or the session's failure count exceeds `failures`."""
         session, news = self._session, threading.Event()
         with session._lock:
             if session.failures != failures:
@@ -192,7 +192,7 @@ class Task:
                 session._wait_for_failure.discard(news)
 
     def fetch(self) -> Fetch:
-        """Asks for the value. The task has ended."""
+        """Requests the result of a task that is done."""
         if self._value is not None or self.failure is not None:
             return Fetch(self._value, self.failure)
         fetch = Fetch()
@@ -207,7 +207,7 @@ class Task:
         return fetch
 
     def _take(self, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
-        """Takes news of the end, or the answer to a fetch. The lock and the result are as with :meth:`_end`."""
+        """Handles a completion message or a fetch response. Locking and return value are as for :meth:`_end`."""
         if self._fetches and (value is not None or failure is not None):
             self._fetches.popleft().arrive(value, failure)
             return ()
@@ -217,7 +217,7 @@ class Task:
         return self._end(failure.status if failure else FINISHED, value, failure)
 
     def _end(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
-        """Records the end. The session's lock is held. Returns the callbacks to run without it."""
+        """Records the final state, with the session's lock held. Returns the callbacks to run after unlocking."""
         callbacks, self._callbacks = self._callbacks or (), None
         self.status, self._value, self.failure = status, value, failure
         if failure is not None:
@@ -228,7 +228,7 @@ class Task:
 
 
 class Released(Task):
-    """What a future has in place of a task that it has let go."""
+    """The placeholder that a future holds after releasing its task."""
 
     __slots__ = ()
 
@@ -237,11 +237,11 @@ class Released(Task):
         self.status, self.failure = CANCELLED, Failure(errors.CANCELLED, f"{task.key} was released: submit it again")
 
     def __del__(self) -> None:
-        """Other futures may still have the task."""
+        """Releases nothing, since other futures may still hold the task."""
 
 
 class Fetch:
-    """A value or an answer on its way."""
+    """An in-flight request for a result."""
 
     __slots__ = ("arrived", "failure", "value")
 
@@ -261,7 +261,7 @@ class Fetch:
         return serialization.loads(self.pieces(session, timeout))
 
     def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
-        """Waits for the pieces of the value."""
+        """Waits for the serialized value: the pickle and its out-of-band buffers."""
         if self.arrived is not None and not session.wait_for(self.arrived, timeout):
             raise TimeoutError("the result has not arrived in time: ask for it again")
         if self.failure is not None:
@@ -271,7 +271,7 @@ class Fetch:
 
 
 class Question:
-    """A question to the cluster, and its answer. Both are JSON."""
+    """An RPC to the cluster. Request and response are JSON."""
 
     __slots__ = (
         "_body",
@@ -298,12 +298,12 @@ class Question:
         self._undo: Callable[[], None] | None = None
         self._is_too_large = False
         self.runs_to_end = False
-        """True if :meth:`withdraw` lets the cluster go on."""
+        """True if :meth:`withdraw` must not cancel the request on the cluster."""
         self.on_arrival: Callable[[], None] | None = None
-        """Is called with the session's lock when the answer has come. It is set before the question is asked."""
+        """Called with the session's lock held when the response arrives. Must be set before :meth:`ask`."""
 
     def ask(self) -> Question:
-        """Asks, and does not wait."""
+        """Sends the request without waiting."""
         session = self._session
         session.check()
         with session._lock:
@@ -316,14 +316,14 @@ class Question:
         return self
 
     def answer(self, timeout: float | None = None, flags: int | None = wire.NOT_FOR_TASKS) -> Any:
-        """Asks, and waits for the answer. `flags` are those of :meth:`Session.wait_for`."""
+        """Sends the request, and waits for the response. For `flags`, see :meth:`Session.wait_for`."""
         self.ask()
         if not self._session.wait_for(self.arrived, timeout, flags):
             raise TimeoutError(f"the cluster has not answered {self._name!r} after {timeout} s")
         return self.told()
 
     def told(self) -> Any:
-        """The answer, which has come."""
+        """Returns the response, which must have arrived, or raises its error."""
         if self._failure is not None:
             raise self._failure.exception()
         told = json.loads(self._body or b"{}")
@@ -332,34 +332,34 @@ class Question:
         return told.get("ok")
 
     def withdraw(self, give_back: Callable[[Any], None] = lambda answer: None) -> None:
-        """Ends the wait in the cluster, too, after the caller was interrupted. An answer that has come or still comes
-        goes to `give_back`, perhaps on the thread that reads, so that it must not block."""
+        """Cancels the request after the caller was interrupted. A response that arrived, or still arrives, is passed to
+        `on_late_answer`, which may run on the reader thread and must not block."""
         with self._session._lock:
             self._give_back = give_back
             is_open = self._number in self._session._asked
         if not is_open:
             self._return()
         elif not self.runs_to_end:
-            # The answer will be empty, also if the request has had its effect.
+            # The response will be empty, even if the request took effect.
             self._undo = None
             self._session._connection.put(wire.CANCEL, self._number)
             self._session._connection.wake()
 
     def if_refused(self, undo: Callable[[], None], is_too_large: bool) -> Question:
-        """Has `undo` called if the request has certainly had no effect, also if nobody waits for it any more. It must
-        not block. An error proves that only for a request that is too large."""
+        """Registers `undo`, which runs if the request definitely had no effect, even if nobody is waiting any more. It
+        must not block. An error response proves that only for an oversized request."""
         self._undo, self._is_too_large = undo, is_too_large
         return self
 
     def _arrive(self, body: bytes | None, failure: Failure | None = None) -> None:
-        """Takes the answer. The session's lock is held."""
+        """Stores the response, with the session's lock held."""
         self._body, self._failure = body, failure
         self.arrived.set()
         if self.on_arrival is not None:
             self.on_arrival()
 
     def _return(self) -> None:
-        """Gives back what came too late, if anything did, and undoes the preparations of a refused request."""
+        """Hands over a response that arrived after :meth:`withdraw`, and rolls back a refused request."""
         if self._undo is not None and (self._is_too_large or json.loads(self._body or b"{}") == {"ok": None}):
             self._undo()
         if self._give_back is not None and self._body is not None:
@@ -376,13 +376,13 @@ class Session:
         self._lock = threading.Lock()
         self._numbers = itertools.count(1)
         self._by_number: dict[int, weakref.ref[Task]] = {}
-        # Changed only with the lock. Finalizers, which cannot take it, leave the keys to remove in `_gone`.
+        # Modified only under the lock. Finalizers cannot take it, so they queue their keys for removal in `_gone`.
         self._by_key: dict[Any, weakref.ref[Task]] = {}
         self._gone: deque[Any] = deque()
         self._asked: dict[int, Question] = {}
-        # The events for which threads wait, by the threads.
+        # The event that each blocked thread is waiting for, by thread id.
         self._awaited: dict[int, threading.Event | _Latch] = {}
-        # A number between those of the tasks before the last cancellation and those after it.
+        # Tasks with a lower number were created before the last cancellation.
         self._last_cancellation = 0
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
@@ -390,16 +390,16 @@ class Session:
         self._over: Failure | None = None
         self._is_forked = False
         self.before_waiting: Callable[[int], Callable[[], None] | None] | None = None
-        """In a slot: tells the node that a task waits, by a WAITS with these flags. Returns what tells it that the task
-        goes on."""
+        """In a slot: sends a WAITS with these flags to report that a task is blocked. Returns a callback that reports
+        that it has resumed."""
         self.has_submitted = False
         """True once the client has submitted a call."""
-        # The unfinished fire-and-forget tasks, which stay to be found by their keys.
+        # Unfinished fire-and-forget tasks, kept alive so that they can be found by key.
         self._fired: set[Task] = set()
         self.has_fired = False
         """True once the client has tasks that outlive it."""
         self.no_sql_reason: str | None = None
-        """Why the program cannot run queries, and what to do about it. None if it can, or has not said."""
+        """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.keys = TaskKeys()
         connection.start_writer()
         _sessions.add(self)
@@ -409,7 +409,7 @@ class Session:
     def submit(
         self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
     ) -> Task:
-        """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
+        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key."""
         pieces, inputs = self.prepare_call(key, call)
         self.has_submitted = True
         before = _SUBMIT.pack(len(options), len(inputs)) + options
@@ -418,25 +418,25 @@ class Session:
         task = self.new_task(key)
         self.keys.recent.append((task.number, key))
         self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, before))
-        # Only now, or Ctrl-C could leave a task to be found that was never sent.
+        # Register the key last, or Ctrl-C could leave behind a task that was never sent.
         if is_listed:
             self.name(key, task)
         return task
 
     def prepare_call(self, key: Any, call: PickledCall) -> PickledCall:
-        """The call as :meth:`submit` sends it, for a caller that has to keep all of its inputs."""
+        """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
         pieces, inputs = call
         if self.keys.are_sent and pieces:
             pieces = [with_key(pieces[0], key), *pieces[1:]]
         if sum(map(len, pieces)) >= _SCATTERED_MIN:
-            # The scheduler takes only small calls. This one becomes the task's last input.
+            # The scheduler accepts only small calls, so scatter this one as the task's last input.
             return [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
         return pieces, inputs
 
     def submit_all(
         self, head: Buffer, inputs: Sequence[Input], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]
     ) -> list[Task]:
-        """As :meth:`submit` for small calls. Each has one piece, which consists of `head` and its tail."""
+        """Submits many small calls in one frame. Each call is a single buffer: `head` followed by its tail."""
         if not keys:
             return []
         self.has_submitted = True
@@ -464,7 +464,7 @@ class Session:
         return wire.pack_numbers([place.number for place in inputs])
 
     def check_inputs(self, inputs: Sequence[Input]) -> None:
-        """Raises an error unless this session has all these tasks."""
+        """Raises an error unless all the tasks belong to this session and are not released."""
         for place in inputs:
             if place._session is not self:
                 raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
@@ -481,11 +481,11 @@ class Session:
         return task
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
-        """Scatters a value for tasks to come."""
+        """Scatters an unlisted value as an input of tasks that are about to be submitted."""
         return self.scatter(key, pieces, is_listed=False)
 
     def request(self, kind: int, key: Any, pieces: Sequence[Buffer], before: bytes = b"") -> Task:
-        """Sends a request that a value answers, which no worker keeps."""
+        """Sends a request whose response is a value that is not stored on any worker."""
         task = self.new_task(key)
         self._connection.send(*wire.value_frame(kind, task.number, pieces, 0, before))
         return task
@@ -497,19 +497,19 @@ class Session:
         return self.request(wire.RUN_ON, key, pieces, before)
 
     def invoke(self, actor: str, kept_as: str | None, pieces: Sequence[Buffer]) -> Task:
-        """Sends a call to the actor of this name, without waiting. `kept_as` is the data set of a named one."""
+        """Sends a method call to an actor, without waiting. `kept_as` is the dataset of a named actor."""
         options = json.dumps({"actor": actor, "kept_as": kept_as}).encode()
         return self.request(wire.INVOKE, f"the call of {actor}", pieces, _SUBMIT.pack(len(options), 0) + options)
 
     def query(self, query: bytes) -> Task:
-        """Runs a query without waiting. Its value has one piece: the rows, or nothing if they stay on workers."""
+        """Starts a query without waiting. Its result is one buffer with the rows, empty if they stay on the workers."""
         task = self.new_task("query")
         self._connection.put(wire.QUERY, task.number, query)
         self._connection.wake()
         return task
 
     def new_task(self, key: Any) -> Task:
-        """A task with a new number, of which the cluster has not heard yet."""
+        """Allocates a task with a new number, which the cluster does not know yet."""
         self.check()
         task = Task(self, next(self._numbers), key)
         with self._lock:
@@ -521,25 +521,25 @@ class Session:
         return task
 
     def failed(self, key: Any, failure: Failure) -> Task:
-        """A task that has failed before the cluster heard of it."""
+        """Creates a task that has already failed locally."""
         task = self.new_task(key)
         with self._lock:
             task._end(ERROR, None, failure)
         return task
 
     def name(self, key: Any, task: Task) -> None:
-        """Lets :meth:`find` find the task by this key."""
+        """Registers the task under this key for :meth:`find`."""
         with self._lock:
             if key in self._by_key and (before := self.find(key)) and before.number < task.number:
                 before._successor = task
             self._by_key[key] = weakref.ref(task)
 
     def is_taken(self, key: Any, task: Task | None = None) -> bool:
-        """True if futures of another task have this key. Dask's graphs find them by it, so it has to stay theirs."""
+        """True if another task uses this key. Dask graphs refer to futures by key, so it must not be reassigned."""
         return self.find(key) not in (None, task)
 
     def _forget_gone(self) -> None:
-        """Removes the keys of the tasks that are gone. The lock is held."""
+        """Removes the keys of garbage-collected tasks, with the lock held."""
         by_key, gone = self._by_key, self._gone
         while gone:
             reference = by_key.get(key := gone.popleft())
@@ -557,11 +557,11 @@ class Session:
         return {key: task for key in keys if key in self._by_key and (task := self.find(key))}
 
     def may_fail(self, task: Task) -> bool:
-        """True if the task has failed, or may be about to, since one that it needs was cancelled."""
+        """True if the task has failed, or may be about to because a dependency was cancelled."""
         return task.status == ERROR or (task.status == PENDING and task.number < self._last_cancellation)
 
     def usable(self, tasks: Mapping[Any, Task]) -> dict[Any, Task]:
-        """Those of the tasks that have an output on some worker, or can be expected to make one."""
+        """Filters for the tasks whose output is on some worker, or is still expected."""
         finished = [task.number for task in tasks.values() if task.status == FINISHED]
         lost = set(finished)
         if finished:
@@ -576,7 +576,7 @@ class Session:
         return self.find_all(keys)
 
     def cancel(self, tasks: Sequence[Task]) -> None:
-        """Cancels tasks and all that need them. Does not wait."""
+        """Cancels tasks and their dependents, without waiting."""
         callbacks: list[Callable[[], None]] = []
         with self._lock:
             self._last_cancellation = next(self._numbers)
@@ -590,7 +590,7 @@ class Session:
             callback()
 
     def retry(self, tasks: Sequence[Task]) -> None:
-        """Runs ended tasks again."""
+        """Reruns tasks that are done."""
         tasks = [task for task in tasks if not isinstance(task, Released)]
         with self._lock:
             for task in tasks:
@@ -598,7 +598,7 @@ class Session:
         self.ask("retry", tasks=[task.number for task in tasks])
 
     def fire_and_forget(self, tasks: Sequence[Task]) -> None:
-        """Has the cluster run tasks to their end. Returns once that no longer depends on this process."""
+        """Makes the cluster run tasks to completion. Returns once that no longer depends on this process."""
         tasks = [task for task in tasks if task.status == PENDING]
         for task in tasks:
             self._fired.add(task)
@@ -611,7 +611,7 @@ class Session:
             self._connection.wait_until_written()
 
     def restart(self, timeout: float | None) -> None:
-        """Has the cluster drop all tasks, which then count as cancelled, and replace its processes."""
+        """Cancels all tasks, and makes the cluster restart its Python processes."""
         with self._lock:
             tasks = self._tasks()
         self.ask("restart", timeout)
@@ -625,15 +625,15 @@ class Session:
         """All tasks. The lock is held, but finalizers may remove some meanwhile."""
         return [task for reference in list(self._by_number.values()) if (task := reference()) is not None]
 
-    # Asking.
+    # RPCs and waiting.
 
     def ask(self, question: str, timeout: float | None = None, /, **details: Any) -> Any:
-        """Asks the cluster, and waits for the answer."""
+        """Sends an RPC to the cluster, and waits for the response."""
         return Question(self, question, details).answer(timeout)
 
     def wait_for(self, event: threading.Event | _Latch, timeout: float | None = None, flags: int | None = 0) -> bool:
-        """Waits for an event that this session's reader sets. A task that waits lets another one run meanwhile, as far
-        as the `flags` of a WAITS allow; with `None` not at all."""
+        """Waits for an event set by the reader thread. A calling task yields its slot meanwhile, subject to the WAITS
+        `flags`. With `None` it keeps the slot."""
         if event.is_set():
             return True
         thread = threading.get_ident()
@@ -647,13 +647,13 @@ class Session:
                 self._connection.has_waited = True
 
     def interrupt(self, thread: int) -> None:
-        """Ends the wait of a thread in which an exception is to be raised, which it would notice only afterwards."""
+        """Wakes a blocked thread, so that it notices a pending asynchronous exception."""
         if event := self._awaited.get(thread):
             event.set()
 
     @contextlib.contextmanager
     def waiting(self, flags: int | None = 0) -> Iterator[None]:
-        """Tells the node that this task waits inside of the block."""
+        """Reports to the node that the calling task is blocked for the duration of the `with` block."""
         self.check()
         goes_on = self.before_waiting(flags) if self.before_waiting and flags is not None else None
         try:
@@ -678,7 +678,7 @@ class Session:
         self.lose(text)
 
     def handle(self, frames: Sequence[Frame]) -> None:
-        """Takes frames for clients, and passes over all others."""
+        """Dispatches the frames addressed to a client, and ignores all others."""
         callbacks: list[Callable[[], None]] = []
         with self._lock:
             for kind, _, number, body, descriptor in frames:
@@ -700,14 +700,14 @@ class Session:
             callback()
 
     def _take_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
-        """Takes a VALUES, and adds the callbacks to run. The lock is held."""
+        """Handles a VALUES frame, with the lock held. Appends the callbacks to run."""
         numbers, *values = wire.split(body)
         for reference, value in zip(map(self._by_number.get, wire.numbers_of(numbers)), values, strict=True):
             if reference is not None and (task := reference()) is not None:
                 callbacks += task._take(value, None)
 
     def lose(self, text: str) -> None:
-        """Ends the session: whatever has not ended fails with this text."""
+        """Closes the session, and fails all outstanding tasks and requests with this message."""
         failure = Failure(errors.CLUSTER_LOST, text)
         callbacks: list[Callable[[], None]] = []
         with self._lock:
@@ -740,7 +740,7 @@ class Session:
         return self._over is not None
 
     def _forked(self) -> None:
-        """In a forked child: lets go of the socket, which belongs to the parent."""
+        """In a forked child: closes this copy of the socket, which belongs to the parent."""
         self._is_forked = True
         self._connection.forget()
 

@@ -1,4 +1,4 @@
-"""The slot, worker and tasks that run in this process. Workers register them here, so that clients can ask."""
+"""The slot, worker and running tasks of this process. Worker code registers them here for client code to read."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def is_waiting_for_tasks() -> bool:
 
 
 def get_worker() -> Worker:
-    """The :class:`Worker` that runs this task. Raises `ValueError` outside of tasks.
+    """Returns the :class:`Worker` that is running this task. Raises `ValueError` outside a task.
 
     Examples
     --------

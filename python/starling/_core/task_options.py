@@ -1,4 +1,4 @@
-"""The options of a task, checked and encoded for the cluster."""
+"""Validates task options, and encodes them for the cluster."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from starling._core.durations import seconds
 _PRIORITY_MAX: Final = 2**31 - 1
 
 base_priority: Final = contextvars.ContextVar("base_priority", default=0)
-"""In a task that runs in a thread: what is added to the priorities of the tasks that it submits, so that they go before
-its siblings. For a task in a process, its node does that."""
+"""For a task running in a thread: the priority offset of its subtasks, so that they run before its siblings. For a task
+in a process, the node applies the offset."""
 
 
 def _timeout_ms(task_timeout: float | str | None) -> int | None:
@@ -34,8 +34,8 @@ def _options(
     label: str = "",
     **others: Any,
 ) -> bytes:
-    """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
-    their labels."""
+    """Encodes task options as JSON, or as empty bytes if all are defaults. The cluster groups task statistics by
+    `label`."""
     if base := base_priority.get():
         priority = max(min((priority or 0) + base, _PRIORITY_MAX), -_PRIORITY_MAX)
     if workers is None and not (resources or retries or priority or allow_other_workers or any(others.values())):
@@ -61,5 +61,5 @@ def _options(
 
 @functools.lru_cache
 def _label_only(label: str) -> bytes:
-    """The options of most tasks."""
+    """The cached encoding for the common case of a label without other options."""
     return json.dumps({"label": label}).encode()

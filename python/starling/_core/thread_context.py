@@ -1,6 +1,6 @@
-"""Tells code for which worker it runs, where several workers have threads in one process.
+"""Context variables that identify the current worker with `processes=False`, where workers share one process.
 
-A process for tasks has one worker, and sets none of this.
+A worker process belongs to a single worker, and sets none of them.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 worker: Final[contextvars.ContextVar[ThreadWorker | None]] = contextvars.ContextVar("thread_worker", default=None)
 """Set for tasks, actors and the methods of plugins, and for the coroutines that these start."""
 slot: Final[contextvars.ContextVar[ThreadSlot | None]] = contextvars.ContextVar("thread_slot", default=None)
-"""Set like `worker`, except while that one closes."""
+"""Set together with `worker`, except while the worker is closing."""
 workers: Final[dict[str, ThreadWorker]] = {}
 """The open workers of this process, by their ids."""
 threads: Final[weakref.WeakSet[threading.Thread]] = weakref.WeakSet()
 """The threads of the tasks and actors of these workers, and of closed ones."""
 
 _STOP_SECONDS: Final = 5.0
-"""The time for which the end of the program waits for these threads."""
+"""How long the interpreter waits for these threads at exit."""
 
 
 def at_exit(callback: Callable[[], object]) -> None:
-    """Has a function called when the current worker ends: with its process, or else with its cluster."""
+    """Registers a callback for the current worker's shutdown: process exit, or with threads, cluster close."""
     if (current := worker.get()) is None:
         atexit.register(callback)
     else:
@@ -39,7 +39,7 @@ def at_exit(callback: Callable[[], object]) -> None:
 
 
 def stop_threads() -> None:
-    """At the end of the program: raises `SystemExit` in the tasks and actors that still run, and waits for them.
+    """At interpreter exit: raises `SystemExit` in the tasks and actors that are still running, and joins them.
 
     A daemon thread that returns from C++ code while the interpreter shuts down aborts the process.
     """

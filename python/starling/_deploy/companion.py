@@ -1,4 +1,4 @@
-"""The process beside a user's program that is its connection to the cluster: `starling client`."""
+"""The companion: the `starling client` subprocess through which a Python program connects to the cluster."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ from starling._protocol.wire import Connection
 
 _END_SECONDS = 10.0
 _HAND_OVER_SECONDS = 60.0
-"""The longest time that the companion waits for the cluster to take fire-and-forget tasks."""
+"""How long the companion may take to hand fire-and-forget tasks over to the cluster."""
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
-"""What the companion writes into the program's terminal, unless `STARLING_LOG` says otherwise. It leaves out that nodes
-join and leave, which those of a local cluster do at each start and end."""
+"""The companion's default log filter, overridden by `STARLING_LOG`. It hides membership changes, which a local cluster
+would log at every start and shutdown."""
 _has_started = False
-"""True after the first companion. Only that one says what a minimal build lacks."""
+"""True once a companion has started. Only the first one reports the features missing from a minimal build."""
 
 
 def _folders() -> list[str]:
-    """Where pip may have put the program of this package."""
+    """The directories where pip may have installed the `starling` binary."""
     packages = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    # From lib/python3.N/site-packages, also below ~/.local. Then after `pip install --target`, and an editable one.
+    # First relative to lib/python3.N/site-packages (also in ~/.local), then `pip install --target`, then editable
+    # installs.
     beside = os.path.normpath(os.path.join(packages, "..", "..", "..", "bin"))
     return [beside, os.path.join(packages, "bin"), sysconfig.get_path("scripts")]
 
 
 def program() -> str:
-    """The path of the `starling` program: that of `STARLING_PROGRAM`, or the one that was installed with this
-    package."""
+    """The path of the `starling` binary: `STARLING_PROGRAM` if set, or else the one installed with this package."""
     if given := os.environ.get("STARLING_PROGRAM"):
         return given
     folders = _folders()
@@ -55,7 +55,7 @@ def program() -> str:
 
 
 def _is_stray_ticket(name: str, value: str) -> bool:
-    """True for a variable such as `DASK_SCHEDULER_ADDRESS` with a ticket. The program hides its own variable itself."""
+    """True if a variable such as `DASK_SCHEDULER_ADDRESS` holds a ticket. The binary scrubs its own variable itself."""
     return name != "STARLING_SECRET" and is_ticket(value)
 
 
@@ -79,7 +79,7 @@ class Companion:
         if _has_started:
             inherited["STARLING_NO_BUILD_NOTE"] = "1"
         try:
-            # A session of its own keeps Ctrl-C in the terminal from ending it.
+            # A new session shields it from Ctrl-C in the terminal.
             self._process = subprocess.Popen(
                 command,
                 pass_fds=[its.fileno(), *descriptors],
@@ -95,7 +95,7 @@ class Companion:
         self.connection = Connection(own)
         try:
             if ticket and self._process.stdin:
-                # The greeting tells why the process has ended.
+                # If the process has exited, the handshake reports why.
                 with contextlib.suppress(BrokenPipeError), self._process.stdin as pipe:
                     pipe.write(ticket.encode(errors="replace"))
             self.hello = self._greet(own, timeout)
@@ -135,7 +135,7 @@ class Companion:
         return answer
 
     def close(self) -> None:
-        """Leaves the cluster, and ends one that the companion has started."""
+        """Disconnects, and shuts down the cluster if the companion started it."""
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         try:

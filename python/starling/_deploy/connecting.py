@@ -1,4 +1,4 @@
-"""How the arguments of `Client` lead to a running cluster."""
+"""Connects a `Client` to a running cluster, according to its arguments."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LIKE_PICKLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
 
 
 def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
-    """Those keyword arguments of a client that are for its cluster."""
+    """Filters a client's keyword arguments down to the options for its cluster."""
     if options.get("security") not in (None, False, True):
         raise TypeError("Starling takes no certificates: leave out security, and give the cluster's secret_file")
     for name in ("serializers", "deserializers"):
@@ -32,7 +32,7 @@ def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def configured_address() -> str | None:
-    """Dask's setting `scheduler-address`. Without `as_distributed`, it is meant for Dask itself."""
+    """Dask's `scheduler-address` setting. It applies only after `as_distributed`, since it is meant for Dask."""
     if not StandIn.is_used:
         return None
     config = sys.modules.get("dask.config")
@@ -47,7 +47,7 @@ def join(
     insecure: bool,
     timeout: float | None,
 ) -> Companion:
-    """Starts a companion that joins the cluster at the address or of the ticket, or else that of the file."""
+    """Starts a companion that joins a cluster by address, ticket or scheduler file."""
     ticket = address if addresses.is_ticket(address) else None
     if ticket and (secret_file or insecure):
         raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")
@@ -59,7 +59,7 @@ def join(
     arguments += ["--secret-file", secret_file] if secret_file else []
     arguments += ["--insecure"] if insecure else []
     companion = Companion(arguments, timeout, {}, ticket)
-    # The comparison of versions runs tasks.
+    # The version check runs tasks, which a viewer may not do.
     if not companion.is_viewer:
         threading.Thread(
             target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True

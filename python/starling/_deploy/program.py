@@ -1,6 +1,6 @@
-"""What the tasks of a local cluster take over from the program: `sys.path`, `sys.argv`, and its script.
+"""The state that a local cluster's workers inherit from the main program: `sys.path`, `sys.argv`, and its script.
 
-`_worker/environment.py` is the other side. Programs that a task starts get none of it.
+`_worker/environment.py` is the receiving side. Subprocesses of tasks inherit none of it.
 """
 
 from __future__ import annotations
@@ -16,17 +16,18 @@ import cloudpickle
 from starling._protocol.call_format import StandIn
 
 _PACKAGES: Final = "STARLING_PACKAGES"
-"""The variable with the folders from which a process imports this package. The node's command reads it."""
+"""The environment variable with the directories from which workers import this package. The node's launch command reads
+it."""
 _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
-"""The beginning of the numbered variables with a :class:`Program`. Linux limits the length of each."""
+"""The prefix of the numbered environment variables that hold a :class:`Program`. Linux limits the length of each."""
 _PART_BYTES: Final = 100_000
 MAIN_IN_TASKS: Final = "__mp_main__"
 """The name under which processes import the script, as with `multiprocessing`."""
 LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
-"""The environment variable with the folder in which workers make their own ones."""
+"""The environment variable with the parent of the workers' local directories."""
 
 is_importing_script = False
-"""True while a process for tasks imports the program's script."""
+"""True while a worker process is importing the main script."""
 
 
 class Program(NamedTuple):
@@ -43,7 +44,7 @@ class Program(NamedTuple):
 
     @classmethod
     def of_this_process(cls, python_path: str = "") -> Program:
-        """This program, with the folders of a `PYTHONPATH` before its own."""
+        """Describes this program, with the entries of `python_path` prepended to its `sys.path`."""
         own = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
         path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *own)]
         main = sys.modules.get("__main__")
@@ -57,7 +58,7 @@ class Program(NamedTuple):
         return cls(path, list(map(str, sys.argv)), script and os.path.abspath(script), module, StandIn.is_used)
 
     def environment(self) -> dict[str, str]:
-        """The variables that describe it to the processes of tasks."""
+        """The environment variables that pass this description to worker processes."""
         text = json.dumps(self)
         parts = enumerate(text[at : at + _PART_BYTES] for at in range(0, len(text), _PART_BYTES))
         packages = [_above(os.path.dirname(__file__)), _above(cloudpickle.__file__)]
@@ -65,7 +66,7 @@ class Program(NamedTuple):
 
     @classmethod
     def take_from_environment(cls) -> Program | None:
-        """Undoes :meth:`environment`, and removes the variables. `None` on a node."""
+        """The inverse of :meth:`environment`, which also removes the variables. `None` outside a local cluster."""
         parts: list[str] = []
         while part := os.environ.pop(f"{_DESCRIPTION}{len(parts)}", ""):
             parts.append(part)
@@ -73,12 +74,12 @@ class Program(NamedTuple):
 
 
 def _above(member: str) -> str:
-    """The folder that contains the package of this file or subpackage."""
+    """The directory that contains the package of this file or subpackage."""
     return os.path.dirname(os.path.dirname(os.path.abspath(member)))
 
 
 def _is_below_guard(script: str) -> bool:
-    """True if the script's top level is in the body of `if __name__ == "__main__":` now."""
+    """True if the main thread is currently inside the script's `if __name__ == "__main__":` block."""
     import ast
 
     frame, line = sys._current_frames().get(threading.main_thread().ident or 0), None

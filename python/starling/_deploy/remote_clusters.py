@@ -1,4 +1,4 @@
-"""What clusters with workers on other machines have in common: their secret, and the options of their scheduler."""
+"""Code shared by the SSH and batch clusters: the secret file and the scheduler options."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""The thread that keeps a cluster's size. It decides nothing: it asks the companion's autoscaler, and calls the
-cluster to start and stop jobs."""
+"""The scaling loop: polls the companion's autoscaler, which makes all decisions, and starts and stops the cluster's
+jobs accordingly."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _WARNINGS_MAX: Final = 1000
 
 
 class Policy(NamedTuple):
-    """The bounds in jobs, and times in seconds."""
+    """The scaling bounds, in jobs, and the timing parameters, in seconds."""
 
     minimum: int
     maximum: int
@@ -27,7 +27,7 @@ class Policy(NamedTuple):
 
 
 class Scaler:
-    """Keeps the jobs of a cluster, which are named `PREFIX-NUMBER`. The first `started` of them exist already."""
+    """Manages a cluster's jobs, which are named `PREFIX-NUMBER`. The first `started` jobs already exist."""
 
     def __init__(self, cluster: Cluster, prefix: str, started: int, job_threads: int | None) -> None:
         self._cluster = cluster
@@ -35,7 +35,7 @@ class Scaler:
         self.jobs = [f"{prefix}-{number}" for number in range(started)]
         """The jobs that were started and not stopped."""
         self.size = started
-        """The number of jobs after the last decision, without those that are leaving."""
+        """The number of jobs after the last decision, excluding those that are retiring."""
         self.policy = Policy(started, started)
         self.start_error: Exception | None = None
         """Why the last job could not be started; `None` if it could."""
@@ -44,7 +44,7 @@ class Scaler:
         self._failed: list[str] = []
         self._is_closed = False
         self._changed = threading.Event()
-        # It is held during each call of the cluster's methods for jobs.
+        # Held during each call of the cluster's job methods.
         self._calling = threading.RLock()
         self._has_thread = threading.Lock()
 
@@ -110,7 +110,7 @@ class Scaler:
             try:
                 self._cluster._start_job(name)
             except Exception as error:
-                # The others would fail alike. The autoscaler tries again after a pause.
+                # The remaining jobs would fail in the same way. The autoscaler retries after a backoff.
                 self.start_error, self._failed = error, names[at:]
                 return self._warn(f"{name} could not be started", error)
             self.start_error = None

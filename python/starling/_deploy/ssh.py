@@ -1,7 +1,8 @@
-"""Nodes at the other end of the user's `ssh`.
+"""Starts remote nodes through the system's `ssh` client.
 
-As with `starling ssh`, the login shell always gets the same text. The command and the secret follow on standard input.
-The node ends when that input ends or falls silent, so none is left after a killed program or a cut connection.
+As with `starling ssh`, the login shell always runs the same fixed command. The real command and the secret follow on
+standard input. The node exits when that input closes or its keep-alives stop, so a killed program or dropped connection
+leaves no orphans.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ logger = logging.getLogger("starling.ssh")
 
 _RUN_FIRST_LINE: Final = """exec sh -c 'IFS= read -r script; eval "$script"'"""
 _DEFAULTS: Final = ("-T", "-oBatchMode=yes", "-oConnectTimeout=30", "-oServerAliveInterval=15")
-"""They follow the user's options, since `ssh` takes the first value of each."""
+"""Placed after the user's options, since `ssh` uses the first value of each."""
 _KEEP_ALIVE_SECONDS: Final = 10
 _STOP_SECONDS: Final = 10
 _LINE_BYTES_MAX: Final = 65_536
@@ -35,7 +36,7 @@ _SETTINGS: Final = {
 
 
 class Host:
-    """A machine, with options in the names of `asyncssh.connect`, and the command of its interpreter."""
+    """A remote machine, with `asyncssh.connect`-style options and the command of its Python interpreter."""
 
     def __init__(self, name: str, options: Mapping[str, Any], python: str) -> None:
         if not re.fullmatch(r"(?!-)[\w.:@\[\]/%+-]+", name):
@@ -45,7 +46,7 @@ class Host:
         self.arguments = [*(word for item in options.items() for word in _ssh_arguments(*item)), *_DEFAULTS, name]
 
     def real_name(self) -> str:
-        """The name or address that the configuration of `ssh` gives this machine."""
+        """The host name or address that the `ssh` configuration resolves this host to."""
         settings = subprocess.run(["ssh", "-G", *self.arguments], capture_output=True, text=True).stdout
         found = re.search(r"^hostname (\S+)$", settings, re.MULTILINE)
         return found[1] if found else self.name
@@ -70,7 +71,7 @@ def _ssh_arguments(option: str, value: Any) -> list[str]:
 
 
 class RemoteNode:
-    """A node with these arguments of :mod:`starling.launch`. Starting it does not wait."""
+    """A remote node started through :mod:`starling.launch`. The constructor does not wait for it."""
 
     def __init__(self, host: Host, arguments: Sequence[str], secret: str) -> None:
         command = f"{host.python} -m starling.launch --attached {shlex.join(arguments)}"
@@ -80,13 +81,13 @@ class RemoteNode:
         self.addresses: list[tuple[str, int]] = []
         """The IP addresses and ports on which the node listens, once it is ready."""
         self.is_reported = False
-        """True once the user was told of its failure."""
+        """True once its failure has been reported to the user."""
         self._last_lines: collections.deque[str] = collections.deque(maxlen=8)
         self._is_ready = False
         self._ready_or_ended = threading.Event()
         self._stopping = threading.Event()
         try:
-            # In a session of its own, Ctrl-C in the terminal does not end it.
+            # A new session shields it from Ctrl-C in the terminal.
             self._process = subprocess.Popen(
                 ["ssh", *host.arguments, _RUN_FIRST_LINE],
                 stdin=subprocess.PIPE,
@@ -101,7 +102,7 @@ class RemoteNode:
         threading.Thread(target=self._read, args=(self._process.stdout,), name="starling-ssh", daemon=True).start()
 
     def wait_until_ready(self, timeout: float | None) -> None:
-        """Raises `RuntimeError` if the node ends before it is ready, and `TimeoutError`."""
+        """Raises `RuntimeError` if the node exits before it is ready, and `TimeoutError` after the timeout."""
         if not self._ready_or_ended.wait(timeout):
             raise TimeoutError(self.describe("has not started in time"))
         if not self._is_ready:
@@ -117,7 +118,7 @@ class RemoteNode:
         return self._process.poll()
 
     def stop(self) -> None:
-        """Ends the node, and waits for that."""
+        """Stops the node, and waits for it to exit."""
         self._stopping.set()
         try:
             self._process.wait(_STOP_SECONDS if self._is_ready else 0)

@@ -11,7 +11,7 @@ _TEMPLATE: Final = "{scheme}://{host}:{port}/status"
 
 
 def link(session: Session) -> str | None:
-    """The link in the form of Dask's setting `distributed.dashboard.link`; `None` without a dashboard."""
+    """The link, formatted by Dask's `distributed.dashboard.link` setting; `None` without a dashboard."""
     found = None if session.is_over else session.ask("dashboard")
     if found is None:
         return None
@@ -21,7 +21,7 @@ def link(session: Session) -> str | None:
         url = template.format_map({**os.environ, "scheme": "http", "host": host, "port": port})
     except KeyError as error:
         raise ValueError(f"distributed.dashboard.link is {template!r}: set the environment variable {error}") from None
-    # Browsers send a fragment to nobody.
+    # The token goes into the fragment, which browsers never send.
     return url if found["token"] is None else f"{url}#token={found['token']}"
 
 

@@ -1,4 +1,4 @@
-"""Clients, clusters and futures as HTML, for notebooks. All text goes through `_element`, which escapes it."""
+"""HTML reprs of clients, clusters and futures, for notebooks. All text goes through `_element`, which escapes it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def future_html(key: Any, task: Task) -> str:
 
 
 def overview_html(title: str, info: Mapping[str, Any], link: str | None, more: Mapping[str, object]) -> str:
-    """The scheduler, dashboard and workers of a `scheduler_info`, with the further rows in `more`."""
+    """Renders the scheduler, dashboard and workers of a `scheduler_info`, plus the extra rows in `more`."""
     workers = list(info["workers"].values())
     limits = [worker["memory_limit"] for worker in workers]
     facts = {

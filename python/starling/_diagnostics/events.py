@@ -1,4 +1,4 @@
-"""Reads the cluster's topics, and gives new events to a client's handlers."""
+"""Reads the cluster's event topics, and dispatches new events to a client's handlers."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from starling._core.session import Question, Session
 from starling._protocol import event_format
 
 Event: TypeAlias = tuple[float, Any]
-"""A time in seconds since 1970, and a message."""
+"""A Unix timestamp and a message."""
 Handler: TypeAlias = Callable[[Event], object]
 
 _KEYS_TOPIC: Final = "starling.python.keys"
-"""Its last event says whether some plugin needs the keys of tasks."""
+"""An internal topic whose last event says whether any plugin needs task keys."""
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
-"""The longest time for which a client that closes handles the last events."""
+"""How long a closing client may spend handling the remaining events."""
 _RETRY_SECONDS: Final = 1.0
 _logger: Final = logging.getLogger("starling.client")
 
@@ -88,8 +88,8 @@ class _Subscription:
 
 
 class Subscriptions:
-    """A client's handlers, which one thread calls. Each topic has one open question, so a slow handler fills no queue:
-    it misses what the topic has dropped meanwhile."""
+    """A client's event handlers, called by one thread. Each topic has one outstanding long poll, so a slow handler
+    builds no backlog: it misses the events that the topic has dropped meanwhile."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -100,14 +100,14 @@ class Subscriptions:
         self._thread = threading.Thread(target=self._serve, name="starling-events", daemon=True)
 
     def add_defaults(self) -> None:
-        """Subscribes to what every program's client follows."""
+        """Subscribes to the topics that every client outside a task handles."""
         self.add("print", _print)
         self.add("warn", _warn)
         self.add(_KEYS_TOPIC, self._set_keys)
         self.refresh_keys()
 
     def refresh_keys(self) -> None:
-        """Finds out now whether calls have to bring their keys."""
+        """Checks immediately whether calls must include their task keys."""
         if _KEYS_TOPIC in self._by_topic and (events := read(self._session, _KEYS_TOPIC)):
             self._set_keys(events[-1])
 
@@ -115,7 +115,7 @@ class Subscriptions:
         self._session.keys.are_sent = bool(event[1])
 
     def add(self, topic: str, handler: Handler) -> None:
-        """Makes this the handler of the topic's later events."""
+        """Sets the handler for the topic's future events."""
         new = _Subscription(topic, handler, _last(self._session, topic))
         with self._lock:
             if topic in self._by_topic:
@@ -146,7 +146,7 @@ class Subscriptions:
         subscription.question.ask()
 
     def _serve(self) -> None:
-        # The cluster is lost, which the program learns from its own calls.
+        # A lost cluster is reported by the program's own calls.
         with contextlib.suppress(errors.StarlingError):
             while subscription := self._answered.get():
                 self._take_answer(subscription)
@@ -195,7 +195,7 @@ def _print(event: Event) -> None:
 
 def _warn(event: Event) -> None:
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
-    # A lazy module would answer an attribute by an import.
+    # `getattr` on a lazy module would trigger an import.
     known = (getattr(sys.modules.get(module), "__dict__", {}).get(name) for module, name in call.get("categories", ()))
     category = next((it for it in known if isinstance(it, type) and issubclass(it, Warning)), UserWarning)
     # The category's own constructor may take other arguments than a message.

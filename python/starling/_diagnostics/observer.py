@@ -1,4 +1,4 @@
-"""Polls the cluster for what scheduler plugins observe."""
+"""Polls the cluster for the changes that scheduler plugins observe."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Observer:
         self._events: EventReader | None = None
 
     def follow(self, hooks: Collection[str]) -> None:
-        """Observes what these hooks need. New ones begin now."""
+        """Tracks only the state that these hooks need. Newly added hooks see changes from now on."""
         with self._lock:
             if "add_worker" not in hooks and "remove_worker" not in hooks:
                 self._workers = None

@@ -1,7 +1,7 @@
-"""Warns of waits that cannot end until somebody changes the cluster, and says why.
+"""Stall detection: warns about waits that cannot finish unless the cluster changes, and gives the reason.
 
-A thread of each session looks at what has been pending for a while, so the many ways to wait need no code for it.
-`crates/pyhost/src/stalls.rs` finds the reasons for tasks.
+One thread per session polls for long-pending tasks and requests, so the blocking APIs need no code for this.
+`crates/pyhost/src/stalls.rs` diagnoses the tasks.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS: Final = 2.0
 _IDLE_FACTOR: Final = 50
-"""The pause after a look, in multiples of its CPU time. So a large graph is looked at less often."""
+"""The pause after a poll, as a multiple of its CPU time, so that large graphs are polled less often."""
 _CERTAIN_SECONDS: Final = 3.0
-"""The time for which a stall has to last if nothing that is known could end it."""
+"""How long a stall must last before the warning, if nothing known could resolve it."""
 _LIKELY_SECONDS: Final = 10.0
-"""The same for one that another program may be about to end."""
+"""The warning delay for a stall that another program may be about to resolve."""
 _POSSIBLE_SECONDS: Final = 600.0
-"""The same for one that a task without a slot may still end, since it may have seceded."""
+"""The warning delay for a stall that a seceded task may still resolve."""
 _SAMPLE_SIZE: Final = 16
-"""The number of pending tasks that are chosen at random for a look, besides the first and the last one."""
+"""The number of pending tasks sampled at random per poll, in addition to the first and the last."""
 _WARNED_MAX: Final = 1000
-"""The number of different warnings of a session. It gives no further ones."""
+"""The maximum number of distinct warnings per session."""
 _SHARED_WAITS: Final = {
     "await_event": "the event {!r} is not set",
     "get_variable": "the variable {!r} has no value",
@@ -51,17 +51,17 @@ class WorkersWait(Question):
 
 
 def workers_question(session: Session, count: int, timeout: object) -> Question:
-    """The question that is answered once so many workers have joined."""
+    """The request that completes once `count` workers have joined."""
     return (WorkersWait if timeout is None else Question)(session, "wait_for_workers", {"count": count})
 
 
 def watch(session: Session, cluster: Cluster | None = None) -> None:
-    """Warns in this program until the session ends. `cluster` is the object that starts its workers, if it has one."""
+    """Starts warning about stalls until the session closes. `cluster` is the cluster manager, if there is one."""
     _Watcher(session, cluster, _warn).start()
 
 
 def watch_for_tasks(session: Session) -> None:
-    """As :func:`watch`, for the client of a worker's process. The warnings go to all programs."""
+    """Like :func:`watch`, for the client of a worker process. The warnings are sent to all clients."""
 
     def send(message: str) -> None:
         categories = [(errors.StallWarning.__module__, errors.StallWarning.__name__)]
@@ -82,13 +82,13 @@ def _warn(message: str) -> None:
 
 
 def _ask(session: Session, question: str, **details: Any) -> Any:
-    # No task waits for this.
+    # `flags=None`, because no task is blocked on this request.
     return Question(session, question, details).answer(flags=None)
 
 
 class _Stall(NamedTuple):
     cause: str
-    """Equal for stalls that need only one warning."""
+    """The key by which warnings are deduplicated."""
     message: str
     warned_after_seconds: float
 
@@ -97,10 +97,10 @@ class _Watcher:
     def __init__(self, session: Session, cluster: Cluster | None, warn: Callable[[str], None]) -> None:
         self._session, self._cluster, self._warn = session, cluster, warn
         self._since: dict[str, float] = {}
-        """The time when each cause of the last look was first seen."""
+        """When each cause found by the last poll was first seen."""
         self._warned: set[str] = set()
         self._last_number = 0
-        """The last task that was pending at the last look. Later ones have not waited yet."""
+        """The highest task number pending at the last poll. Newer tasks have not waited long enough."""
         self._suspects: list[int] = []
         self._random = random.Random()
 
@@ -114,7 +114,7 @@ class _Watcher:
             if self._session.is_over:
                 return
             began = time.thread_time()
-            # The cluster may be between two leaders. If it is lost, the waits fail by themselves.
+            # A leader election may be in progress. If the cluster is lost, the waits fail by themselves.
             with contextlib.suppress(errors.StarlingError):
                 self._report([*self._stalled_tasks(), *self._stalled_questions()])
             pause = max(_POLL_SECONDS, _IDLE_FACTOR * (time.thread_time() - began))
@@ -149,7 +149,7 @@ class _Watcher:
             yield _Stall(others + reason, message.translate(error_format.CONTROL_ESCAPES), delay)
 
     def _describe_suspended(self, count: int) -> tuple[str, float]:
-        """What is known of the tasks that have given up their slots, and the time until that is worth a warning.
+        """Describes the tasks that have yielded their slots, and returns the delay before that merits a warning.
 
         The cluster cannot tell a blocked task from a seceded one. A process can, for its own tasks.
         """
@@ -158,7 +158,7 @@ class _Watcher:
         return "all tasks that have begun are waiting or have seceded", _POSSIBLE_SECONDS
 
     def _sample_pending(self) -> dict[int, Any]:
-        """The keys of some tasks that were pending at the last look, too, by their numbers."""
+        """Samples the tasks that were already pending at the last poll. Returns their keys by task number."""
         tasks = (reference() for reference in list(self._session._by_number.values()))
         # A fetch waits for a finished task whose result is lost.
         awaited = (task for task in tasks if task and (task.status == PENDING or task._fetches))
@@ -193,7 +193,7 @@ class _Watcher:
 
 
 def _awaited_state(question: Question) -> str | None:
-    """What holds up a question that waits for other clients and tasks without a timeout."""
+    """Describes what blocks a request that waits for other clients or tasks without a timeout."""
     details = question._details
     if question._name == "acquire" and details["wait"] is None:
         return f"the {'lock' if details['leases'] is None else 'semaphore'} {details['name']!r} is taken"

@@ -1,4 +1,4 @@
-"""The scheduler's records of the tasks that have ended, in Dask's form."""
+"""The task stream: the scheduler's records of completed tasks, in Dask's format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _RECORDS_MAX: Final = 100_000
 
 
 class TaskStreamReader:
-    """Reads the records of the tasks that end from now on; `with_history`, also those that the scheduler still has."""
+    """Reads the records of tasks that complete from now on, and with `with_history` also the retained ones."""
 
     def __init__(self, session: Session, with_history: bool = False) -> None:
         self._session = session
@@ -27,7 +27,7 @@ class TaskStreamReader:
         self._term, self._next = page["term"], 0 if with_history else page["end"]
 
     def read(self) -> list[dict[str, Any]]:
-        """The records since the last call, in the order of the tasks' ends."""
+        """The records since the last call, in order of completion."""
         records: list[dict[str, Any]] = []
         end = None
         while end is None or self._next < end:
@@ -56,22 +56,22 @@ class TaskStreamReader:
 
 
 def refuse_plot(plot: object) -> None:
-    """Raises an error if a figure of Bokeh is asked for."""
+    """Raises an error if a Bokeh plot is requested."""
     if plot:
         raise ValueError("the task stream has no plot: `with performance_report('tasks.html'):` draws the tasks")
 
 
 class get_task_stream:  # noqa: N801
-    """Collects the tasks that end inside of a `with` or `async with` block.
+    """A context manager (`with` or `async with`) that collects the tasks completed within the block.
 
     Parameters
     ----------
     client
-        The default is that of :func:`starling.get_client`.
+        The client to use; by default the one from :func:`starling.get_client`.
     plot
-        Has to be false. :class:`starling.performance_report` draws tasks.
+        Must be false. Use :class:`starling.performance_report` for a plot.
     filename
-        Accepted for Dask's sake, and has no effect.
+        Accepted for compatibility with Dask, and ignored.
 
     Attributes
     ----------

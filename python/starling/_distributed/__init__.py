@@ -1,7 +1,7 @@
-"""Starling under the name `distributed`, for programs and libraries that import Dask's client by that name.
+"""A shim that exposes Starling as `distributed`, for programs and libraries that import Dask's client by that name.
 
-The stand-in consists of empty modules, which look each name up in `names.py` when it is first used. `refused.py` has
-the advice for the names that are left out on purpose.
+The shim consists of empty modules that resolve each name lazily through `names.py`. `refused.py` has the error messages
+for deliberately unsupported names.
 """
 
 from __future__ import annotations
@@ -22,13 +22,12 @@ _PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
 
 
 def as_distributed() -> None:
-    """After this, `import distributed` and `dask.distributed` give Starling's client, so that libraries find it there.
-    The same holds in the tasks that this program submits afterwards.
+    """Makes `import distributed` and `dask.distributed` resolve to Starling, so that libraries use its client.
 
     Raises
     ------
     ImportError
-        The real `distributed` is imported already.
+        The real `distributed` has already been imported.
 
     Examples
     --------
@@ -50,11 +49,11 @@ def as_distributed() -> None:
 
 
 _set_aside: dict[str, types.ModuleType] = {}
-"""In a slot: the modules of the package that the last task did not want, of the real one and the stand-in."""
+"""In a slot: the modules of the inactive `distributed` package, either the real one or the shim."""
 
 
 def switch(is_wanted: bool) -> None:
-    """In a slot, which may run the tasks of several clients: has `distributed` name the stand-in, or the real one."""
+    """In a slot, which may serve several clients: switches `distributed` between the shim and the real package."""
     names = [name for name in list(sys.modules) if name.partition(".")[0] in _PACKAGES or name == "dask.distributed"]
     present = {name: sys.modules.pop(name) for name in names}
     sys.modules.update(_set_aside)
@@ -80,7 +79,7 @@ def _install() -> None:
 
 
 def _add_module(modules: dict[str, types.ModuleType], name: str) -> types.ModuleType:
-    """The module of this name, which is added with its parents if it is new."""
+    """Returns the shim module with this name, creating it and its parents if necessary."""
     if name not in modules:
         module = modules[name] = types.ModuleType(name, "A part of Starling under the name that Dask gives it.")
         vars(module).update(
@@ -106,7 +105,7 @@ def _load_member(module: types.ModuleType, member: str) -> Any:
 
 
 def resolve(name: str) -> Any:
-    """The object that a dotted name of the stand-in means."""
+    """Imports the object behind a dotted name of the shim."""
     source, _, member = NAMES[name].partition(":")
     module = importlib.import_module(source)
     return getattr(module, member) if member else module
@@ -119,12 +118,12 @@ def missing(module: str, member: str) -> NoReturn:
         advice = REFUSED.get(f"{module}.*")
     if advice is None:
         raise AttributeError(f"module {module!r} has no attribute {member!r}")
-    # `hasattr` needs an `AttributeError`, whose text `from ... import` would replace.
+    # `hasattr` needs an `AttributeError`, but `from ... import` would replace its message.
     raise (ImportError if _is_import_statement() else AttributeError)(f"Starling has no {member}: {advice}")
 
 
 def _is_import_statement() -> bool:
-    """True if the code that asks a module for a name is a `from ... import`."""
+    """True if the attribute lookup comes from a `from ... import` statement."""
     frame = sys._getframe()
     while frame.f_back and frame.f_globals.get("__name__") in (__name__, "starling", "dask.distributed"):
         frame = frame.f_back

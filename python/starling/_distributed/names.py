@@ -1,4 +1,4 @@
-"""The names of the stand-in, each with the `module:member` that it means. Its modules follow from the names."""
+"""Maps each name in the `distributed` shim to its `module:member`. The shim's modules are derived from the names."""
 
 from typing import Final
 

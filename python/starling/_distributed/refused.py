@@ -1,4 +1,4 @@
-"""What `distributed` has and Starling lacks on purpose, each with what to use. See `docs/dask-differences.md`."""
+"""The deliberately unsupported parts of `distributed`, each with an alternative. See `docs/dask-differences.md`."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,4 +1,4 @@
-"""The small helpers that libraries take from `distributed`, most of them from `distributed.utils`."""
+"""Small utilities that libraries import from `distributed`, mostly from `distributed.utils`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from starling._core.task_context import functions_by_thread
 
 
 class _ThreadState(threading.local):
-    """Tells a library on which kind of thread it runs. It may set attributes of its own."""
+    """Emulates `distributed.utils.thread_state`. Libraries may set their own attributes on it."""
 
     @property
     def execution_state(self) -> dict[str, Any]:
@@ -39,7 +39,7 @@ thread_state: Final = _ThreadState()
 
 
 class Status(str, enum.Enum):
-    """The states of clusters and workers. Each equals the string that their `status` has."""
+    """The states of clusters and workers. Each member compares equal to the corresponding `status` string."""
 
     created = "created"
     starting = "starting"
@@ -51,9 +51,9 @@ class Status(str, enum.Enum):
 
 
 def log_errors(func: Callable[..., Any] | None = None, /, *, pdb: bool = False, unroll_stack: int = 0) -> Any:
-    """A context manager or decorator that logs an exception and lets it pass.
+    """A context manager or decorator that logs an exception and re-raises it.
 
-    `pdb` and `unroll_stack` are accepted for Dask's sake, and have no effect.
+    `pdb` and `unroll_stack` are accepted for compatibility with Dask, and ignored.
     """
     return _ErrorLogger() if func is None else _ErrorLogger()(func)
 
@@ -94,7 +94,7 @@ def sync(
 
 @contextlib.contextmanager
 def span(*tags: str) -> Iterator[str]:
-    """Is accepted for Dask's sake, and has no effect: the dashboard groups tasks by their functions. Gives a new id."""
+    """A no-op that yields a new id, for compatibility with Dask. The dashboard groups tasks by function."""
     yield str(uuid.uuid4())
 
 

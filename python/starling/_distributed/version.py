@@ -1,4 +1,4 @@
-"""The version that the stand-in reports: that of Dask, as the real package's always is. Libraries compare the two."""
+"""The `distributed.__version__` of the shim. It equals Dask's version, since libraries compare the two."""
 
 import importlib.metadata
 

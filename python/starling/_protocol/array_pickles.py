@@ -1,5 +1,5 @@
-"""Pickles of the arrays whose elements NumPy would copy into the pickle and out of it again: those with gaps, such as
-the rows of a data frame that go to one partition of a shuffle, and those of dates or durations.
+"""Out-of-band pickling for the arrays that NumPy would copy in band: non-contiguous arrays, such as the rows of one
+shuffle partition, and `datetime64` or `timedelta64` arrays.
 
 The pickles name only functions of NumPy, so every release reads them.
 """
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _BUFFER_MIN: Final = 16 * 1024
-"""The size in bytes from which the copies take longer than a buffer of its own."""
+"""The size in bytes from which an out-of-band buffer is faster than the in-band copies."""
 
 
 def reducers() -> dict[type, Callable[[Any], Any]]:
@@ -35,7 +35,7 @@ def _reduce(array: Any) -> Any:
 
 
 class _Broadcast:
-    """Loads as an array that repeats its distinct elements."""
+    """Unpickles as a broadcast view of the distinct elements."""
 
     def __init__(self, distinct: Any, shape: tuple[int, ...]) -> None:
         self._arguments = distinct, shape
@@ -45,12 +45,12 @@ class _Broadcast:
 
 
 def is_exclusive(buffer: object) -> bool:
-    """True if this buffer of a pickle is all the memory of an array, and nothing else refers to that."""
+    """True if this pickle buffer covers an array's entire memory, and nothing else references that array."""
     owner = getattr(buffer, "obj", None)
     numpy: Any = sys.modules.get("numpy")
     if not isinstance(buffer, memoryview) or type(owner) is not getattr(numpy, "ndarray", None):
         return False
-    # Versions of Python count references differently, so an array with one holder is the measure.
+    # Reference counts vary between Python versions, so compare with an array that has exactly one holder.
     holder = memoryview(numpy.empty(1))
     measure = holder.obj
     while type(owner) is numpy.ndarray and sys.getrefcount(owner) == sys.getrefcount(measure):

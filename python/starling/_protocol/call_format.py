@@ -1,8 +1,9 @@
-"""A call with its arguments, as it goes from a client to the process that runs it.
+"""The serialized form of a function call, as sent from a client to a worker process.
 
-The first piece of a call is the head below, the pickled function and the pickled arguments. The other pieces are the
-arguments' buffers. Futures among the arguments, however deep, are replaced by the numbers of the task's inputs. A large
-function for many calls is left out of them: it is the output of a task of its own, and their last input.
+A call is a list of buffers ("pieces"). The first holds the header below, the pickled function and the pickled
+arguments, and the rest are out-of-band buffers. Futures at any depth in the arguments are replaced by indices into the
+task's inputs. A large function shared by many calls is omitted: it is the output of a separate task, and the last input
+of each call.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _key_numbers: Iterator[int]
 
 
 def _count_keys_anew() -> None:
-    """Each process counts from a random number, which is several times as fast as `uuid.uuid4`."""
+    """Seeds this process's key counter randomly. Counting is several times faster than `uuid.uuid4`."""
     global _key_numbers
     _key_numbers = itertools.count(int.from_bytes(os.urandom(16), "little") >> 1)
 
@@ -45,7 +46,7 @@ os.register_at_fork(after_in_child=_count_keys_anew)
 
 
 class Input(Protocol):
-    """A client's task whose output a call takes."""
+    """A task whose output is an input of a call."""
 
     key: Any
     number: int
@@ -56,15 +57,15 @@ class Input(Protocol):
 
 
 class StandIn:
-    """Whether `distributed` names Starling's client. Tasks follow their client in that."""
+    """Whether the `distributed` shim is active. Tasks inherit this from their client."""
 
     is_used = False
     switch: Callable[[bool], None] | None = None
-    """In a slot: changes that, if the real package is there to choose."""
+    """In a slot: switches between the shim and the real package, if that is installed."""
 
 
 class PickledFunction:
-    """A function for calls."""
+    """A pickled function, from which calls and their keys are built."""
 
     __slots__ = ("_digest", "head", "holder", "name")
 
@@ -72,13 +73,13 @@ class PickledFunction:
         self.name = name
         flags = may_be_kept * _MAY_BE_KEPT | StandIn.is_used * _AS_DISTRIBUTED
         self.head = _HEAD.pack(*_PYTHON, flags, 0, len(pickled)) + pickled
-        """The beginning of the first piece of its calls."""
+        """The header and the pickled function: the prefix of the first buffer of each call."""
         self.holder: Input | None = None
-        """The task whose output is `head`, if the calls leave that out."""
+        """The task whose output is `head`, if calls omit it."""
         self._digest = hashlib.blake2b(pickled, digest_size=16)
 
     def compress(self) -> None:
-        """Makes `head` shorter, if slots need to load it only once. That is worth its time only for many calls."""
+        """Compresses `head`, if workers can cache the function. This pays off only for many calls."""
         _, _, flags, is_compressed, length = _HEAD.unpack_from(self.head)
         if flags & _MAY_BE_KEPT and not is_compressed:
             compressed = function_pickles.compress(self.head[_HEAD.size :])
@@ -86,7 +87,7 @@ class PickledFunction:
                 self.head = _HEAD.pack(*_PYTHON, flags, True, len(compressed)) + compressed
 
     def call(self, arguments: PickledCall) -> PickledCall:
-        """Turns what :func:`pickle_arguments` has made into a call of this function."""
+        """Combines the output of :func:`pickle_arguments` with this function into a call."""
         pieces, inputs = arguments
         if self.holder is None:
             pieces[0] = self.head + pieces[0]
@@ -96,17 +97,17 @@ class PickledFunction:
         return arguments
 
     def key(self, pieces: Iterable[Buffer], inputs: Iterable[Input] = ()) -> str:
-        """A key that calls with equal arguments share."""
+        """A deterministic key, shared by calls with equal arguments."""
         digest = self._digest.copy()
         for piece in pieces:
             digest.update(piece)
         for task in inputs:
-            # A key that the program has chosen may stand for other values at other times.
+            # A user-chosen key may refer to different values over time.
             digest.update(repr((task.key, task.number) if task.is_named else task.key).encode())
         return f"{self.name}-{digest.hexdigest()}"
 
     def keys(self, pickles: Iterable[bytes]) -> list[str]:
-        """As :meth:`key` for each of several calls with plain arguments."""
+        """Like :meth:`key` for each of several calls with plain arguments."""
         keys = []
         for pickled in pickles:
             digest = self._digest.copy()
@@ -115,17 +116,17 @@ class PickledFunction:
         return keys
 
     def new_keys(self, count: int) -> list[str]:
-        """Keys that no other call has."""
+        """Generates unique keys."""
         numbers = itertools.islice(_key_numbers, count)
         return [f"{self.name}-{number.to_bytes(16, 'big').hex()}" for number in numbers]
 
 
 PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
-"""The pieces of a call, and its inputs."""
+"""The buffers of a serialized call, and its input tasks."""
 
 
 class Parts:
-    """A result of which each of the tasks that take it gets one part."""
+    """A result split into parts, of which each dependent task receives only one."""
 
     __slots__ = ("parts",)
 
@@ -134,7 +135,7 @@ class Parts:
 
 
 def result_pieces(result: Any) -> tuple[list[Buffer], int]:
-    """The pieces and the flags of the frame with the result of a task."""
+    """Serializes a task's result. Returns the buffers and the frame flags."""
     if type(result) in serialization.PLAIN:
         return [pickle.dumps(result, 5)], 0
     if not isinstance(result, Parts):
@@ -150,7 +151,7 @@ def pickle_result(result: Any) -> list[Buffer]:
 
 
 def _dense(result: Any) -> Any:
-    """A copy of an array with gaps between its elements, so that other tasks read it in place."""
+    """Makes a non-contiguous array contiguous, so that other tasks can read it without a copy."""
     numpy = sys.modules.get("numpy")
     is_array = numpy is not None and type(result) is getattr(numpy, "ndarray", None)
     return result.copy() if is_array and not result.flags.forc else result
@@ -160,7 +161,7 @@ class _Loading(threading.local):
     """The inputs of the call that this thread loads."""
 
     inputs: tuple[list[Received], dict[int, Any]] | None = None
-    """The inputs as they came, and by their numbers those that are loaded."""
+    """The serialized inputs, and a cache of the deserialized ones by index."""
 
 
 _loading = _Loading()
@@ -175,8 +176,8 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 def pickle_function(function: Callable[..., Any]) -> PickledFunction:
-    """Pickles a function. One that is not constant is loaded again for each task, so that no task sees what another
-    has changed."""
+    """Pickles a function. A function with mutable state is unpickled again for each task, so that tasks do not see each
+    other's changes."""
     if not callable(function):
         raise TypeError(f"a {type(function).__qualname__} is not callable: the first argument is the function to call")
     pickled, is_constant = function_pickles.dumps(function)
@@ -184,7 +185,7 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
 
 
 class FutureList:
-    """In the place of a list of futures among a call's arguments. It takes a fraction of their time to send."""
+    """A compact replacement for a list of futures in a call's arguments, which is much faster to pickle."""
 
     __slots__ = ("tasks",)
 
@@ -197,7 +198,7 @@ class FutureList:
 
 
 class _Inputs(dict[Input, int]):
-    """The numbers of a call's inputs."""
+    """Assigns an index to each input of a call."""
 
     __slots__ = ()
 
@@ -208,7 +209,7 @@ class _Inputs(dict[Input, int]):
 
 
 def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = ()) -> PickledCall:
-    """Pickles a call's arguments. The futures among them become its inputs, and those in `first` the first ones."""
+    """Pickles a call's arguments. The futures among them become its inputs, after the tasks in `first`."""
     inputs = _Inputs()
     for task in first:
         inputs[task] = len(inputs)
@@ -221,38 +222,38 @@ def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterab
 
 
 def _input(number: int) -> Any:
-    """Called by pickles: the task's input with this number."""
+    """Referenced by pickles: returns the task's input with this index."""
     return _input_list((number,))[0]
 
 
 def _input_list(numbers: Sequence[int]) -> list[Any]:
-    """Called by pickles: the task's inputs with these numbers. Each is loaded once."""
+    """Referenced by pickles: returns the task's inputs with these indices. Each is deserialized once."""
     if _loading.inputs is None:
         raise RuntimeError("the pickle of a call can only be loaded by the task that it belongs to")
     inputs, loaded = _loading.inputs
     for number in numbers:
         if number not in loaded:
-            # The memory of a value that is copied when it is loaded goes at once.
+            # Drop the serialized form, so that its memory is freed as soon as it has been copied.
             value, inputs[number] = inputs[number], b""
             loaded[number] = pickle.loads(value) if isinstance(value, bytes) else serialization.loads(value.pieces())
     return list(map(loaded.__getitem__, numbers))
 
 
 _kept: dict[bytes, Callable[..., Any]] = {}
-"""Functions by the beginnings of their calls."""
+"""Unpickled functions, keyed by the `head` of their calls."""
 _last: tuple[bytes, Callable[..., Any]] | None = None
-"""The entry of `_kept` that was used last."""
+"""The most recently used cache entry."""
 
 
 def forget_functions() -> None:
-    """Has later calls load their functions again, since modules have changed."""
+    """Clears the function cache, after modules have changed."""
     global _last
     _kept.clear()
     _last = None
 
 
 def _function(head: bytes) -> Callable[..., Any]:
-    """Loads the function from the beginning of a call, and keeps it if it may."""
+    """Unpickles the function in a call's `head`, and caches it if allowed."""
     major, minor, flags, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
         raise VersionMismatch(
@@ -261,7 +262,7 @@ def _function(head: bytes) -> Callable[..., Any]:
         )
     if StandIn.switch is not None and StandIn.is_used != bool(flags & _AS_DISTRIBUTED):
         StandIn.switch(bool(flags & _AS_DISTRIBUTED))
-        # So the next call of the other kind comes here, too.
+        # Otherwise the next call that needs the other package would hit the cache, and skip the switch.
         forget_functions()
     pickled = memoryview(head)[_HEAD.size :]
     function: Callable[..., Any] = pickle.loads(function_pickles.decompress(pickled) if is_compressed else pickled)
@@ -273,7 +274,7 @@ def _function(head: bytes) -> Callable[..., Any]:
 
 
 def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any], tuple[Any, Any]]:
-    """The function, with its arguments and its keyword arguments. Loads the inputs on first use."""
+    """Deserializes a call into `(function, (args, kwargs))`. Inputs are deserialized on first use."""
     global _last
     last = _last
     if last and not inputs and isinstance(call, bytes) and call.startswith(last[0]):

@@ -1,4 +1,4 @@
-"""How the exception of a task travels to the client, with its traceback and its causes."""
+"""Serialization of a task's exception, with its traceback and its chain of causes."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from starling._protocol import exception_pickles, plain_pickles
 
 _PICKLE_MAX: Final = 16 * 1024
 _FRAMING_BYTES: Final = 64
-"""What the pickle of an exception, its places and its cause has besides these."""
+"""The pickle overhead of the tuple that holds an exception, its traceback entries and its cause."""
 _FRAMES_MAX: Final = 64
 _OURS: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
-"""The folder of this package, whose places in tracebacks say nothing to users."""
+"""This package's directory. Its frames are omitted from tracebacks."""
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
 }
-"""Errors quote data and the names of nodes, and a terminal would obey the control characters in a traceback."""
+"""Escapes for control characters. Errors quote user data and node names, which a terminal must not interpret."""
 
 _BY_REASON: Final[dict[int, type[BaseException]]] = {
     errors.RAISED: errors.TaskError,
@@ -36,8 +36,8 @@ _BY_REASON: Final[dict[int, type[BaseException]]] = {
 
 
 def pack(error: BaseException) -> tuple[str, bytes]:
-    """The text of a task's exception, and a pickle of the exception with its traceback and its cause. What does not fit
-    is left out."""
+    """Returns an exception's formatted message, and a pickle of it with its traceback and cause. Anything over the size
+    limit is omitted."""
     text = "".join(traceback.format_exception_only(type(error), error)).strip()
     return text, _pack(error, _PICKLE_MAX)
 
@@ -64,7 +64,7 @@ def _unpickle(pickled: bytes, text: str) -> BaseException:
 def unpack(
     reason: int, text: str, pickled: bytes, load: Callable[[bytes, str], BaseException] = _unpickle
 ) -> BaseException:
-    """The exception, as it was raised in the task. `load` makes it and each of its causes from a pickle and a text."""
+    """Rebuilds a task's exception. `load` creates it, and each of its causes, from a pickle and a message."""
     text = text.translate(CONTROL_ESCAPES)
     if not pickled:
         return _BY_REASON.get(reason, errors.StarlingError)(text)
@@ -77,7 +77,7 @@ def unpack(
 
 
 def _traceback(places: list[tuple[str, int, str]]) -> types.TracebackType | None:
-    """A traceback that shows these places."""
+    """Builds a traceback from `(filename, line, function)` entries."""
     following = None
     for filename, line, name in reversed(places):
         code = compile("frame = _getframe()", filename, "exec").replace(co_name=name)

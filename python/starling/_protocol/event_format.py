@@ -1,4 +1,4 @@
-"""The messages of events. Each is a pickle of plain data in base64, and one event of a topic holds one or more."""
+"""The encoding of event messages. Each is a base64 pickle of plain data, and one event holds a batch of them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TEXT_CHARACTERS_MAX: Final = 10_000
 
 
 def topics_of(topic: str | Iterable[str]) -> list[str]:
-    """One topic or several, as a checked list."""
+    """Validates a topic name or a list of names, and returns a list."""
     topics = [topic] if isinstance(topic, str) else list(topic)
     for name in topics:
         if not isinstance(name, str) or not 0 < len(name.encode()) <= _TOPIC_BYTES_MAX:
@@ -28,7 +28,7 @@ def topics_of(topic: str | Iterable[str]) -> list[str]:
 
 
 def encode(message: Any) -> str:
-    """A message for the cluster."""
+    """Encodes a message for the cluster."""
     pickled = pickle.dumps(plain(message), 5)
     if len(pickled) > _MESSAGE_BYTES_MAX:
         raise ValueError(f"the event has {len(pickled)} bytes, and the limit is {_MESSAGE_BYTES_MAX}: log it in parts")
@@ -36,7 +36,7 @@ def encode(message: Any) -> str:
 
 
 def decode(event: Any) -> list[Any]:
-    """The messages in an event. One that a program in Rust has logged is a message itself."""
+    """Decodes the messages in an event. An event logged from Rust is itself the message."""
     if not isinstance(event, dict) or not isinstance(event.get(_BATCH), list):
         return [event]
     messages = []
@@ -49,7 +49,7 @@ def decode(event: Any) -> list[Any]:
 
 
 def plain(value: Any) -> Any:
-    """A copy that consists of built-in types, so that every client can load it."""
+    """Converts a value to built-in types, so that every client can unpickle it."""
     if value is None or type(value) in (bool, int, float, str, bytes):
         return value
     if isinstance(value, Mapping):
@@ -65,5 +65,5 @@ def plain(value: Any) -> Any:
 
 
 def shorten(text: str, length: int = TEXT_CHARACTERS_MAX) -> str:
-    """The text, without its middle if it is longer than that."""
+    """Elides the middle of a string that is longer than `length`."""
     return text if len(text) <= length else f"{text[: length // 2]} [...] {text[-length // 2 :]}"

@@ -1,7 +1,7 @@
-"""The pickles of exceptions.
+"""Robust pickling of exceptions.
 
-Python loads an exception by calling its class with its `args`. That goes wrong for a class whose constructor takes
-other arguments. Such an exception is put together without its constructor.
+Pickle recreates an exception by calling its class with its `args`, which fails if the constructor takes different
+arguments. Such exceptions are rebuilt without calling the constructor.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Any, Final
 import cloudpickle
 
 _VALUE_BYTES_MAX: Final = 2048
-"""The size to which arguments and attributes are cut if the whole exception is too large."""
+"""The size to which arguments and attributes are truncated if the exception is too large."""
 
 
 def dumps(error: BaseException, room: int) -> bytes:
-    """A pickle of at most `room` bytes, or nothing if there is none."""
+    """Pickles an exception into at most `max_bytes`. Returns empty bytes if that is impossible."""
     for form in (error, _InParts(error, lambda value: value), _InParts(error, _shortened)):
         try:
             pickled: bytes = cloudpickle.dumps(form, protocol=5)
@@ -27,13 +27,13 @@ def dumps(error: BaseException, room: int) -> bytes:
                 if form is not error or not has_constructor or str(loaded) == str(error):
                     return pickled
         except Exception:
-            # The next form may do.
+            # Try the next form.
             pass
     return b""
 
 
 class _InParts:
-    """Is loaded as an exception with the class of this one, and with its arguments and attributes after `change`."""
+    """Unpickles as an exception of the same class, with `change` applied to each argument and attribute."""
 
     def __init__(self, error: BaseException, change: Callable[[Any], Any]) -> None:
         self._error, self._change = error, change
@@ -50,7 +50,7 @@ def _built_in(kind: type[BaseException]) -> Any:
 
 
 def _assemble(kind: type[BaseException], args: tuple[Any, ...], attributes: dict[str, Any]) -> BaseException:
-    """Called by pickles."""
+    """Referenced by pickles: creates an exception without calling its class's constructor."""
     error: BaseException = _built_in(kind).__new__(kind, *args)
     _built_in(kind).__init__(error, *args)
     for name, value in attributes.items():
@@ -60,7 +60,7 @@ def _assemble(kind: type[BaseException], args: tuple[Any, ...], attributes: dict
 
 
 def _shortened(value: Any) -> Any:
-    """The value if it is small and can be sent, or else its beginning or that of its `repr`."""
+    """Returns a small, picklable value unchanged, and otherwise a prefix of the value or of its `repr`."""
     if isinstance(value, (str, bytes)):
         return value[:_VALUE_BYTES_MAX]
     try:

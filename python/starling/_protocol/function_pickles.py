@@ -1,7 +1,7 @@
-"""The pickles of functions, which are kept as long as the functions do not change.
+"""A cache of pickled functions, valid as long as a function does not change.
 
-A function of the program itself is pickled with its code, and with the global variables that it uses. That takes
-several times as long as the rest of a small task. A look at all that the pickle is made of takes little time.
+A function defined in `__main__` is pickled by value, with its code and the globals that it uses. That costs several
+times as much as the rest of a small task, whereas checking the identity of all its components is cheap.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from starling._protocol import serialization
 _KEPT_MAX: Final = 256
 _KEPT_BYTES_MAX: Final = 64 * 1024
 _PARTS_MAX: Final = 250
-"""The number of parts from which a function counts as changing. Python has one object for each smaller number."""
+"""The number of components from which a function is treated as mutable. Smaller integers are interned, so indices
+compare by identity."""
 _OF_MODULE: Final = ("__name__", "__package__", "__path__", "__file__")
-"""The global variables that each pickle has."""
+"""The globals that cloudpickle includes with every function."""
 _IMPORTED: Final = (type, types.FunctionType, types.BuiltinFunctionType)
 _MISSING: Final = object()
 _USUAL: Final = b"\x94\x8c".join(
@@ -31,14 +32,14 @@ _USUAL: Final = b"\x94\x8c".join(
     __package__ __name__ __main__ __file__ _function_setstate __qualname__ __annotations__ __kwdefaults__ __defaults__
     __module__ __doc__ __closure__ _cloudpickle_submodules __globals__ subimport builtins""".split()
 )
-"""The names that make up most of the pickle of a small function, as they stand there. It belongs to the protocol, and
-stored calls were compressed with it: no byte may change."""
+"""The zlib preset dictionary: the names that dominate the pickle of a small function, as pickle encodes them. It is
+part of the protocol, and stored calls were compressed with it, so no byte may change."""
 
 
 class _Kept(NamedTuple):
     parts: list[Any]
     modules: int
-    """The number of imported modules. A pickle names those submodules that the function may use."""
+    """The size of `sys.modules`. A pickle lists the imported submodules that the function may use."""
     pickled: bytes
 
 
@@ -46,7 +47,7 @@ _kept: dict[types.CodeType, _Kept] = {}
 
 
 def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
-    """The pickle of a function as it is now, and whether it is constant: no call can change what the pickle has."""
+    """Returns a function's pickle, and whether the function is constant, meaning that no call can mutate its state."""
     parts = _Parts()
     if serialization.has_modules_by_value():
         return _dumps(function), False
@@ -68,36 +69,36 @@ def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
 
 def _dumps(function: Callable[..., Any]) -> bytes:
     pieces = serialization.dumps(function)
-    # A function has no place for buffers.
+    # The call format has no out-of-band buffers for the function.
     return bytes(pieces[0]) if len(pieces) == 1 else serialization.dumps_by_value(function)
 
 
 def compress(pickled: bytes) -> bytes:
-    """A shorter form of a function's pickle."""
+    """Compresses a function's pickle."""
     compressor = zlib.compressobj(zdict=_USUAL)
     return compressor.compress(pickled) + compressor.flush()
 
 
 def decompress(compressed: memoryview) -> bytes:
-    """Undoes :func:`compress`."""
+    """The inverse of :func:`compress`."""
     return zlib.decompressobj(zdict=_USUAL).decompress(compressed)
 
 
 class _Parts:
-    """The objects that a pickle is made of. None of them can change, so that the same ones give the same pickle."""
+    """The immutable objects from which a function's pickle is built. Identical components imply an identical pickle."""
 
     __slots__ = ("_places", "found")
 
     def __init__(self) -> None:
         self.found: list[Any] = []
-        # The places where functions and their namespaces were first found, by their ids.
+        # The index at which each function and namespace was first seen, by `id`.
         self._places: dict[int, int] = {}
 
     def are(self, others: list[Any]) -> bool:
         return len(self.found) == len(others) and all(map(operator.is_, self.found, others))
 
     def add(self, value: Any) -> bool:
-        """Adds the parts of a value. False if it may change."""
+        """Adds the components of a value. Returns false if it is mutable."""
         kind = type(value)
         if len(self.found) >= _PARTS_MAX:
             return False
@@ -130,7 +131,7 @@ class _Parts:
 
 
 def _is_imported(value: Any) -> bool:
-    """True for a module, class or function of which a pickle has only the name."""
+    """True for a module, class or function that is pickled by reference."""
     if type(value) is types.ModuleType:
         return sys.modules.get(value.__name__) is value
     if not issubclass(type(value), _IMPORTED) or value.__module__ == "__main__":

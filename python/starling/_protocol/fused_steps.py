@@ -1,5 +1,5 @@
-"""Several tasks of a graph that run as one. Each step gets the same values as it would as a task of its own: what
-pickle makes of them, and nothing that anybody else can see."""
+"""Runs fused tasks of a graph as a single task. Each step sees the same values as it would unfused: its inputs go
+through a pickle round trip, and share no memory with anything else."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from starling._protocol.wire import Buffer
 class _Step(NamedTuple):
     key: Any
     pieces: list[Any]
-    """The task in a pickle of its own, so that it shares no argument with other steps."""
+    """The task, pickled separately so that it shares no argument with other steps."""
     sources: Mapping[Any, Any]
-    """For each name by which it takes an input, the key of the step that makes it."""
+    """Maps the name of each input to the key of the step that produces it."""
 
 
 class FusedSteps:
-    """Is called like a task of Dask, with the inputs of the first step."""
+    """Callable like a Dask task, with the inputs of the first step."""
 
     def __init__(self, steps: list[_Step]) -> None:
         self._steps = steps
 
     @classmethod
     def of(cls, tasks: Iterable[tuple[Any, Any, Mapping[Any, Any]]]) -> FusedSteps | None:
-        """Takes the key, the task and the sources of each step. `None` if one has a future among its arguments, whose
-        value it might share with another."""
+        """Fuses `(key, task, sources)` steps. Returns `None` if a step has a future among its arguments, since steps
+        might then share its value."""
         steps = []
         for key, task, sources in tasks:
             pieces, futures = call_format.pickle_arguments(task, None)
@@ -56,11 +56,11 @@ def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]
 
 
 def _isolate(outputs: dict[Any, Any], key: Any) -> None:
-    """Replaces an output by its unpickled pickle. Only buffers that others can still reach are copied."""
+    """Sends an output through a pickle round trip. Only buffers that are referenced elsewhere are copied."""
     try:
         pieces = call_format.pickle_result(outputs[key])
     except TypeError:
-        # Between tasks, too, such a result is passed as it is.
+        # Unfused tasks also pass an unpicklable result by reference.
         return
     del outputs[key]
     outputs[key] = serialization.loads([pieces[0], *map(_exclusive, pieces[1:])])

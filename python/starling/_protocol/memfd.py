@@ -1,4 +1,4 @@
-"""Files that other processes can map: their huge pages, and their mappings."""
+"""Shared memory files (memfd): creation, huge page allocation, and mapping."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MADV_COLLAPSE: Final = 25
 _HUGE_PAGE_BYTES: Final = 2 * 1024 * 1024
 _SETTINGS: Final = "/sys/kernel/mm/transparent_hugepage"
 _SKIPPED_AFTER_FAILURE: Final = 64
-"""The number of files that get small pages after a failure. A search of fragmented memory takes time."""
+"""The number of files that skip huge pages after a failed allocation, since compacting fragmented memory is slow."""
 _libc: Final = _os.libc
 _libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
 _libc.mmap.restype = ctypes.c_void_p
@@ -30,8 +30,8 @@ def create() -> int:
 
 
 def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
-    """Gives an empty file the huge pages that so many bytes fill completely, if the system has them. They take a third
-    of the time of small ones to write, map and free. The node's side is `runtime/src/os/huge_pages.rs`."""
+    """Backs the first `nbytes` of an empty file, rounded down, with huge pages if available. They are three times as
+    fast to write, map and free. The node's side is `runtime/src/os/huge_pages.rs`."""
     global _to_skip
     nbytes -= nbytes % _HUGE_PAGE_BYTES
     if not nbytes or not _has_huge_pages():
@@ -40,7 +40,7 @@ def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
         _to_skip -= 1
         return
     try:
-        # The system collapses only ranges that have a page.
+        # `MADV_COLLAPSE` skips ranges without any resident page.
         for last in range(_HUGE_PAGE_BYTES - 1, nbytes, _HUGE_PAGE_BYTES):
             os.pwrite(descriptor, b"\0", last)
         memory = map_privately(descriptor, nbytes, 0)
@@ -64,14 +64,14 @@ def _has_huge_pages() -> bool:
 
 
 def map_privately(descriptor: int, size: int, offset: int) -> memoryview:
-    """A copy-on-write mapping of the file that keeps no descriptor open, as one that `mmap` makes of it would."""
+    """Maps a file copy-on-write. Unlike `mmap.mmap`, it keeps no file descriptor open."""
     access = mmap.PROT_READ | mmap.PROT_WRITE
-    # A huge page is mapped whole only at an address that is aligned like its offset.
+    # A huge page is mapped as such only if the address and the file offset are equally aligned.
     slack = _HUGE_PAGE_BYTES if size >= _HUGE_PAGE_BYTES else 0
     reserved = memoryview(mmap.mmap(-1, size + slack, mmap.MAP_PRIVATE, access))
     first = _address_of(reserved)
     gap = (offset - first) % slack if slack else 0
-    # The file takes the place of the empty pages, and is unmapped with the object.
+    # The file replaces the reserved anonymous pages, and is unmapped together with the `mmap` object.
     if _libc.mmap(first + gap, size, access, mmap.MAP_PRIVATE | _MAP_FIXED, descriptor, offset) != first + gap:
         raise _os.last_error()
     return reserved[gap : gap + size]

@@ -1,4 +1,4 @@
-"""The memory that this process can still get. The figures come from `/proc` and the cgroups."""
+"""Out-of-memory protection: checks the available memory, according to `/proc` and cgroups, before a large copy."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from starling._os import IS_PORTABLE, read_kernel_file
 ADVICE: Final = "split the work into more and smaller parts, or have tasks write large results to files"
 _GROUPS: Final = "/sys/fs/cgroup"
 _CHECKED_MIN: Final = 64 * 1024 * 1024
-"""The size from which a look at the free memory takes no time beside a copy."""
+"""The size from which the cost of the check is negligible compared to the copy."""
 
 
 def check_room(nbytes: int) -> None:
-    """Raises `MemoryError` if there is no room for a copy of this size. Writing it to shared memory would not fail: the
-    system would kill a process instead. The portable form would fill a disk."""
+    """Raises `MemoryError` if a copy of this size would not fit. Writing it to shared memory would not fail, but
+    trigger the OOM killer, or in portable mode fill the disk."""
     if nbytes < _CHECKED_MIN:
         return
     if IS_PORTABLE:
@@ -48,7 +48,8 @@ def _free() -> Iterator[int]:
 
 
 def _free_in(top: str, group: str, limit: str, *used: str) -> Iterator[int]:
-    """The free bytes of a cgroup and of its parents, by the file with the limit and the lines of `memory.stat`."""
+    """The free bytes of a cgroup and each ancestor: the value in the `limit` file minus the `used` fields of
+    `memory.stat`."""
     folder = os.path.normpath(top + group)
     while folder.startswith(top):
         # Without a limit, the file is missing or says `max`.

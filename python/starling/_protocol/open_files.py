@@ -1,4 +1,4 @@
-"""Open files of h5py and netCDF4, which cannot be pickled. The process that loads one opens it for reading."""
+"""Pickle support for open h5py and netCDF4 files. The receiving process reopens them read-only."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _reduce_hdf5(item: Any) -> tuple[Any, ...]:
 
 
 def _open_hdf5(path: str, name: str | None) -> Any:
-    """Called by pickles."""
+    """Referenced by pickles."""
     import h5py
 
     file = h5py.File(path, "r")
@@ -43,7 +43,7 @@ def _reduce_netcdf(item: Any) -> tuple[Any, ...]:
 
 
 def _open_netcdf(path: str, group: str, variable: tuple[str, bool, bool] | None) -> Any:
-    """Called by pickles."""
+    """Referenced by pickles."""
     import netCDF4
 
     file = netCDF4.Dataset(path, "r")

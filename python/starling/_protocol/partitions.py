@@ -1,4 +1,4 @@
-"""Arrow tables as values that queries can read and write: a pickle, and an Arrow stream as its only buffer."""
+"""Arrow tables as task outputs that the SQL engine can read and write: a pickle whose only buffer is an IPC stream."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ _BATCH_ROWS: Final = 8192
 
 
 def as_partition(table: pyarrow.Table) -> object:
-    """What a task returns so that queries can read its output. Other tasks and `Future.result` get a table again, in
-    which `string_view` and `binary_view` have become their large types."""
+    """Wraps a table as a task result that queries can read. Other tasks and `Future.result` get the table back, with
+    `string_view` and `binary_view` converted to their large types."""
     import pyarrow
 
     if not isinstance(table, pyarrow.Table):
@@ -31,7 +31,8 @@ def as_partition(table: pyarrow.Table) -> object:
 
 
 def load_table(stream: Buffer) -> pyarrow.Table:
-    """The table in an Arrow stream, without a copy. Pickles name this function, also those that the engine writes."""
+    """Reads an Arrow IPC stream without copying. Pickles refer to this function, including those written by the
+    engine."""
     import pyarrow
 
     return pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()

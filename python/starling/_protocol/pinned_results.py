@@ -1,6 +1,7 @@
-"""Results that cannot be pickled. Each stays in its process, and a reference takes its place as the task's output.
+"""Unpicklable results. Each stays pinned in its process, and a reference replaces it as the task's output.
 
-The node recognises a reference by its end, and runs the tasks that take it here: `crates/pyhost/src/state/results.rs`.
+The node recognizes a reference by its suffix, and schedules dependents in this process:
+`crates/pyhost/src/state/results.rs`.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ _SUFFIX: Final = b"pinned"
 _REASON_MAX: Final = 1024
 
 _results: dict[bytes, tuple[str, Any]] = {}
-"""By id, each with the id of its node."""
+"""Maps each result's id to its node's id and the result."""
 
 
 class UnpicklableResultError(TypeError):
-    """A result is asked for outside of the process that has it."""
+    """An unpicklable result was requested outside the process that holds it."""
 
 
 class _Reference:
@@ -32,7 +33,7 @@ class _Reference:
 
 
 def pin(result: Any, reason: str, node: str) -> bytes:
-    """Keeps a result on the node with this id, and returns its reference. `reason` says why it has no pickle."""
+    """Pins a result for the given node, and returns its reference. `reason` says why it cannot be pickled."""
     id = os.urandom(_ID_BYTES)
     _results[id] = node, result
     return pickle.dumps(_Reference(id, reason[:_REASON_MAX]), 5) + bytes.fromhex(node) + id + _SUFFIX
@@ -50,13 +51,13 @@ def unpin_all(node: str) -> None:
 
 
 def unpin_reference(piece: Buffer) -> None:
-    """Drops the result that this first piece of a value refers to, if it is a reference."""
+    """Unpins a result, if this first buffer of a serialized value is a reference to one."""
     if piece[-len(_SUFFIX) :] == _SUFFIX:
         unpin(bytes(piece[-len(_SUFFIX) - _ID_BYTES : -len(_SUFFIX)]))
 
 
 def _resolve(id: bytes, reason: str) -> Any:
-    """Called by pickles: the result itself."""
+    """Referenced by pickles: the result itself."""
     if id not in _results:
         raise UnpicklableResultError(
             f"{reason}. Only tasks in its own process can use it: pass its future to a task that may run on its "

@@ -1,7 +1,7 @@
-"""Loads pickles from other nodes without running their code.
+"""A restricted unpickler, which loads pickles from other nodes without executing code.
 
-A pickle can call any function that it names. So whatever the user has not asked for, such as events and versions, is
-loaded here. The format stays a pickle, which every release writes and reads.
+A pickle can call any function. So data that the user did not explicitly request, such as events and versions, is loaded
+here. The format remains pickle, which every release writes and reads.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 from starling._protocol.wire import Buffer
 
 Resolve: TypeAlias = Callable[[str, str], Any]
-"""Gives the stand-in for a module's member that a pickle names, or raises an exception."""
+"""Returns a stub for a `(module, name)` that a pickle refers to, or raises an exception."""
 
 _OF_DATA: Final = frozenset(
     """PROTO FRAME STOP MARK MEMOIZE BINGET LONG_BINGET NONE NEWTRUE NEWFALSE BININT BININT1 BININT2 LONG1 LONG4
@@ -27,14 +27,14 @@ _WITH_OBJECTS: Final = _OF_DATA | {"STACK_GLOBAL", "REDUCE", "NEWOBJ", "BUILD"}
 
 
 class NotPlainError(ValueError):
-    """A pickle is damaged, or has more than built-in data."""
+    """A pickle is corrupt, or contains more than built-in data."""
 
 
 def loads(pickled: Buffer, resolve: Resolve | None = None) -> Any:
-    """The numbers, strings, bytes and built-in containers in a pickle.
+    """Loads a pickle of numbers, strings, bytes and built-in containers.
 
-    With `resolve`, it may also name classes and functions. It can call and change their stand-ins, so these have to be
-    new objects without effects.
+    With `resolve`, the pickle may also refer to classes and functions. It can call and modify their stubs, so those
+    must be fresh objects without side effects.
     """
     data, allowed = bytes(pickled), _OF_DATA if resolve is None else _WITH_OBJECTS
     try:

@@ -1,4 +1,4 @@
-"""Python objects as pieces of bytes: a pickle, and beside it the buffers of arrays and tables, which are not copied."""
+"""Serializes Python objects as a list of buffers ("pieces"): a pickle, then its zero-copy out-of-band buffers."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from starling._protocol import array_pickles, open_files
 from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
-"""Types whose values cannot change, and have neither buffers nor code."""
+"""Immutable types that contain neither buffers nor code."""
 _PLAIN_BYTES_MAX: Final = 8 * 1024
-"""The largest size of a plain pickle, and the size at which a list of them is full."""
+"""The maximum size of a pickle in :func:`dumps_plain`, and the size at which a batch is full."""
 
 
 class _Pickling(threading.local):
-    """What a future becomes while this thread pickles, by its number."""
+    """The thread-local reducer for futures, set while a value that may contain them is pickled."""
 
     reduce_future: Callable[[Any], tuple[Any, ...]] | None = None
 
@@ -40,8 +40,7 @@ def _code(make: Callable[..., types.CodeType], args: tuple[Any, ...], filename: 
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Keeps the files of functions, which cloudpickle leaves out. Tracebacks need them to show their lines. Knows
-    open files."""
+    """A cloudpickle pickler that preserves the file names of functions, for tracebacks, and supports open files."""
 
     def __init__(self, file: io.BytesIO, **options: Any) -> None:
         own = {types.CodeType: _reduce_code, **open_files.reducers()}
@@ -50,18 +49,18 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def dumps_by_value(value: object, buffer_callback: Callable[[pickle.PickleBuffer], None] | None = None) -> bytes:
-    """A pickle with the code of the functions that other processes cannot import."""
+    """Pickles with cloudpickle, which includes the code of functions that other processes cannot import."""
     file = io.BytesIO()
     _Pickler(file, protocol=5, buffer_callback=buffer_callback).dump(value)
     return file.getvalue()
 
 
 has_modules_by_value: Final[Callable[[], object]] = cloudpickle.list_registry_pickle_by_value
-"""True if the program has asked cloudpickle to send the code of some modules, which workers lack."""
+"""Truthy if modules were registered with `cloudpickle.register_pickle_by_value`."""
 
 
 def dumps_result(value: object) -> list[Buffer]:
-    """As :func:`dumps`, but faster for large arrays that NumPy gives no buffer for."""
+    """Like :func:`dumps`, but faster for large arrays that NumPy would pickle in band."""
     return dumps(value, _dumps_with_arrays)
 
 
@@ -79,14 +78,14 @@ def dumps(value: object, dumps_by_name: Callable[..., bytes] = pickle.dumps) -> 
     """The pickle of a value and its buffers."""
     buffers: list[pickle.PickleBuffer] = []
     try:
-        # Three times as fast as cloudpickle, which takes functions that other processes cannot import.
+        # Plain pickle is three times as fast as cloudpickle, which is needed only for code that cannot be imported.
         head = dumps_by_name(value, 5, buffer_callback=buffers.append)
         if head.find(b"__main__") < 0 and not has_modules_by_value():
             return _pieces(head, buffers) if buffers else [head]
     except MemoryError:
         raise
     except Exception:
-        # The next attempt tells the reason.
+        # The cloudpickle attempt reports the error.
         pass
     buffers = []
     try:
@@ -103,7 +102,8 @@ def _pieces(head: bytes, buffers: list[pickle.PickleBuffer]) -> list[Buffer]:
 
 
 def dumps_with_futures(value: object, reduce_future: Callable[[Any], tuple[Any, ...]]) -> list[Buffer]:
-    """As :func:`dumps`. `reduce_future` says what each future in the value becomes, perhaps more than once."""
+    """Like :func:`dumps`, with `reduce_future` as the reducer for futures. It may be called twice for the same
+    future."""
     outer, pickling.reduce_future = pickling.reduce_future, reduce_future
     try:
         return dumps(value)
@@ -112,8 +112,8 @@ def dumps_with_futures(value: object, reduce_future: Callable[[Any], tuple[Any, 
 
 
 def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
-    """The pickles that :func:`dumps` would make, in short lists. Ends before the first value that is large, or has
-    buffers, futures or code."""
+    """Yields the pickles that :func:`dumps` would produce, in small batches. Stops before the first value that is
+    large, or contains buffers, futures or code."""
     pickles: list[bytes] = []
     buffers: list[pickle.PickleBuffer] = []
     room, keep = _PLAIN_BYTES_MAX, buffers.append
@@ -134,5 +134,5 @@ def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
 
 
 def loads(pieces: Sequence[Buffer]) -> Any:
-    """The value. Its arrays use the buffers."""
+    """Deserializes a value. Its arrays share memory with the buffers."""
     return pickle.loads(pieces[0], buffers=pieces[1:]) if len(pieces) > 1 else pickle.loads(pieces[0])

@@ -1,7 +1,7 @@
-"""The keys of tasks, which the cluster does not know: it names tasks by numbers.
+"""Sends task keys to workers for plugins. The cluster itself identifies tasks only by number.
 
-While a plugin observes tasks, the first piece of each call ends with the pickled key, its length and a mark. Pickle
-ignores what follows its own last byte, which is never that mark.
+While a plugin observes tasks, the first buffer of each call has a trailer: the pickled key, its length and a marker
+byte. Pickle ignores data after its STOP opcode, which differs from the marker.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from starling._protocol import wire
 from starling._protocol.wire import Buffer, Received
 
 HIDDEN: Final = "starling.versions"
-"""The key and label of the client's own tasks, which plugins and the task stream leave out."""
+"""The key and label of internal tasks, which are hidden from plugins and the task stream."""
 _END: Final = struct.Struct("<Ic")
 _MARK: Final = b"k"
 _RECENT_MAX: Final = 8192
 
 
 class TaskKeys:
-    """What a client does with the keys of the tasks that it submits."""
+    """A session's record of the keys of its submitted tasks."""
 
     are_sent = False
-    """True if calls bring their keys. A program sets this for its client, and a worker's process for the class."""
+    """True if calls include their keys. Set per instance by a client, and on the class in a worker process."""
 
     def __init__(self) -> None:
         self.recent: deque[tuple[int, Any]] = deque(maxlen=_RECENT_MAX)
@@ -33,13 +33,13 @@ class TaskKeys:
 
 
 def with_key(piece: Buffer, key: Any) -> bytes:
-    """The first piece of a call, with the key of its task."""
+    """Appends the task's key to the first buffer of a call."""
     pickled = pickle.dumps(None if key is HIDDEN else key, 5)
     return b"".join((piece, pickled, _END.pack(len(pickled), _MARK)))
 
 
 def key_of(call: Received, inputs: list[Received]) -> Any:
-    """The key that a call has brought, or `None`."""
+    """The key appended to a call, or `None`."""
     # A large call comes as the last input.
     piece = (wire.pieces_of(call) or wire.pieces_of(inputs[-1]))[0]
     length, mark = _END.unpack(piece[-_END.size :])

@@ -1,4 +1,4 @@
-"""Frames over a Unix socket, between a Python process and the Starling process beside it.
+"""The framing protocol on the Unix socket between a Python process and its node or companion.
 
 `docs/internals/python.md` describes the protocol. The Rust side is `crates/pyhost/src/frame.rs`.
 """
@@ -69,49 +69,48 @@ GOES_ON: Final = 22
 PROFILE: Final = 23
 
 SILENT: Final = 1
-"""The flag of a SUBMIT of whose end the client need not hear."""
+"""The SUBMIT flag that suppresses the completion message."""
 PARTS: Final = 2
 """The flag of a RETURN whose value has several parts, for different tasks."""
 QUIET: Final = 4
-"""The flag of a task's first frame in the prefetch buffer, if the task's output may be left there."""
+"""The flag on a task's first frame in the prefetch buffer that allows writing the output back to that buffer."""
 NOT_FOR_TASKS: Final = 8
-"""The flag of a WAITS for something else than tasks, such as a lock."""
+"""The WAITS flag for blocking on something other than tasks, such as a lock."""
 KEEPS_PROCESS: Final = 16
 """The flag of a WAITS during which no other task may begin in this process."""
 SECEDES: Final = 32
-"""The flag of a WAITS after which the task goes on working, and of its GOES_ON."""
+"""The WAITS and GOES_ON flag for a task that has seceded, and so keeps running."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size
 BODY_MAX: Final = 32 * 1024 * 1024
 """The largest body of a frame in bytes."""
 _LONG_BODY: Final = 2
-"""In place of the number of descriptors: the body is longer, since `ulimit -f` has kept its value out of shared
-memory."""
+"""A sentinel in the descriptor count: the body exceeds `BODY_MAX`, because `ulimit -f` ruled out shared memory."""
 _LONG_BODY_MAX: Final = 2**32 - 1
 SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
-"""The number of pieces, 1, and the length of that one."""
+"""The prefix of a single-buffer value: the count, 1, and the buffer's length."""
 _ONE_PIECE_BYTES: Final = _ONE_PIECE.size
 ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
-"""The beginning of a frame whose body is a value of one piece."""
+"""The frame header followed by the prefix of a single-buffer value."""
 IN_BODY: Final = 2**64 - 1
-"""In place of an offset in shared memory: the piece is in the frame's body."""
+"""A sentinel in place of a shared memory offset: the buffer is inline in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
 _MAPPINGS_MAX: Final = 16 * 1024
 """Linux allows a process 65,530 mappings by default."""
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _DESCRIPTOR_BYTES: Final = 1024 * 1024
-"""What a queued descriptor counts for, so that there are never many."""
+"""The weight of a queued file descriptor against `_QUEUED_MAX`, which bounds their number."""
 _IOV_MAX: Final = 512
 _RELEASED_MAX: Final = 64 * 1024
-"""The largest number of tasks in one RELEASE."""
+"""The maximum number of tasks in one RELEASE."""
 _RELEASE_INTERVAL: Final = 0.002
-"""The seconds for which further releases are gathered after one was written."""
+"""The time in seconds for which releases are batched after one was written."""
 _ATOMIC_BYTES_MAX: Final = 2048
-"""A Unix socket takes up to so many bytes whole or not at all, even with the smallest buffer."""
+"""A Unix socket accepts a write of up to this size atomically, even with the smallest buffer."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
 _WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT) | _os.SEND_FLAGS
 
@@ -120,7 +119,7 @@ _Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
 
 
 class Frame(NamedTuple):
-    """A received frame. Whoever takes it closes the descriptor, which is -1 if there is none."""
+    """A received frame. The consumer must close the descriptor, which is -1 if there is none."""
 
     kind: int
     flags: int
@@ -149,7 +148,7 @@ class Connection:
         self._is_woken = False
         self._polls_releases = False
         self.has_waited = False
-        """Set after a wait for the other side. The next frame probably comes alone, and need not wait for others."""
+        """Set after waiting for the peer. The next frame is probably alone, so it is written without batching."""
         self._has_room = threading.Event()
         self._is_over = False
         self._writer: threading.Thread | None = None
@@ -164,26 +163,26 @@ class Connection:
         self._queue.append((frame, descriptor))
 
     def start_writer(self) -> None:
-        """Has a thread of its own write the queue whenever :meth:`wake` is called. Ctrl-C reaches only the main
-        thread, so that no frame is cut off in the middle."""
+        """Starts a thread that writes the queue whenever :meth:`wake` is called. Ctrl-C interrupts only the main
+        thread, so it cannot truncate a frame."""
         if self._writer is None:
             self._writer = threading.Thread(target=self._write, name="starling-writer", daemon=True)
             self._writer.start()
 
     def wake(self) -> None:
-        """Has the writer thread write the queue."""
+        """Wakes the writer thread."""
         if not self._is_woken:
             self._is_woken = True
             self._wake.put(True)
 
     def release(self, number: int) -> None:
-        """As :meth:`put` and :meth:`wake` for a RELEASE, which shares its frame with the next ones."""
+        """Queues a RELEASE, to be batched into one frame with later releases."""
         self._released.append(number)
         if not self._is_woken and not self._polls_releases:
             self.wake()
 
     def send(self, frame: bytes, descriptor: int = -1) -> None:
-        """As :meth:`put` and :meth:`wake`, for a frame with its header. Waits while too much is queued."""
+        """Queues an encoded frame, and wakes the writer. Blocks while the queue is full (backpressure)."""
         if self.has_waited:
             self.has_waited = False
             if descriptor < 0 and _os.CAN_SEND_WITHOUT_WAITING and self._try_to_write(frame):
@@ -211,7 +210,7 @@ class Connection:
             with self._writing:
                 return self._socket.send(frame, _WITHOUT_WAITING) > 0
         except OSError as error:
-            # An error without a number comes from a signal handler of the program.
+            # An error without an `errno` was raised by one of the program's signal handlers.
             if error.errno is None:
                 raise
             return False
@@ -233,14 +232,14 @@ class Connection:
                 self.flush()
                 self._has_room.set()
         except OSError:
-            # The reader finds out as well, and reports it.
+            # The reader sees the error too, and reports it.
             self._queue.clear()
         finally:
             self._is_over = True
             self._has_room.set()
 
     def write(self, frame: bytes, descriptor: int) -> None:
-        """As :meth:`put` and :meth:`flush`, for a frame with its header."""
+        """Writes an encoded frame on this thread, after any queued frames."""
         if self._queue or descriptor >= 0:
             self._queue.append((frame, descriptor))
             return self.flush()
@@ -262,11 +261,12 @@ class Connection:
                     data = self._joined(data) if self._queue else data
                     self._socket.sendall(data, _os.SEND_FLAGS)
                 self._queued_bytes -= len(data)
-            # Threads that count at the same time may miscount.
+            # The count is updated without a lock and may have drifted, so reset it.
             self._queued_bytes = 0
 
     def _joined(self, first: bytes) -> bytes:
-        """This frame and the next ones of the queue. A descriptor travels with the first byte of its own frame."""
+        """Coalesces this frame with the following queued ones. It stops at a frame with a descriptor, which must be
+        sent with that frame's first byte."""
         batch, size, waiting = [first], len(first), self._queue
         while waiting and size < _READ_BYTES and waiting[0][1] < 0:
             frame = waiting.popleft()[0]
@@ -331,17 +331,17 @@ class Connection:
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
-    """The numbers in 8 bytes each."""
+    """Packs the numbers as little-endian 64-bit integers."""
     return struct.pack(f"<{len(numbers)}Q", *numbers)
 
 
 def numbers_of(packed: bytes) -> tuple[int, ...]:
-    """Undoes :func:`pack_numbers`."""
+    """The inverse of :func:`pack_numbers`."""
     return struct.unpack(f"<{len(packed) // 8}Q", packed)
 
 
 def split(body: bytes) -> list[bytes]:
-    """The pieces of a value without shared memory, which cannot be written to."""
+    """Splits an inline value into its read-only buffers."""
     (count,) = struct.unpack_from("<I", body)
     places = itertools.accumulate(struct.unpack_from(f"<{count}Q", body, 4), initial=4 + 8 * count)
     return [body[start:end] for start, end in itertools.pairwise(places)]
@@ -353,12 +353,12 @@ def inputs_of(frame: Frame) -> Sequence[Received]:
 
 
 def frames_of(data: bytes) -> list[Frame]:
-    """The frames of which the data consists. They have no descriptors."""
+    """Parses data that consists of complete frames without descriptors."""
     return _frames(data, deque())[0]
 
 
 def _has_frame(data: bytearray) -> bool:
-    """True if the first frame is complete, or can be refused already."""
+    """True if the first frame is complete, or its header already shows that it is oversized."""
     if len(data) < _HEADER_BYTES:
         return False
     length, _, descriptors, _, _ = HEADER.unpack_from(data)
@@ -366,7 +366,7 @@ def _has_frame(data: bytearray) -> bool:
 
 
 def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
-    """The complete frames at the beginning of the data, and the place where they end."""
+    """Parses the complete frames at the start of the data. Also returns the offset where they end."""
     frames: list[Frame] = []
     at, end = 0, len(data)
     while (body := at + _HEADER_BYTES) <= end:
@@ -392,8 +392,7 @@ def nbytes(pieces: Iterable[Buffer]) -> int:
 
 
 def share(pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
-    """Writes the pieces into shared memory that nobody can change afterwards. Returns their offsets and its
-    descriptor."""
+    """Writes the buffers to sealed shared memory. Returns their offsets and the file descriptor."""
     oom.check_room(nbytes(pieces))
     descriptor = memfd.create()
     try:
@@ -407,7 +406,7 @@ def share(pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
 
 
 def aligned_offsets(pieces: Sequence[Buffer]) -> list[int]:
-    """The offsets at which :func:`write_aligned` puts the pieces, and that of the end."""
+    """The offsets at which :func:`write_aligned` puts the buffers, followed by the end offset."""
     return list(itertools.accumulate((length + -length % _ALIGNMENT for length in map(len, pieces)), initial=0))
 
 
@@ -425,7 +424,7 @@ def write_aligned(descriptor: int, pieces: Sequence[Buffer]) -> None:
 
 
 def encode(pieces: Sequence[Buffer], share: _Share = share) -> tuple[bytes, int]:
-    """The block of a value for a frame, and the descriptor of the shared memory with its pieces, or -1."""
+    """Encodes a value for a frame's body. Also returns the descriptor of its shared memory, or -1."""
     if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN:
         return _ONE_PIECE.pack(1, length) + pieces[0], -1
     lengths = list(map(len, pieces))
@@ -478,7 +477,7 @@ _mappings: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 class _Closing:
-    """Closes a descriptor at its own end. Most values have none, and are spared a finalizer."""
+    """Closes a descriptor when collected. It is separate so that the many values without one need no finalizer."""
 
     __slots__ = ("_descriptor",)
 
@@ -490,7 +489,7 @@ class _Closing:
 
 
 class Value:
-    """A received value. Its shared memory, if it has any, is let go with this object."""
+    """A received value. Its shared memory, if any, is released with this object."""
 
     __slots__ = ("_attached", "_body", "_closing", "_descriptor")
 
@@ -500,16 +499,17 @@ class Value:
         self._attached: list[Buffer] | None = None
 
     def attach(self) -> None:
-        """Maps the shared memory now, and closes its descriptor. From then on :meth:`pieces` gives the same ones."""
+        """Maps the shared memory now, and closes its descriptor. :meth:`pieces` then always returns the same
+        buffers."""
         if self._descriptor >= 0:
             self._attached, self._descriptor, self._closing = self.pieces(), -1, None
 
     def block(self) -> tuple[bytes, int]:
-        """The value as it came, for another frame. The caller has the descriptor."""
+        """The encoded value, for forwarding in another frame. The caller owns the returned descriptor."""
         return self._body, -1 if self._descriptor < 0 else os.dup(self._descriptor)
 
     def pieces(self) -> list[Buffer]:
-        """The pieces of the value. All but the first can be written to, and belong to the caller alone."""
+        """The value's buffers. All but the first are writable, and private to the caller."""
         if self._attached is not None:
             return self._attached
         body = self._body
@@ -541,17 +541,16 @@ class Value:
 
 
 Received: TypeAlias = bytes | Value
-"""A value, or the only piece of a small one."""
+"""A :class:`Value`, or the single buffer of a small value."""
 
 
 def pieces_of(value: Received) -> list[Buffer]:
-    """As :meth:`Value.pieces`."""
+    """Like :meth:`Value.pieces`."""
     return [value] if isinstance(value, bytes) else value.pieces()
 
 
 def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryview]:
-    """The pieces with these offsets and lengths as a private copy of the shared memory, of which only those pages are
-    copied that are written to."""
+    """Maps the shared memory copy-on-write, and returns the buffers at these `(offset, length)` ranges."""
     if not places:
         return []
     start = min(offset for offset, _ in places) // mmap.ALLOCATIONGRANULARITY * mmap.ALLOCATIONGRANULARITY

@@ -1,4 +1,4 @@
-"""Queries whose tables and results are Arrow partitions on the workers, which Python tasks write and read."""
+"""Exchanges Arrow data between Python tasks and SQL queries, as partitions that stay on the workers."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ FILE_NUMBER_COLUMN: Final = "__starling_file"
 
 
 class Partitions:
-    """A table of the outputs of tasks that return :func:`as_partition`, or of :func:`store_rows`.
+    """A table whose partitions are task outputs from :func:`as_partition`, or the result of :func:`store_rows`.
 
     Parameters
     ----------
     futures
         The partitions, which may be unfinished. Only a query with joins or subqueries waits for all of them.
     schema
-        The columns, which are found by name. Types must be equal but for their layout, as `string` and `large_string`.
+        The columns, matched by name. Types may differ only in physical layout, such as `string` and `large_string`.
     release
-        True to drop the futures once a query has them. Unless others hold them, the workers then free each partition
-        when it is read. The table serves only that query.
+        True to drop the futures once a query holds them. Unless they are held elsewhere, the workers then free each
+        partition after it is read. The table can be used in only one query.
     """
 
     def __init__(self, futures: Sequence[Future], schema: pyarrow.Schema, release: bool = False) -> None:
@@ -57,7 +57,7 @@ class NumberedFiles(NamedTuple):
 
 
 class CsvFiles:
-    """A table of CSV files in which nothing is inferred or repaired: a query gets pandas' values, or fails.
+    """A strict CSV table, without type inference or error recovery: a query gets the same values as pandas, or fails.
 
     The files are in UTF-8, quote with `"`, and begin with the same header line. Blank lines are skipped. Values are
     checked only in the columns that a query reads. Floats are rounded correctly, as by pandas with
@@ -97,7 +97,7 @@ class StoredRows(list[Future]):
 
 
 TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | CsvFiles"
-"""A table for one query. A list has exactly its Parquet files: no globs, directories or partition columns."""
+"""A table for a single query. A list names Parquet files literally: no globs, directories or partition columns."""
 
 
 def fetch_rows(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> pyarrow.Table:
@@ -115,15 +115,15 @@ def store_rows(
 ) -> StoredRows:
     """Runs a query, waits for it, and leaves its rows on the workers in at least one partition.
 
-    With `ORDER BY` the partitions follow each other in that order. One that is computed again has the same rows, as far
-    as the query determines them, but behind joins, groupings and ties perhaps in another order.
+    With `ORDER BY`, the partitions are in sort order. A recomputed partition has the same rows, as far as the query
+    determines them, but their order may differ after joins, aggregations and ties.
 
     Parameters
     ----------
     client, sql, tables
         As for :func:`fetch_rows`.
     by
-        Columns whose hash chooses the partition of a row. NULLs are equal.
+        The columns to hash-partition by. NULLs compare equal.
     count
         The number of partitions; more than one needs `by` or `partition_column`. By default they have sizes that suit
         pandas.
@@ -145,7 +145,8 @@ def start_write(
     schema: pyarrow.Schema,
     compression: str,
 ) -> Task:
-    """Has a worker write a query's rows to a Parquet file. Scans of one file, and their unions, keep their order."""
+    """Starts writing a query's rows to a Parquet file on a worker. Single-file scans, and their unions, keep their
+    order."""
     file = {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
     return start_query(client._session, {"sql": sql, "is_isolated": True, "file": file}, tables)
 
@@ -175,7 +176,7 @@ def has_stored_rows(query: Task) -> bool:
     try:
         return query.status == FINISHED and not len(query.fetch().pieces(query._session)[0])
     except (OSError, MemoryError):
-        # There are rows that cannot be mapped. Their reader gets this error.
+        # The rows arrived, but cannot be mapped. Whoever reads them gets this error.
         return False
 
 
@@ -228,7 +229,7 @@ def _is_number(text: str) -> bool:
 
 
 def _absolute(paths: Iterable[str]) -> list[str]:
-    """The companion does not follow this process to another working directory."""
+    """Makes paths absolute, since the companion does not follow this process's working directory."""
     given = map(os.fspath, paths)
     return [path if "://" in path or os.path.isabs(path) else os.path.join(os.getcwd(), path) for path in given]
 

@@ -1,4 +1,4 @@
-"""Tables that consist of files: their locations and options."""
+"""File-backed SQL tables: their locations and reader options."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ class Table:
     files
         A path, a glob or a URL, or a list of these.
     **options
-        The options of `starling sql --option`, and `format` for files whose names do not tell it. A value is a string,
-        number, boolean, date or datetime; a list for `nulls`; a dict for `types`. `None` leaves the default. The query
-        fails for an unknown option, and lists the known ones.
+        The options of `starling sql --option`, and `format` if the file extension does not imply it. Values are
+        strings, numbers, booleans, dates or datetimes; a list for `nulls`; a dict for `types`. `None` keeps the
+        default. An unknown option fails the query, with a list of the valid ones.
 
     Raises
     ------
     TypeError
-        A value has another type.
+        An option value has an unsupported type.
 
     Examples
     --------
@@ -72,7 +72,7 @@ def locations_of(name: str, table: object) -> list[str]:
 
 
 def _from_working_directory(location: str) -> str:
-    """The companion does not follow this process to another working directory."""
+    """Makes a location absolute, since the companion does not follow this process's working directory."""
     if not location or "://" in location or location.startswith("file:") or os.path.isabs(location):
         return location
     is_glob = glob.escape(location) != location and not os.path.exists(location)

@@ -1,4 +1,5 @@
-"""Frames of pandas, Polars, Arrow and Dask as tables of `Client.sql`, and its results as frames of Dask."""
+"""Converts pandas, Polars, Arrow and Dask data frames to tables for `Client.sql`, and its results to Dask
+DataFrames."""
 
 from __future__ import annotations
 
@@ -20,11 +21,11 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 _SCATTERED_BYTES: Final = 16 << 20
-"""The size of the partitions of a frame that comes from the client."""
+"""The target partition size when scattering a local data frame."""
 
 
 def is_frame(value: object) -> bool:
-    """True for a frame, and false for a series, which may be one of paths."""
+    """True for a data frame, but not for a series, which may hold paths."""
     kind = type(value)
     if hasattr(kind, "__arrow_c_stream__") and (hasattr(kind, "columns") or hasattr(kind, "schema")):
         return True
@@ -36,7 +37,7 @@ def _is_frame_of(module: str, value: object) -> bool:
 
 
 def frame_to_table(client: Client, name: str, frame: Any) -> Partitions:
-    """Sends a frame to the workers, or has them compute it. Does not wait for them."""
+    """Scatters a local data frame, or starts computing a Dask DataFrame. Does not wait."""
     import pyarrow
 
     if _is_frame_of("dask.dataframe", frame):
@@ -61,7 +62,7 @@ def scatter_table(client: Client, table: pyarrow.Table) -> StoredRows:
 
 
 def _pandas_to_arrow(name: str, frame: pandas.DataFrame) -> pyarrow.Table:
-    """The named levels of the index, and the columns. A column hides a level of the same name."""
+    """Converts the named index levels and the columns to Arrow. A column shadows a level of the same name."""
     import pyarrow
 
     index, columns = frame.index, {}
@@ -87,7 +88,7 @@ def _pandas_to_arrow(name: str, frame: pandas.DataFrame) -> pyarrow.Table:
 def _compute_partitions(client: Client, name: str, frame: dask.dataframe.DataFrame) -> Partitions:
     import pyarrow
 
-    # An empty column of objects shows no type.
+    # An empty object column has no inferable type.
     fields = _pandas_to_arrow(name, frame._meta).schema
     schema = pyarrow.schema(it.with_type(pyarrow.large_string()) if it.type == pyarrow.null() else it for it in fields)
     converted = frame.map_partitions(_to_partition, name, schema, meta=frame._meta, enforce_metadata=False).optimize()
@@ -96,7 +97,7 @@ def _compute_partitions(client: Client, name: str, frame: dask.dataframe.DataFra
 
 
 def _to_partition(frame: pandas.DataFrame, name: str, schema: pyarrow.Schema) -> object:
-    """Runs on a worker: a partition with the types of its frame's `meta`."""
+    """Runs on a worker: converts a partition to the types of its DataFrame's `meta`."""
     import pyarrow
 
     if not len(frame):
@@ -112,7 +113,7 @@ def _to_partition(frame: pandas.DataFrame, name: str, schema: pyarrow.Schema) ->
 
 
 def _conform_column(name: str, column: pyarrow.ChunkedArray, field: pyarrow.Field) -> Any:
-    """The column in the field's type, if that keeps its values, as for integers that gaps have made floats."""
+    """Casts a column to the field's type if that is lossless, as for integers that became floats because of nulls."""
     import pyarrow
 
     if column.type == field.type:
@@ -132,7 +133,7 @@ def _conform_column(name: str, column: pyarrow.ChunkedArray, field: pyarrow.Fiel
 
 
 def _type_family(kind: pyarrow.DataType) -> object:
-    """Equal for types between which Arrow casts exactly, or fails."""
+    """A key that is equal for types between which Arrow's casts are either exact or fail."""
     from pyarrow import types
 
     if types.is_integer(kind) or types.is_float64(kind):
@@ -145,7 +146,7 @@ def _type_family(kind: pyarrow.DataType) -> object:
 
 
 def partitions_to_dask(client: Client, rows: StoredRows, options: Mapping[str, Any]) -> dask.dataframe.DataFrame:
-    """A frame whose partitions all have the types that `pyarrow.Table.to_pandas` would give the whole."""
+    """Builds a Dask DataFrame whose partitions all have the dtypes that `to_pandas` would give the whole table."""
     import dask
     import dask.dataframe
     import pyarrow
@@ -159,7 +160,7 @@ def partitions_to_dask(client: Client, rows: StoredRows, options: Mapping[str, A
         )
     meta = clear_known_categories(_to_pandas(schema.empty_table(), widened, options))
     partitions = [dask.delayed(_to_pandas)(future, widened, options) for future in rows]
-    # Dask would make strings of dates, decimals and lists.
+    # Dask would convert dates, decimals and lists to strings.
     with dask.config.set({"dataframe.convert-string": False}):
         return dask.dataframe.from_delayed(partitions, meta, verify_meta=False)
 

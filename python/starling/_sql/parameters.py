@@ -1,4 +1,4 @@
-"""The parameters of SQL queries, in the JSON that the companion reads."""
+"""Encodes SQL query parameters as JSON for the companion."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _encode_value(name: str, value: Any) -> object:
 
 
 def _from_numpy(value: Any) -> Any:
-    """`tolist` would make integers of times with nanoseconds, so these become times of pandas."""
+    """Converts a NumPy value to Python. Nanosecond times become pandas scalars, since `tolist` would give integers."""
     if not hasattr(value, "tolist"):
         return value
     if value.dtype.name not in ("datetime64[ns]", "timedelta64[ns]"):

@@ -1,7 +1,7 @@
-"""Runs the calls of the actor that a slot hosts.
+"""Executes method calls on the actor hosted in a slot.
 
-One thread runs the constructor and then the plain methods, in order. Coroutines and reads of attributes run beside it,
-on the client's event loop.
+One thread runs the constructor, and then the synchronous methods in order. Coroutine methods and attribute reads run
+concurrently on the client's event loop.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from starling._worker.failures import raised_frame
 
 
 class ActorHost:
-    """An actor's object, and the way of its calls."""
+    """An actor instance, and the dispatch of its calls."""
 
     def __init__(self, name: str, make: Callable[[], Any], connection: Connection) -> None:
         self._connection = connection
-        # The callers' windows bound this queue.
+        # Each caller limits its outstanding calls, which bounds this queue.
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         made: concurrent.futures.Future[Any] = concurrent.futures.Future()
         arguments = (self._serve, [make], made)
@@ -58,7 +58,7 @@ class ActorHost:
             del call
 
     def close(self) -> None:
-        """Drops the actor of a thread. The calls that have not begun do not run."""
+        """Drops an actor that runs in a thread, and discards its queued calls."""
         del actor.hosted[actor.hosted_key(self.info.name)]
         with contextlib.suppress(queue.Empty):
             while True:
@@ -66,7 +66,7 @@ class ActorHost:
         self._calls.put(None)
 
     def take(self, frame: Frame) -> None:
-        """Begins an INVOKE, on the thread that reads. Its pieces are a name, and for a method its arguments."""
+        """Dispatches an INVOKE frame, on the reader thread. It holds a name, and for a method call the arguments."""
         with self._reporting_errors(frame.number):
             head, *arguments = Value(frame.body, frame.descriptor).pieces()
             name = bytes(head).decode()

@@ -1,4 +1,4 @@
-"""The orderly end of a slot: `atexit` handlers of tasks run, and their files are flushed."""
+"""Graceful shutdown of a worker process: runs the tasks' `atexit` handlers, and flushes their files."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _cleaning = threading.Lock()
 
 
 def watch(connection: socket.socket, is_waiting_for_tasks: Callable[[], bool]) -> None:
-    """Ends this process when the node has closed the connection, unless the main thread can do so itself. That may be
-    before the process's lifeline has come."""
+    """Exits this process when the node closes the connection, unless the main thread is idle and can do so itself. This
+    also covers the time before the lifeline pipe has arrived."""
 
     def end_with_node() -> None:
         _os.wait_for_shutdown(connection)
@@ -38,7 +38,7 @@ def watch(connection: socket.socket, is_waiting_for_tasks: Callable[[], bool]) -
 
 
 def finish() -> None:
-    """On the main thread, after the last task. The interpreter is finalized afterwards, and so closes what is open."""
+    """Cleans up on the main thread after the last task. Interpreter finalization then closes whatever is still open."""
     _cleaning.acquire()
     _clean_up()
     last = threading.Timer(_FINALIZE_SECONDS, os._exit, (0,))
@@ -47,9 +47,9 @@ def finish() -> None:
 
 
 def _clean_up() -> None:
-    # The interpreter would run them only after the end of all threads.
+    # The interpreter would run them only after all threads have exited.
     run_exit_handlers()
-    # It may close a file in a cycle before the buffer in front of it.
+    # When collecting a cycle, it may close a raw file before flushing the buffer that wraps it.
     for file in (each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)):
         with contextlib.suppress(Exception):
             file.flush()

@@ -1,4 +1,4 @@
-"""What a task finds in its process: `sys.path`, `sys.argv`, the program's script, and `distributed`."""
+"""Sets up a worker worker process: `sys.path`, `sys.argv`, the main script, and `distributed`."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def _import_script(script: str, name: str | None) -> None:
 
 @contextlib.contextmanager
 def _without_exit_handlers(main: types.ModuleType) -> Iterator[None]:
-    """Leaves the script's own `atexit` handlers to the program. This process may end in the middle of a job."""
+    """Discards the `atexit` handlers that the script registers, since this process may exit in the middle of a job."""
     register, its = atexit.register, list[Callable[..., Any]]()
 
     def note(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -82,8 +82,8 @@ def _without_exit_handlers(main: types.ModuleType) -> Iterator[None]:
 
 
 def _send_by_value(reduction: types.ModuleType) -> None:
-    """Lets a task give functions of the program to a `multiprocessing.Pool`. They have come with their code, so their
-    names lead to nothing, or to other objects."""
+    """Lets a task pass `__main__` functions to a `multiprocessing.Pool`. They arrived pickled by value, so their names
+    resolve to nothing, or to different objects."""
 
     def reducer_override(_: object, value: object) -> Any:
         if isinstance(value, (types.FunctionType, type)) and value.__module__ == "__main__":

@@ -20,17 +20,17 @@ from starling._core import thread_context
 from starling._protocol import event_format
 
 _TIMEOUT_MS: Final = 10_000
-"""The longest wait for a cluster that takes no events."""
+"""How long to block while the cluster is not accepting events."""
 _LINE_CHARACTERS_MAX: Final = 4000
 _LOGGERS: Final = ("starling.worker", "distributed.worker")
 """The loggers whose records `get_worker_logs` returns."""
 
 
 class EventSocket:
-    """Any thread may send at any time, since each message is one packet.
+    """The socket for events and log lines. It is thread-safe, since each message is one packet.
 
-    A sender waits while the socket is full. After one wait has timed out, none waits until the node answers again, and
-    messages that find no room are dropped and counted.
+    A sender blocks while the socket is full. After a timeout, senders stop blocking until the node responds again, and
+    messages that do not fit are dropped and counted.
     """
 
     def __init__(self) -> None:
@@ -46,13 +46,13 @@ class EventSocket:
         return self._socket is not None
 
     def open(self, descriptor: int) -> None:
-        """As :meth:`attach`, in a process for tasks."""
+        """Like :meth:`attach`, and also captures the worker loggers. For worker processes."""
         self.attach(descriptor)
         keep_worker_logs(True)
         logging.getLogger("distributed.worker").setLevel(logging.INFO)
 
     def attach(self, descriptor: int) -> None:
-        """Takes the node's socket, which does not block."""
+        """Adopts the node's socket, in non-blocking mode."""
         os.set_inheritable(descriptor, False)
         self._socket = socket.socket(fileno=descriptor)
         self._socket.setblocking(False)
@@ -77,7 +77,7 @@ class EventSocket:
         self._send({"log": {"at_ms": int(time.time() * 1000), "level": level, "text": text}})
 
     def flush(self) -> None:
-        """Waits until the cluster has all that was sent, so that a task's events come before its result."""
+        """Waits until the cluster has received everything sent, so that a task's events arrive before its result."""
         with self._flushing, contextlib.suppress(OSError):
             if self._dropped and not self._is_stalled:
                 dropped, self._dropped = self._dropped, 0
@@ -109,7 +109,7 @@ class EventSocket:
                 # With any other error, the node has ended.
                 if error.errno != errno.ENOBUFS or self._is_stalled:
                     break
-                # So macOS reports a full socket, for which `poll` does not wait there.
+                # This is how macOS reports a full socket, and its `poll` does not block on that.
                 time.sleep(0.001)
                 waited_ms += 1
                 self._is_stalled = waited_ms >= _TIMEOUT_MS
@@ -135,18 +135,18 @@ class _LogHandler(logging.Handler):
 
 
 to_node: Final = EventSocket()
-"""That of a process for tasks."""
+"""The event socket of a worker process."""
 _log_handler: Final = _LogHandler()
 
 
 def current(worker_id: str | None = None) -> EventSocket:
-    """The socket of the worker with this id, or of the one for which this code runs."""
+    """The event socket of the given worker, or by default of the current one."""
     worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
     return to_node if worker is None else worker.events
 
 
 def keep_worker_logs(are_kept: bool) -> None:
-    """Begins or ends copying the records of the workers' loggers to their logs."""
+    """Starts or stops copying the records of the worker loggers to the worker's log."""
     for logger in map(logging.getLogger, _LOGGERS):
         if are_kept or to_node.is_open:
             logger.addHandler(_log_handler)
@@ -155,6 +155,6 @@ def keep_worker_logs(are_kept: bool) -> None:
 
 
 def refuse(descriptor: int) -> None:
-    """Closes a socket that is not needed. In the portable form, only an empty packet tells the node so."""
+    """Closes an unneeded socket. In portable mode the node notices that only through an empty packet."""
     with socket.socket(fileno=descriptor) as unused, contextlib.suppress(OSError):
         unused.send(b"", _os.SEND_FLAGS)

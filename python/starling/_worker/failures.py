@@ -13,7 +13,7 @@ _ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
 
 
 def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
-    """The frame that reports the exception of a task or call. The worker's log gets it, too."""
+    """Builds the RAISED frame for a failed task or call, and logs the failure."""
     text, pickled = error_format.pack(_for_client(error))
     events.current().log_line("ERROR", f"{name} has failed: {text}")
     told = text.encode(errors="replace")[: 8 * 1024]
@@ -22,9 +22,9 @@ def raised_frame(number: int, error: BaseException, name: str = "a call") -> byt
 
 
 def _for_client(error: BaseException) -> BaseException:
-    """The exception of a task for its client. One about memory says what to do."""
+    """Adapts a task's exception for the client: wraps exit exceptions, and adds advice to a `MemoryError`."""
     if isinstance(error, _ENDS_PROGRAM):
-        # Raised again in the client, it would end that one.
+        # Re-raised in the client, it would terminate the user's program.
         harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: raise another exception")
         harmless.__cause__ = error
         return harmless

@@ -1,7 +1,7 @@
-"""Has the C library keep freed memory for the next arrays, and give it back once the process is idle.
+"""malloc tuning: retains freed memory for the next arrays, and returns it to the OS once the process is idle.
 
-Memory from the system costs a page fault and a cleared page for every 4 KiB, which takes several times as long as most
-arithmetic on it. Only glibc has these settings.
+Fresh memory costs a page fault and a zeroed page per 4 KiB, which takes several times as long as most arithmetic on it.
+Only glibc has these settings.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Final
 from starling._os import IS_PORTABLE, libc
 
 IDLE_SECONDS: Final = 0.25
-"""The time without a task after which the memory goes back."""
+"""The idle time after which freed memory is returned to the OS."""
 _KEPT_BYTES: Final = 64 * 1024 * 1024
 """The most that glibc would keep by itself, once it has seen large allocations."""
 _LIMIT_PER_PROCESS_MIN: Final = 10**9
-"""With less memory glibc goes on adapting its thresholds, which causes fewer page faults than small fixed ones."""
+"""Below this limit, glibc's dynamic thresholds are kept. They cause fewer page faults than small fixed ones."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
@@ -26,7 +26,7 @@ _IS_GLIBC: Final = not IS_PORTABLE and hasattr(libc, "gnu_get_libc_version")
 
 
 def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
-    """Sets the thresholds for one of so many processes of a worker, unless the environment has its own."""
+    """Sets the malloc thresholds for one of a worker's `processes`, unless the environment already tunes them."""
     is_tuned = "glibc.malloc" in os.environ.get("GLIBC_TUNABLES", "") or any(
         name.startswith(("MALLOC_TRIM_", "MALLOC_MMAP_", "MALLOC_TOP_")) for name in os.environ
     )
@@ -37,8 +37,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
 
 
 def release_freed_memory() -> None:
-    """Gives all free pages back to the system, also those between allocations."""
-    # Arrow's pool reuses freed memory by itself, but gives it back only during later calls.
+    """Returns all free pages to the OS, including those between live allocations."""
+    # Arrow's pool reuses freed memory, but releases it only during later calls.
     if (arrow_pool := getattr(sys.modules.get("pyarrow"), "default_memory_pool", None)) is not None:
         arrow_pool().release_unused()
     if _IS_GLIBC:

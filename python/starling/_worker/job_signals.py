@@ -1,4 +1,5 @@
-"""The signals that a batch system sends to all processes of a job. The node acts on them, and tasks go on."""
+"""Handles the signals that a batch system sends to all processes of a job. The node acts on them, and tasks
+continue."""
 
 from __future__ import annotations
 
@@ -14,13 +15,13 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2,
 received: list[int] = []
 """The last of these signals since the running task began, if there was one."""
 _usual: dict[int, Any] = {}
-"""The actions that `install` has replaced."""
+"""The signal handlers that `install` replaced."""
 _forking = threading.local()
 
 
 def install() -> None:
-    """Catches the signals for which the user's code has not chosen an action. They are not ignored, because the
-    programs that tasks start would inherit that. Forked children get the usual actions back."""
+    """Catches the signals for which user code has set no handler. They are not ignored, because subprocesses of tasks
+    would inherit `SIG_IGN`. Forked children get the original handlers back."""
     for number in _SIGNALS:
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
             _usual[number] = signal.signal(number, _record)
@@ -38,7 +39,7 @@ def _unblock() -> None:
 
 
 def _restore() -> None:
-    # The thread that has forked is the child's main thread, so it may set actions.
+    # The forking thread is the child's main thread, so it may set handlers.
     received.clear()
     for number, action in _usual.items():
         if signal.getsignal(number) is _record:
@@ -51,8 +52,8 @@ def _record(number: int, _frame: object) -> None:
 
 
 def end_process_if_received() -> None:
-    """For a task that has failed. A signal may have ended a program that it had started, so the failure is not
-    reported. The process ends instead, and the task runs again."""
+    """Called after a task fails. A signal may have killed one of its subprocesses, so instead of reporting the failure,
+    this process exits and the task is rerun."""
     for number in received:
         # SIGXCPU would dump core.
         ending = signal.SIGKILL if number == signal.SIGXCPU else number

@@ -1,4 +1,4 @@
-"""Ends a slot with its node, even if a task never lets go of the GIL.
+"""Kills a worker process when its node dies, even if a task never releases the GIL.
 
 The node's side is `Lifeline` in `crates/pyhost/src/process.rs`.
 """

@@ -1,4 +1,4 @@
-"""The program of a slot, which a node starts with `--fd N`."""
+"""The entry point of a worker process (a slot), which a node starts with `--fd N`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from starling._worker import ending, environment, slot
 
 
 def main() -> None:
-    """Runs tasks until the node ends."""
+    """Runs tasks until the node exits."""
     parser = argparse.ArgumentParser(prog="python -m starling.worker", description="Runs Python tasks of a node.")
     modes = parser.add_mutually_exclusive_group(required=True)
     modes.add_argument("--fd", type=int, help="the file descriptor of the socket to the node")

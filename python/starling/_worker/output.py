@@ -20,7 +20,7 @@ def print(
     Parameters
     ----------
     *args, sep, end, file, flush
-        Those of the built-in `print`.
+        As for the built-in `print`.
 
     Raises
     ------
@@ -51,7 +51,7 @@ def warn(
     Parameters
     ----------
     message, stacklevel, source
-        Those of `warnings.warn`.
+        As for `warnings.warn`.
     category
         The warning's class. A client that has not imported it uses the nearest base class that it has.
 

@@ -1,7 +1,7 @@
-"""Profiles of the tasks in this process.
+"""A sampling profiler for the tasks in this process.
 
-A thread samples the stacks of the tasks' threads, but only while the node asks for that. It needs the interpreter for
-each sample, so that the time in a library that keeps the interpreter to itself counts as one sample.
+A thread samples the stacks of the task threads, only on request from the node. Each sample needs the GIL, so a library
+call that holds the GIL counts as a single sample.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from starling._protocol.wire import Connection
 _EVERY: Final = 0.01
 """The time between two samples in seconds."""
 _FRAMES_MAX: Final = 64
-"""The largest number of frames of a stack. Of a deeper one, the innermost are kept."""
+"""The maximum stack depth. Deeper stacks keep their innermost frames."""
 _STACKS_MAX: Final = 10_000
-"""The largest number of different stacks. The samples of others are counted without their frames."""
+"""The maximum number of distinct stacks. Further samples are counted without their frames."""
 _RUNS_TASKS: Final = "starling._worker.slot"
 """The module that calls the functions of tasks."""
 
 Called: TypeAlias = Mapping[int, Callable[..., Any]]
-"""The functions that tasks have called, by their threads."""
+"""The function of each running task, by thread id."""
 Stacks: TypeAlias = Counter[tuple[str, tuple[str, ...]]]
-"""The samples of each function with each stack, whose outermost frame is the first."""
+"""Sample counts by task function and stack, outermost frame first."""
 
 
 def start(asking: socket.socket, called: Called, thread: int | None = None) -> None:
-    """Has a thread answer what comes over this socket, about all tasks or about that of one `thread`."""
+    """Starts a thread that serves profile requests from this socket, for all tasks or only the one on `thread`."""
     asking.setblocking(True)
     arguments = (asking, called, thread)
     threading.Thread(target=_answer, args=arguments, name="starling-profile", daemon=True).start()
@@ -90,7 +90,7 @@ def _names(frame: FrameType | None) -> tuple[str, ...]:
 
 
 def _table(stacks: Stacks) -> dict[str, Any]:
-    """The stacks in the form in which they are sent, where each name occurs once."""
+    """Encodes the stacks for sending, with a string table for the names."""
     numbers: dict[str, int] = {}
 
     def number(name: str) -> int:

@@ -1,4 +1,4 @@
-"""Puts large results into segments: shared memory that the node lends to this process, and uses again.
+"""Zero-copy results: places large arrays in segments, which are shared memory that the node lends out and reuses.
 
 Once a task has returned an array, NumPy allocates arrays of that size in segments, and a result among them leaves the
 process without a copy. The allocator is `crates/pyhost/allocator/`, which the node sends as a shared library.
@@ -21,7 +21,7 @@ from starling._protocol.wire import Buffer
 from starling._worker import heap
 
 _SEGMENT_BYTES_MIN: Final = 512 * 1024
-"""The size from which fresh pages take longer than a request to the node."""
+"""The size from which faulting in fresh pages is slower than requesting a segment from the node."""
 _CAPSULE_NAME: Final = b"mem_handler"
 # Indices in the table of NumPy's C API, from version 1.22 on.
 _SET_HANDLER: Final = 304
@@ -40,7 +40,7 @@ class SharedArrays:
         self._detached_sizes: deque[int] = deque(maxlen=64)
 
     def share(self, pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
-        """As :func:`wire.share`, for a result to which the caller has no other reference."""
+        """Like :func:`wire.share`, for a result to which the caller has no other reference."""
         nbytes = wire.nbytes(pieces)
         if nbytes < _SEGMENT_BYTES_MIN or self._library is None:
             return wire.share(pieces)
@@ -64,7 +64,7 @@ class SharedArrays:
 
     def _detach(self, buffer: Buffer) -> int:
         """The descriptor of the segment that this buffer fills, or -1. Later arrays of its size get segments."""
-        # An array that lives on would keep its segment, and count for nobody once the node has dropped the result.
+        # An array that is still referenced would keep its segment, unaccounted for once the node drops the result.
         if not array_pickles.is_exclusive(buffer) or self._handler is None:
             return -1
         self._handler.install()
@@ -75,13 +75,13 @@ class SharedArrays:
         descriptor: int = self._library.starling_detach(ctypes.c_void_p(address), nbytes)
         if descriptor >= 0 and len(buffer) not in self._detached_sizes:
             self._detached_sizes.append(len(buffer))
-            # The heap still has the memory of the arrays before.
+            # The heap still holds the memory of earlier arrays of this size.
             heap.release_freed_memory()
         return descriptor
 
     @functools.cached_property
     def _library(self) -> Any:
-        """The allocator, or `None` if this process has to do without."""
+        """The allocator library, or `None` if it is unavailable or disabled."""
         if self.socket_descriptor < 0 or os.environ.get("STARLING_SHARED_ARRAYS") == "0":
             return None
         try:
@@ -112,7 +112,7 @@ class _HandlerStruct(ctypes.Structure):
 
 
 class _Handler:
-    """The allocator in the form that NumPy takes."""
+    """The allocator, wrapped as a NumPy memory handler."""
 
     def __init__(self, library: Any, numpy_api: object) -> None:
         pointer, name, held = ctypes.c_void_p, ctypes.c_char_p, ctypes.py_object
@@ -130,7 +130,7 @@ class _Handler:
         ctypes.pythonapi.Py_IncRef(held((handler, _CAPSULE_NAME)))
 
     def install(self) -> None:
-        """Has NumPy use it on this thread, unless a task has chosen an allocator of its own."""
+        """Activates the handler on this thread, unless a task has installed its own."""
         if self._get() is self._default:
             self._set(self._capsule)
 

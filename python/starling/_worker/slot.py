@@ -1,6 +1,6 @@
-"""A slot: a process that runs a node's Python tasks.
+"""A slot: a worker process that runs a node's Python tasks.
 
-The node starts it, and ends it when a task is cancelled or runs out of time.
+The node starts it, and kills it when a task is cancelled or times out.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from starling.plugins._preload import Preload
 if TYPE_CHECKING:
     from starling.client import Client
 _OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
-"""The kinds of the frames that are for a slot, and not for a client in it."""
+"""The frame kinds addressed to the slot itself, rather than to a client inside it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
 
@@ -52,28 +52,29 @@ acts_for: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("acts_for"
 
 
 class Slot:
-    """Runs the tasks that come over the connection: one after the other, but while a task waits for others, the next
-    one begins on another thread."""
+    """Runs the tasks received over the connection, one at a time. While a task is blocked on other tasks, the next one
+    starts on another thread."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._inputs: list[Received] = []
         self._lock = threading.Lock()
-        # The numbers of the tasks that run, by their threads.
+        # The number of each running task, by thread id.
         self._running: dict[int, int] = {}
-        # Without a client, the main thread reads the connection itself, which saves a change of threads for each task.
+        # Until a task uses a client, the main thread reads the connection itself, which saves a context switch per
+        # task.
         self._calls: queue.SimpleQueue[Call | None] | None = None
         # The number of threads that wait for a call.
         self._free = 0
         self._client: Client | None = None
-        # The node puts the next tasks here while one runs. The memory comes before the tickets.
+        # The node queues the next tasks here while one is running. The shared memory arrives before the ticket pipe.
         self._prefetch: PrefetchBuffer | None = None
         self._prefetch_memory = -1
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
         self.invoke: Callable[[Frame], None] | None = None
-        """In the process of an actor: takes its calls."""
+        """In an actor's process: handles its calls."""
 
     def serve(self) -> None:
         """Runs tasks until the node ends the connection."""
@@ -90,24 +91,24 @@ class Slot:
         self._serve_calls(self._calls, is_main=True)
 
     def _preload(self) -> None:
-        """Runs the preload scripts. They need the node's greeting, whose last frame brings the socket for events."""
+        """Runs the preload scripts. They need the node's handshake, whose last frame carries the event socket."""
         if (preload := Preload.take_from_environment()).scripts:
             while not to_node.is_open and (frames := self._connection.receive()):
                 self._run_sent(frames)
             preload.run(self.worker)
 
     def _is_next(self, prefetch: PrefetchBuffer) -> bool:
-        """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
+        """Waits for the node. True if the next task is in the prefetch buffer, and the socket has no earlier frames."""
         if self._inputs:
             return False
         if not (ready := self._either.poll(heap.IDLE_SECONDS * 1000)):
             heap.release_freed_memory()
             ready = self._either.poll()
-        # The connection is registered last, and so is looked at last.
+        # The connection was registered last, so if it is ready, it comes last in the list.
         return ready[-1][0] == prefetch.tickets.fileno()
 
     def _run_sent(self, frames: list[Frame]) -> None:
-        """Takes frames of the connection, and runs the tasks among them."""
+        """Handles frames from the socket, and runs the tasks among them."""
         for frame in frames:
             if call := self._take(frame):
                 self._connection.write(*self._run(*call))
@@ -126,11 +127,11 @@ class Slot:
                 if call is None:
                     return calls.put(None)
                 self._connection.write(*self._run(*call))
-                # It may have shared memory.
+                # It may hold shared memory.
                 del call
 
     def _take(self, frame: Frame) -> Call | None:
-        """Takes a frame of the node. Returns a call once it is there with its inputs."""
+        """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
         if frame.kind in (wire.INPUT, wire.INPUTS):
             self._inputs += wire.inputs_of(frame)
             if len(self._inputs) > _OPEN_INPUTS_MAX and isinstance(last := self._inputs[-1], Value):
@@ -169,16 +170,16 @@ class Slot:
                     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
                     if self._client is not None:
                         self._client._session.interrupt(thread)
-            # Without an answer the node ends this process.
+            # Without this acknowledgement, the node kills this process.
             self._connection.put(wire.GOES_ON, frame.number)
             self._connection.wake()
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
-        """Runs a task on this thread. Returns the frame that reports its end, and the frame's descriptor."""
+        """Runs a task on this thread. Returns the completion frame and its descriptor."""
         thread = threading.get_ident()
         self._running[thread] = number
-        # Until the function is known, the time goes into loading it with its arguments.
+        # Until the function is known, the profiler attributes the time to deserialization.
         functions_by_thread[thread] = call_format.load_call
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
@@ -198,7 +199,7 @@ class Slot:
                 to_node.flush()
 
     def forked(self) -> None:
-        """In a child that a task has forked: lets go of the sockets, which belong to the parent."""
+        """In a child forked by a task: closes its copies of the sockets, which belong to the parent."""
         task_context.is_forked = True
         self._connection.forget()
         for other in (self._prefetch.tickets if self._prefetch else None, self._profiles):
@@ -206,7 +207,7 @@ class Slot:
                 other.close()
 
     def client(self) -> Client:
-        """The client for tasks, which is made for the first one that asks."""
+        """The client for tasks, created on first use."""
         if task_context.is_forked:
             raise errors.ClusterLost("this process was forked from a task: use the client in the task itself")
         with self._lock:
@@ -216,7 +217,7 @@ class Slot:
                 session = Session(self._connection)
                 session.before_waiting = self._waits
                 self._calls = queue.SimpleQueue()
-                # From now on no task is taken that comes ahead. The first frame of a client tells the node so.
+                # Prefetching stops here. The first client frame signals that to the node.
                 self._connection.put(wire.RELEASE, 0)
                 self._connection.wake()
                 threading.Thread(target=self._read, args=(session, self._calls), daemon=True).start()
@@ -224,15 +225,15 @@ class Slot:
             return self._client
 
     def start_actor(self, name: str, make: Callable[[], Any]) -> ActorInfo:
-        """Makes this slot that of an actor."""
-        # The connection of a client is read all the time, so that calls can overlap.
+        """Turns this slot into the host of an actor."""
+        # With a client, a reader thread polls the connection continuously, so that calls can overlap.
         self.client()
         self._connection.start_writer()
         host = ActorHost(name, make, self._connection)
         self.invoke = host.take
         if (thread := thread_context.slot.get()) is not None:
             thread.exits.callback(host.close)
-            # The two would keep each other, and the actor's object, until the garbage collector runs.
+            # Breaks a reference cycle that would keep the actor alive until the garbage collector runs.
             thread.exits.callback(setattr, self, "invoke", None)
         return host.info
 
@@ -248,9 +249,10 @@ class Slot:
             session.lose("the node of this task has ended")
 
     def _waits(self, flags: int) -> Callable[[], None] | None:
-        """Tells the node that a task waits, so that it sends another one."""
+        """Reports a blocked task to the node, which then sends another. Returns the callback that reports its
+        resumption."""
         running = dict(self._running)
-        # Any other thread that a task has started is taken for one of the last task.
+        # Any other thread is attributed to the most recent task.
         task = running.get(acts_for.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
@@ -268,7 +270,7 @@ class Slot:
 
 
 def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
-    """Waits for a task in a process that is a client."""
+    """Waits for the next task, in a process that has a client."""
     try:
         return calls.get(timeout=heap.IDLE_SECONDS)
     except queue.Empty:
@@ -315,7 +317,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
 
 
 def _end_child(error: BaseException) -> NoReturn:
-    """Ends a forked child that has left its task's function, as this exception would end a program."""
+    """Exits a forked child that has returned from its task's function, as an uncaught `error` would exit a program."""
     code = 1
     try:
         if not isinstance(error, SystemExit):
@@ -329,7 +331,7 @@ def _end_child(error: BaseException) -> NoReturn:
 
 
 def hello() -> str:
-    """What this process tells its node about itself."""
+    """The handshake message that this process sends to its node."""
     return json.dumps({"protocol": wire.PROTOCOL, "python": platform.python_version()})
 
 

@@ -1,4 +1,4 @@
-"""What functions call that run as tasks, and a task that nobody waits for."""
+"""`secede`, `rejoin` and `worker_client` for use inside tasks, and `fire_and_forget`."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from starling.future import futures_of
 if TYPE_CHECKING:
     from starling.client import Client
 _SECEDE_AFTER_SECONDS: Final = 1.0
-"""The time for which a task in :func:`worker_client` keeps its slot. If each gave it up at once, all queued tasks would
-begin before the first one had submitted anything."""
+"""How long a task inside :func:`worker_client` keeps its slot. If each seceded immediately, all queued tasks would
+start before the first had submitted anything."""
 
 
 class _Place(threading.local):
-    """The place that this thread's task has given up."""
+    """Holds the callback that reacquires the slot, while this thread's task has seceded."""
 
     take_back: Callable[[], None] | None = None
 
@@ -31,9 +31,9 @@ _place = _Place()
 
 
 def secede() -> None:
-    """In a task: frees its slot for another task, until :func:`rejoin` or the end of the task.
+    """Frees the calling task's slot for another task, until :func:`rejoin` or the end of the task.
 
-    A task that waits for futures does so by itself.
+    A task that waits for futures secedes automatically.
 
     Examples
     --------
@@ -51,7 +51,7 @@ def secede() -> None:
 
 
 def rejoin() -> None:
-    """In a task that has called :func:`secede`: takes a slot again.
+    """Reacquires a slot for a task that has called :func:`secede`.
 
     Examples
     --------
@@ -71,15 +71,15 @@ def rejoin() -> None:
 
 @contextlib.contextmanager
 def worker_client(timeout: float | None = None, separate_thread: bool = True) -> Iterator[Client]:
-    """In a task: the client of :func:`starling.get_client`.
+    """A context manager that provides a client inside a task, the same as :func:`starling.get_client`.
 
     Parameters
     ----------
     timeout
-        Accepted for Dask's sake, and has no effect: the client needs no new connection.
+        Accepted for compatibility with Dask, and ignored: the client needs no new connection.
     separate_thread
-        True to free the task's slot once the block has taken a second, so that the task may poll its futures. A task
-        that waits for futures frees its slot in any case.
+        True to secede once the block has run for a second, so that the task can poll its futures. A task that blocks on
+        futures frees its slot regardless.
 
     Examples
     --------
@@ -112,15 +112,15 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
 
 
 def fire_and_forget(futures: Any) -> None:
-    """Lets tasks run to their end, even if no future of them is left.
+    """Runs tasks to completion, even if no futures refer to them any more.
 
-    They go on after the client has closed or its process was killed, and their inputs are kept until then. Only a
-    cluster that this program has started ends with it. Failures are logged.
+    The tasks continue after the client closes or its process is killed, and their inputs are kept until they finish. A
+    cluster started by this program still shuts down with it. Failures are logged.
 
     Parameters
     ----------
     futures
-        Futures or persisted collections, also in nested lists and dicts.
+        Futures or persisted collections, possibly nested in lists and dicts.
 
     Examples
     --------

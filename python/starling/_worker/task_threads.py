@@ -1,7 +1,7 @@
-"""Tells for which task a thread was started, where tasks run in threads of the program.
+"""Tracks which task started a thread, with `processes=False`.
 
-Python does not record who has started a thread, and a guess would let the program's own threads free the slots of
-tasks. So `threading.Thread.start` is wrapped while such a cluster is open. It only passes on the calls of the program.
+Python does not record a thread's parent, and guessing would let the program's own threads free the slots of tasks. So
+`threading.Thread.start` is wrapped while such a cluster is open. Threads started outside tasks are unaffected.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _pass_on_origin(thread: threading.Thread) -> None:
     run, priority = thread.run, task_options.base_priority.get()
 
     def run_for_task() -> None:
-        # It refers to the thread, which would otherwise be freed only by the garbage collector.
+        # The closure refers to the thread, and that cycle would last until the garbage collector runs.
         vars(thread).pop("run", None)
         origin.set(found)
         task_options.base_priority.set(priority)

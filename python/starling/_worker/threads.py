@@ -1,7 +1,7 @@
 """Runs the tasks of a cluster with `processes=False` in threads of the program.
 
-Each thread serves a socket as a process for tasks does, but leaves the process as it is: its signals, `__main__`,
-allocators, exit handlers, streams and environment. `crates/pyhost/src/threads.rs` is the other side.
+Each thread serves a socket as a worker process does, but leaves process-wide state untouched: signals, `__main__`,
+allocators, exit handlers, streams and the environment. `crates/pyhost/src/threads.rs` is the other side.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
 
 _logger: Final = logging.getLogger("starling.worker")
 _POOL_POLL_SECONDS: Final = 0.25
-"""The interval at which a waiting thread of a task looks for other tasks that it may be holding up."""
+"""The interval at which a task's blocked helper thread checks for other tasks that it may be holding up."""
 
 
 class ThreadHost:
-    """The threads and workers of one cluster. The companion asks for threads on `companion_socket`."""
+    """The threads and workers of one cluster. The companion requests threads over `companion_socket`."""
 
     def __init__(self, folder: str, preload: Preload) -> None:
         self.folder, self.preload = folder, preload
@@ -80,7 +80,7 @@ class ThreadHost:
         elif frame.kind == wire.UNPIN:
             pinned_results.unpin(frame.body)
         elif frame.kind == wire.CANCEL and (worker := self._workers.get(frame.body.decode())):
-            # Its plugins may take their time.
+            # Plugin teardown may be slow.
             threading.Thread(target=worker.close, name="starling-teardown", daemon=True).start()
 
     def _before_waiting(self, flags: int) -> Callable[[], None] | None:
@@ -100,9 +100,9 @@ class ThreadHost:
         return end
 
     def _free_blocked(self, flags: int, has_ended: threading.Event) -> None:
-        """Frees the slots of tasks that are blocked in `threading`, until a wait has ended.
+        """Frees the slots of tasks that are blocked in `threading`, until `has_ended` is set.
 
-        The waiting thread may belong to a pool, which serves other tasks than the one that has started it.
+        The waiting thread may belong to a pool that also serves tasks other than the one that started it.
         """
         freed: set[tuple[ThreadSlot, int | None]] = set()
         with contextlib.ExitStack() as take_back:
@@ -115,7 +115,7 @@ class ThreadHost:
                         take_back.callback(goes_on)
 
     def worker(self, hello: dict[str, Any]) -> ThreadWorker:
-        """The worker that a greeting describes."""
+        """Returns the worker described by a handshake, creating it if necessary."""
         with self._lock:
             if self._is_closed:
                 raise errors.ClusterLost("the cluster is closed")
@@ -125,7 +125,8 @@ class ThreadHost:
             return self._workers[hello["node"]]
 
     def client(self) -> Client:
-        """The client for tasks: as in Dask the program's own, if that is the default and blocks."""
+        """The client for tasks. As in Dask, it is the program's own client, if that is the default and is
+        synchronous."""
         assert self.cluster is not None
         session, default = self.cluster._companion.session, open_clients.default()
         if default is not None and default._session is session and not default._is_async:
@@ -145,7 +146,7 @@ class ThreadHost:
             worker.close()
 
     def close(self) -> None:
-        """Frees the rest once the companion has ended. Tasks that are still running are not waited for."""
+        """Frees the remaining resources after the companion has exited. Does not wait for running tasks."""
         self.close_workers()
         task_threads.untrack(self)
         with self._lock:
@@ -176,7 +177,7 @@ class ThreadWorker:
         events.keep_worker_logs(True)
 
     def start(self, events_descriptor: int) -> None:
-        """Takes the socket for events of a new thread. The first thread runs the preload, and the others wait."""
+        """Accepts a new thread's event socket. The first thread runs the preload scripts, while the others wait."""
         with self._starting:
             if self._is_started:
                 return events.refuse(events_descriptor)
@@ -185,7 +186,7 @@ class ThreadWorker:
             self.host.preload.run(self.info)
 
     def close(self) -> None:
-        """Does what the end of a process would do for this worker."""
+        """Runs the teardown that process exit would run for a worker process."""
         with self._closing:
             if self.info.id in thread_context.workers:
                 contextvars.Context().run(self._close)
@@ -206,7 +207,7 @@ class ThreadWorker:
 
 
 class ThreadSlot(slot.Slot):
-    """A thread that runs one task at a time. While that one waits, the node asks for another thread."""
+    """A thread that runs one task at a time. While that task is blocked, the node requests another thread."""
 
     def __init__(self, connection: Connection, host: ThreadHost) -> None:
         super().__init__(connection)
@@ -214,7 +215,7 @@ class ThreadSlot(slot.Slot):
         self._host = host
         self._is_client = False
         self.exits = contextlib.ExitStack()
-        """What ends with this slot, such as its actor."""
+        """Cleanup to run when this slot exits, such as closing its actor."""
         self.thread: int | None = None
 
     @property
@@ -234,7 +235,7 @@ class ThreadSlot(slot.Slot):
             self.exits.callback(self._connection.close)
             while frames := self._connection.receive():
                 self._run_sent(frames)
-                # They may have large values.
+                # They may hold large values.
                 del frames
 
     def _take(self, frame: Frame) -> Call | None:
@@ -275,8 +276,9 @@ class ThreadSlot(slot.Slot):
         return lambda: self._tell(wire.GOES_ON, task, flags & wire.SECEDES)
 
     def _tell(self, kind: int | None, task: int = 0, flags: int = 0) -> None:
-        """Sends a frame, or none. The node lends a slot, and serves an actor, only after the first one of a client."""
-        # The node has cut off a task that was cancelled while it waited.
+        """Sends a frame, unless `kind` is `None`. The first call also announces a client, which the node requires
+        before it lends out a slot or serves an actor."""
+        # The node closes the connection of a task that was cancelled while blocked.
         with self._lock, contextlib.suppress(OSError):
             if not self._is_client:
                 self._is_client = True

@@ -1,4 +1,4 @@
-"""What a task knows about its worker."""
+"""The `Worker` object that `get_worker` returns to a task."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 class Worker:
     """The worker that runs a task, as :func:`starling.get_worker` returns it.
 
-    It has `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`, the last three also where Dask has
-    them: in `state` and `memory_manager`. Each process of the worker has one object for all its threads.
+    Its attributes are `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`. As in Dask, the last
+    three are also available through `state` and `memory_manager`. Each process of a worker has one instance, shared by
+    its threads.
 
     Examples
     --------
@@ -34,7 +35,7 @@ class Worker:
     """
 
     _instances: ClassVar[weakref.WeakSet[Worker]] = weakref.WeakSet()
-    """Not empty in a process that runs tasks. fsspec and others look here to see where they run."""
+    """Non-empty in a process that runs tasks. fsspec and other libraries check this to detect a worker."""
     status = "running"
 
     def __init__(self, hello: dict[str, Any]) -> None:
@@ -72,7 +73,7 @@ class Worker:
 
     @property
     def scheduler(self) -> SchedulerProxy:
-        """That client's `scheduler`."""
+        """The `scheduler` proxy of :attr:`client`."""
         return open_clients.get().scheduler
 
     @property
@@ -82,7 +83,7 @@ class Worker:
 
     @property
     def local_directory(self) -> str:
-        """A folder that only this worker's tasks use. It is made when one of them first asks for it."""
+        """A directory private to this worker's tasks, created on first access."""
         of_threads = thread_context.workers.get(self.id)
         above = of_threads.host.folder if of_threads else os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
         folder = os.path.join(above, f"starling-worker-{self.id}")

@@ -1,4 +1,4 @@
-"""The clusters of the batch systems."""
+"""The cluster managers for Slurm, PBS, Grid Engine and LSF."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ _EXAMPLE_JOB: Final = "dummy-name"
 
 
 class JobQueueCluster(Cluster):
-    """A scheduler beside this program, whose workers are jobs of a batch system. Use one of the subclasses.
+    """A cluster with a local scheduler, whose workers run as batch jobs. Use one of the subclasses.
 
-    A job is replaced shortly before its wall time, and its workers hand their results over. Options that are not given
-    come from Dask's configuration below `jobqueue.CONFIG_NAME`.
+    A job is replaced shortly before its wall time expires, and its workers hand over their results. Omitted options are
+    read from Dask's configuration under `jobqueue.CONFIG_NAME`.
 
     Parameters
     ----------
     n_workers
-        The number of workers to ask for at once. :meth:`scale` and :meth:`adapt` change it.
+        The initial number of workers. :meth:`scale` and :meth:`adapt` change it.
     cores, memory
         The size of a job, such as `8` and `"32 GB"`. Both are required.
     processes
-        The number of workers that share a job. By default about the square root of `cores`, or one for each of up to 4.
+        The number of workers per job. By default about the square root of `cores`, or one per core for up to 4 cores.
     queue, walltime, job_name, log_directory
-        The job's queue, its time limit in the batch system's format, its name, and the folder for its output.
+        The job's queue, its time limit in the batch system's format, its name, and the directory for its output.
     job_extra_directives, job_directives_skip
-        Further directives without their prefix, and parts of generated ones that are to be left out.
+        Additional directives, without their prefix; and substrings of generated directives to omit.
     shebang, job_script_prologue
         The script's first line, and commands to run before the workers.
     python
-        The command of the workers' interpreter; by default this program's.
+        The command that starts Python in the job; by default `sys.executable`.
     worker_extra_args
-        Further options of `dask worker` or of a node, as words of the shell.
+        Additional options of `dask worker` or `starling`, as shell words.
     local_directory
-        The workers' folder for spilled results. It may have variables of the job, such as `$TMPDIR`.
+        The workers' spill directory. It may contain the job's environment variables, such as `$TMPDIR`.
     interface
         The network interface of the workers, and by default of the scheduler.
     scheduler_options
         A dict with `host`, `interface`, `port`, `contact_address`, `dashboard` or `dashboard_address`.
     death_timeout
-        The time for which workers wait for a scheduler that does not answer; 60 s by default.
+        How long workers wait for an unresponsive scheduler; 60 s by default.
     shared_temp_directory
-        A folder that jobs can read, for the file with the cluster's secret; `~/.cache/starling` by default.
+        A directory that jobs can read, for the file with the cluster's secret; `~/.cache/starling` by default.
     submit_command, cancel_command
         Commands in place of the batch system's usual ones.
     name, asynchronous
@@ -59,14 +59,15 @@ class JobQueueCluster(Cluster):
     config_name
         The section of the configuration; by default `slurm`, `pbs`, `sge` or `lsf`.
     loop, nanny, protocol, security, silence_logs
-        Accepted for Dask's sake, and have no effect. Links are always encrypted, and certificates are refused.
+        Accepted for compatibility with Dask, and ignored. Connections are always encrypted, and passing certificates
+        raises an error.
     **options
         Most of the above, and the parameters of the subclass.
 
     Raises
     ------
     TypeError, ValueError
-        For an unknown option or a wrong value. A job that the batch system refuses is logged, and raised by
+        For an unknown option or an invalid value. If the batch system rejects a job, the error is logged, and raised by
         :meth:`wait_for_workers`.
 
     Examples
@@ -136,7 +137,7 @@ class JobQueueCluster(Cluster):
         return self._script.header(_EXAMPLE_JOB)
 
     def job_script(self) -> str:
-        """The script of a job. Those that are submitted differ only in the name of their workers."""
+        """Returns the job script. Submitted scripts differ from it only in the worker name."""
         return self._script_of(_EXAMPLE_JOB)
 
     @property
@@ -151,7 +152,7 @@ class JobQueueCluster(Cluster):
         Parameters
         ----------
         timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
         """
         try:
             super().close()
@@ -171,7 +172,8 @@ class JobQueueCluster(Cluster):
     def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
         now = time.monotonic()
         ended: set[str] = set()
-        # The scheduler notices the end of a job that has workers. The batch system is asked only while some have none.
+        # The scheduler notices when a job with workers ends. Poll the batch system only while some jobs have not
+        # joined.
         if len(self._joined_at) < len(names):
             self._joined_at = {name: now for name, job in self.workers.items() if job.addresses} | self._joined_at
             ended = self._queue.poll_ended() - self._joined_at.keys()
@@ -182,14 +184,14 @@ class JobQueueCluster(Cluster):
 
 
 class SLURMCluster(JobQueueCluster):
-    """A cluster of Slurm's jobs, with the parameters of :class:`JobQueueCluster` and these.
+    """A cluster of Slurm jobs. It accepts the parameters of :class:`JobQueueCluster`, and the following.
 
     Parameters
     ----------
     account
         The account to charge.
     job_cpu, job_mem
-        The CPUs and the memory to ask for in place of `cores` and `memory`, as `sbatch` takes them.
+        The CPUs and memory to request instead of `cores` and `memory`, in the format of `sbatch`.
 
     Examples
     --------
@@ -202,12 +204,12 @@ class SLURMCluster(JobQueueCluster):
 
 
 class PBSCluster(JobQueueCluster):
-    """A cluster of jobs of PBS or Torque, with the parameters of :class:`JobQueueCluster` and these.
+    """A cluster of PBS or Torque jobs. It accepts the parameters of :class:`JobQueueCluster`, and the following.
 
     Parameters
     ----------
     account
-        The account to charge; by default that in `PBS_ACCOUNT`.
+        The account to charge; by default `$PBS_ACCOUNT`.
     resource_spec
         The value of `-l`; by default one chunk with `cores` and `memory`.
 
@@ -222,14 +224,14 @@ class PBSCluster(JobQueueCluster):
 
 
 class SGECluster(JobQueueCluster):
-    """A cluster of Grid Engine's jobs, with the parameters of :class:`JobQueueCluster` and these.
+    """A cluster of Grid Engine jobs. It accepts the parameters of :class:`JobQueueCluster`, and the following.
 
     Parameters
     ----------
     project
         The project to charge.
     resource_spec
-        The value of `-l`. Sites name their resources themselves, so `cores` and `memory` reserve nothing.
+        The value of `-l`. Resource names are site-specific, so `cores` and `memory` reserve nothing.
 
     Examples
     --------
@@ -242,18 +244,18 @@ class SGECluster(JobQueueCluster):
 
 
 class LSFCluster(JobQueueCluster):
-    """A cluster of LSF's jobs, with the parameters of :class:`JobQueueCluster` and these.
+    """A cluster of LSF jobs. It accepts the parameters of :class:`JobQueueCluster`, and the following.
 
     Parameters
     ----------
     project
         The project to charge.
     ncpus, mem
-        The CPUs and the bytes to ask for in place of `cores` and `memory`.
+        The CPUs and bytes to request instead of `cores` and `memory`.
     lsf_units
         The site's unit of memory, such as `"mb"`; by default `LSF_UNIT_FOR_LIMITS` of `lsf.conf`.
     use_stdin
-        False to give `bsub` the script's path instead of its text.
+        False to pass the script to `bsub` as a path instead of on standard input.
 
     Examples
     --------

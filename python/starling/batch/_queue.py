@@ -1,4 +1,4 @@
-"""Submits, lists and cancels jobs by the commands of a batch system."""
+"""Submits, lists and cancels jobs through the batch system's command line tools."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from starling.batch._systems import BatchSystem
 logger = logging.getLogger("starling.batch")
 
 LIST_INTERVAL_SECONDS = 30.0
-"""The least time between two listings. Sites ask their users not to poll the batch system often."""
+"""The minimum time between job listings. Sites ask their users not to poll the batch system often."""
 _TIMEOUT_SECONDS: Final = 120
 
 
@@ -100,13 +100,13 @@ class JobQueue:
 
     def _tell_watchdog(self, line: str) -> None:
         assert self._watchdog.stdin is not None
-        # Without it, workers still end some time after their scheduler.
+        # Even without the watchdog, workers exit some time after losing their scheduler.
         with contextlib.suppress(BrokenPipeError):
             self._watchdog.stdin.write(f"{line}\n".encode())
 
 
 def _number(job: str) -> str:
-    """An id without its server and its index in an array, which listings add or cut."""
+    """The numeric part of a job id, without the server and array index, which listings may add or truncate."""
     return re.split(r"\D", job)[0]
 
 

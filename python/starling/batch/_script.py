@@ -1,4 +1,4 @@
-"""The text of a job's script, and the time for which its workers stay."""
+"""Generates job scripts, and derives the workers' lifetime from the wall time."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from starling.batch._settings import COMMON_DEFAULTS, Settings
 from starling.batch._systems import BatchSystem
 
 _LEAVING_SECONDS: Final = 90
-"""The end of the wall time that is kept for leaving. A worker gives that up after 60 s."""
+"""The part of the wall time reserved for graceful retirement, which a worker aborts after 60 s."""
 _RENEWAL_SECONDS: Final = 180
-"""The time that a job's successor has to start, before the job's workers leave in any case."""
+"""The time that a replacement job gets to start, before the old job's workers retire regardless."""
 
 
 class JobScript:
     """The script of all jobs of a cluster.
 
-    As in dask-jobqueue, `python`, `job_script_prologue` and `worker_extra_args` are code for the shell, and
-    `local_directory` may have variables. All other settings stay text.
+    As in dask-jobqueue, `python`, `job_script_prologue` and `worker_extra_args` are shell code, and `local_directory`
+    may contain variables. All other settings are treated as literals.
     """
 
     def __init__(self, system: BatchSystem, settings: Settings) -> None:
@@ -33,7 +33,7 @@ class JobScript:
         self._timeout = seconds(settings["death_timeout"]) or None
         walltime = self._walltime()
         self._lifetime = walltime - min(_LEAVING_SECONDS, walltime / 4) if walltime else None
-        """The seconds from the start of a job until its workers leave. `None` without a wall time."""
+        """The seconds from the start of a job until its workers retire. `None` without a wall time."""
         lifetime = min(self._lifetime or math.inf, self._lifetime_of_user())
         self.renewal_age = lifetime - min(_RENEWAL_SECONDS, lifetime / 3)
         """The seconds after which a job needs a successor; infinite if it never does."""
@@ -53,7 +53,8 @@ class JobScript:
     def text(self, name: str, address: str, secret_file: str) -> str:
         """The whole script of the job with this name."""
         prologue = "\n".join(line for line in self._settings["job_script_prologue"] if line)
-        # A shell would die of SIGTERM, and end the job before the workers have left. It stays only for its traps.
+        # A shell would die on SIGTERM, ending the job before the workers retire. So `exec`, unless the prologue has
+        # traps.
         start = "" if re.search(r"\btrap\b", prologue) else "exec env "
         command = start + self._command(name, address, secret_file)
         return "\n\n".join(filter(None, [self._settings["shebang"], self.header(name), prologue, command])) + "\n"
@@ -81,7 +82,8 @@ class JobScript:
         return " ".join(map(str, [*words, *settings["worker_extra_args"]]))
 
     def _lifetime_of_user(self) -> float:
-        """The shortest life that `worker_extra_args` give a worker; infinite if they give none, or the shell does."""
+        """The shortest lifetime that `worker_extra_args` specify; infinite if there is none, or the shell computes
+        it."""
         text = " ".join(map(str, self._settings["worker_extra_args"]))
         given = dict(re.findall(r"""--(lifetime|lifetime-stagger)[= ]+["']?([\d.]+ ?[a-z]*)""", text))
         if "lifetime" not in given or "--lifetime-restart" in text:

@@ -1,4 +1,4 @@
-"""The settings of a batch cluster: its arguments, then Dask's configuration below `jobqueue`, then the defaults."""
+"""Resolves a batch cluster's settings from its arguments, then Dask's `jobqueue` configuration, then the defaults."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def _advice(unknown: str, defaults: Settings) -> str:
 
 
 def _configured(config_name: str) -> Settings:
-    """The section of Dask's configuration, under the names of the arguments. Empty without Dask."""
+    """The section of Dask's configuration, with keys renamed to match the arguments. Empty without Dask."""
     if importlib.util.find_spec("dask") is None:
         return {}
     import dask.config

@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from starling.batch._settings import Settings
 
 Directives = Iterator[tuple[str, Any]]
-"""Templates with the value for their `{}`. One whose value is `None` is left out."""
+"""`(template, value)` pairs, where the value fills the `{}`. Pairs whose value is `None` are omitted."""
 
 
 class BatchSystem(abc.ABC):
@@ -34,10 +34,10 @@ class BatchSystem(abc.ABC):
 
     @abc.abstractmethod
     def list_command(self, user: str) -> list[str]:
-        """The command that prints a line for each job of a user, which begins with its id."""
+        """The command that lists a user's jobs, one per line, with the job id first."""
 
     def is_over(self, columns: Sequence[str]) -> bool:
-        """True for such a line of a job that has ended, or will never run."""
+        """True if this row of the listing is a job that has finished, or will never run."""
         return False
 
     def walltime_seconds(self, text: str) -> float:
@@ -195,7 +195,7 @@ def _quote_spaces(path: str) -> str:
 
 
 def _round_up(nbytes: int, units: dict[str, int], count_min: int) -> str:
-    """A size in the first unit of which it has `count_min`, or else in the last one."""
+    """Formats a size in the first unit that gives at least `count_min`, or else in the last unit."""
     name = next((name for name, size in units.items() if nbytes >= count_min * size), list(units)[-1])
     return f"{math.ceil(nbytes / units[name])}{name}"
 

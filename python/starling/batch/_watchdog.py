@@ -1,4 +1,4 @@
-"""A script that cleans up after a program, also a killed one: `_watchdog.py SECRET_FILE CANCEL_COMMAND...`.
+"""A watchdog script that cleans up even after its parent is killed: `_watchdog.py SECRET_FILE CANCEL_COMMAND...`.
 
 It reads lines of `+ID` for submitted jobs and `-ID` for cancelled ones. When its input ends, or at an empty line, it
 cancels the jobs that are left and deletes the secret. It imports only the standard library.

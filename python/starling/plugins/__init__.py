@@ -1,4 +1,4 @@
-"""Plugins that set workers up. :meth:`starling.Client.register_plugin` takes them.
+"""Worker and nanny plugins, for :meth:`starling.Client.register_plugin`.
 
 Clusters store pickles of these classes, so they keep their modules and names.
 """

@@ -1,4 +1,5 @@
-"""The plugins of a worker's process. Clusters store calls of `install` and `uninstall`, so these keep their names."""
+"""Runs the plugins of a worker process. Clusters store pickled calls of `install` and `uninstall`, so do not rename
+them."""
 
 from __future__ import annotations
 
@@ -51,7 +52,7 @@ class PluginState:
         self.registrations: dict[str, _Registration] = {}
         """By id."""
         self.current: _Registration | None = None
-        """The one whose `setup` or `teardown` runs, or has run last."""
+        """The registration whose `setup` or `teardown` is running, or ran last."""
 
 
 _of_process: Final = PluginState()
@@ -59,13 +60,13 @@ _observers_lock: Final = threading.Lock()
 
 
 def state_of(worker_id: str | None = None) -> PluginState:
-    """That of the worker with this id, or of the one for which this code runs."""
+    """The plugin state of the given worker, or by default of the current one."""
     worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
     return _of_process if worker is None else worker.plugins
 
 
 def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> None:
-    """Sets a plugin up. Then tries those again that lacked a module, which this one may have brought."""
+    """Sets up a plugin, and then retries those that failed with an `ImportError`, which this one may have fixed."""
     if (state := state_of()) is _of_process:
         atexit.unregister(tear_all_down)
         atexit.register(tear_all_down)
@@ -130,15 +131,15 @@ def _call(plugin: Any, method_name: str, worker: Any) -> None:
     if not is_kind(plugin, "NannyPlugin"):
         wait_for(method(worker))
     elif thread_context.worker.get() is None:
-        # As in Dask, a worker of threads has no nanny. The environment there is the program's.
+        # As in Dask, a threaded worker has no nanny. Its environment belongs to the main program.
         os.environ.update(once_per_worker(method_name, call_with_nanny))
 
 
 def tear_all_down() -> None:
-    """Tears the plugins down at the end of the current worker, or of one of its processes."""
+    """Tears down the plugins when the current worker, or one of its processes, exits."""
     state = state_of()
     for registration in reversed(list(state.registrations.values())):
-        # The worker's other processes still need what a nanny's plugin has made.
+        # The worker's other processes still depend on what a nanny plugin set up.
         if not is_kind(state.plugins.get(registration.name), "NannyPlugin"):
             uninstall(registration.id)
 
@@ -153,13 +154,14 @@ def _update_observers() -> None:
 
 
 def wait_for(result: Any) -> None:
-    """Awaits a result if it is awaitable. The loop goes on afterwards, and so do the tasks that were started on it."""
+    """Awaits a result if it is awaitable. The loop, and any tasks started on it, keep running afterwards."""
     if inspect.isawaitable(result):
         event_loop.run_on(event_loop.shared_loop(), lambda: result)
 
 
 def number_step(step: str) -> str:
-    """A name for a step that a plugin may take several times. It is the same in each process."""
+    """Returns a unique name for a step that a plugin may run several times. The sequence is the same in each
+    process."""
     if (current := state_of().current) is None:
         return step
     current.numbered_steps += 1
@@ -170,7 +172,7 @@ def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
     """Runs a step of the current plugin, unless another process of the worker has. Its result is kept as JSON."""
     if (current := state_of().current) is None:
         return action()
-    # A node that is started again may have the same folder.
+    # A restarted node may reuse the same directory.
     folder = os.path.join(current.worker.local_directory, ".plugins", f"{os.getppid()}-{current.id}")
     os.makedirs(folder, exist_ok=True)
     with open(os.path.join(folder, step), "a+") as file:
@@ -183,7 +185,7 @@ def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
 
 @contextlib.contextmanager
 def observed(key: Any) -> Iterator[None]:
-    """Reports the states of the task that runs inside of the block."""
+    """Reports the state transitions of the task that runs within the block to the plugins."""
     tasks = state_of().tasks
     task = tasks[key] = types.SimpleNamespace(key=key, state="released", exception=None, traceback=None)
     try:

@@ -11,7 +11,7 @@ from starling._protocol import event_format
 from starling.plugins.base import WorkerPlugin
 
 _CUT_CHARACTERS: Final = 2000
-"""The length of each attribute of a record that is too large for an event."""
+"""The length to which attributes are truncated if a record is too large for an event."""
 _THIS_PROCESS: Final = uuid.uuid4().hex
 
 
@@ -19,7 +19,7 @@ class ForwardLogging(WorkerPlugin):
     """Logs the records of a logger as events. The topic has the plugin's name."""
 
     _origin = ""
-    """The process of the client that has asked for the records."""
+    """Identifies the client process that requested the records."""
 
     def __init__(self, logger_name: str | None, level: int | str = logging.NOTSET) -> None:
         self.name = f"forward-logging-{logger_name or '<root>'}"
@@ -40,7 +40,7 @@ class _EventHandler(logging.Handler):
     def __init__(self, worker: Any, topic: str, level: int) -> None:
         super().__init__(level)
         self._worker, self._topic = worker, topic
-        # A worker of threads shares the loggers with its program, and with other workers.
+        # A threaded worker shares its loggers with the main program, and with other workers.
         own = thread_context.worker.get()
         self.addFilter(lambda _: thread_context.worker.get() is own)
 
@@ -72,5 +72,5 @@ def _cut(value: Any) -> Any:
 
 
 def handle_record(event: tuple[float, dict[str, Any]]) -> None:
-    """Gives a forwarded record to the client's logger of the same name."""
+    """Passes a forwarded record to the client's logger with the same name."""
     logging.getLogger(event[1]["name"]).handle(logging.makeLogRecord(event[1]))

@@ -21,7 +21,7 @@ from starling.plugins._host import wait_for
 Scripts: TypeAlias = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
 
 _VARIABLE: Final = "STARLING_PRELOAD"
-"""Has a :class:`Preload` in JSON. A local cluster sets it, and so does a node with `--preload`."""
+"""Holds a :class:`Preload` as JSON. Set by a local cluster, and by a node started with `--preload`."""
 _SETTING: Final = "distributed.worker.preload"
 _logger: Final = logging.getLogger("starling.worker")
 
@@ -32,11 +32,11 @@ class Preload(NamedTuple):
     scripts: list[str]
     """Each is the path of a `.py` file, the name of a module, or source code."""
     argv: list[Any]
-    """Arguments for a `dask_setup` that is a command of Click: one list for all scripts, or one for each."""
+    """Arguments for a `dask_setup` that is a Click command: one list for all scripts, or one list per script."""
 
     @classmethod
     def of(cls, scripts: Scripts | None, argv: Iterable[Any] | None) -> Preload:
-        """These arguments, or in place of `None` what Dask's configuration has."""
+        """Builds a `Preload` from the arguments, falling back to Dask's configuration for `None`."""
         if (scripts is None or argv is None) and _may_be_configured():
             import dask.config
 
@@ -47,7 +47,7 @@ class Preload(NamedTuple):
 
     @classmethod
     def take_from_environment(cls) -> Preload:
-        """That of this process. Programs that tasks start do not inherit it."""
+        """Reads this process's preload, and removes the variable so that subprocesses do not inherit it."""
         given = json.loads(os.environ.pop(_VARIABLE, "{}"))
         return cls.of(given.get("scripts"), given.get("argv"))
 
@@ -57,7 +57,7 @@ class Preload(NamedTuple):
         return {_VARIABLE: json.dumps({"scripts": scripts, "argv": self.argv})}
 
     def run(self, worker: Any) -> None:
-        """Imports each script, and calls its `dask_setup`. If one fails, clients warn, and tasks run all the same."""
+        """Imports each script, and calls its `dask_setup`. On failure, clients get a warning and tasks still run."""
         for index, script in enumerate(self.scripts):
             try:
                 module = _import(script, f"starling_preload_{index}")

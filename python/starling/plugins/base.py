@@ -1,4 +1,4 @@
-"""The two kinds of plugins for workers: one runs in each process, the other once on each worker."""
+"""The plugin base classes: `WorkerPlugin` runs in every process, and `NannyPlugin` once per worker."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class WorkerPlugin:
     """
 
     idempotent: bool = False
-    """True if a registered plugin of the same name stays, and is not replaced by this one."""
+    """True to keep an already registered plugin with the same name, instead of replacing it."""
 
     def setup(self, worker: Any) -> Awaitable[None] | None:
         """Runs before the next task of the process.
@@ -107,9 +107,9 @@ class NannyPlugin:
     """
 
     idempotent: bool = False
-    """True if a registered plugin of the same name stays, and is not replaced by this one."""
+    """True to keep an already registered plugin with the same name, instead of replacing it."""
     restart: bool = False
-    """True if later tasks get new processes. Workers keep their results, and running tasks go on."""
+    """True to run later tasks in fresh processes. Workers keep their results, and running tasks continue."""
 
     def setup(self, nanny: Nanny) -> Awaitable[None] | None:
         """Runs before the next task of the worker.
@@ -134,7 +134,7 @@ class NannyPlugin:
 
 
 class Environ(NannyPlugin):
-    """Gives later tasks new processes, which start with further environment variables.
+    """Sets environment variables on the workers. Later tasks run in fresh processes that start with them.
 
     Parameters
     ----------
@@ -157,7 +157,7 @@ class Environ(NannyPlugin):
 
 
 def is_kind(plugin: object, kind: str) -> bool:
-    """True if the plugin derives from a class of this name, be it Starling's or that of the real `distributed`."""
+    """True if the plugin derives from a class with this name, whether from Starling or from the real `distributed`."""
     return any(base.__name__ == kind for base in type(plugin).__mro__)
 
 

@@ -20,14 +20,14 @@ _OUTPUT_CHARACTERS_MAX: Final = 2000
 
 
 class InstallPlugin(WorkerPlugin):
-    """Changes the Python environment of each worker once. Workers of a machine that share one take turns.
+    """Installs packages once on each worker. Workers that share a Python environment install one at a time.
 
     Parameters
     ----------
     install_fn
-        The function that installs.
+        The function that performs the installation.
     restart_workers
-        True if later tasks get new processes, which a new version of an imported package needs.
+        True to run later tasks in fresh processes, which is necessary when upgrading an imported package.
 
     Examples
     --------
@@ -45,7 +45,7 @@ class InstallPlugin(WorkerPlugin):
     def _install(self) -> None:
         environment = os.open(sys.prefix, os.O_RDONLY)
         try:
-            # Some network file systems cannot lock a folder.
+            # Some network file systems cannot lock a directory.
             with contextlib.suppress(OSError):
                 fcntl.flock(environment, fcntl.LOCK_EX)
             self._install_fn()
@@ -61,9 +61,9 @@ class PipInstall(InstallPlugin):
     packages
         Lines of a requirements file. pip replaces `${NAME}` by the worker's environment variable.
     pip_options
-        Further arguments of `pip install`.
+        Additional arguments of `pip install`.
     restart_workers
-        True if later tasks get new processes, which a new version of an imported package needs.
+        True to run later tasks in fresh processes, which is necessary when upgrading an imported package.
 
     Examples
     --------
@@ -79,7 +79,7 @@ class PipInstall(InstallPlugin):
 
 
 def _pip_install(packages: list[str], options: list[str]) -> None:
-    # An address may contain a token, which all users of the machine could read on a command line.
+    # A URL may contain a token, which all users of the machine could read on a command line.
     with tempfile.NamedTemporaryFile("w", suffix=".txt") as requirements:
         print(*packages, sep="\n", file=requirements, flush=True)
         command = [sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--no-input", *options]

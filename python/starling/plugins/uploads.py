@@ -1,4 +1,4 @@
-"""Plugins that copy files and folders into each worker's `local_directory`, and import them."""
+"""Plugins that copy files and directories into each worker's `local_directory`, and import them."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from starling.plugins.base import WorkerPlugin
 _ARCHIVES: Final = (".zip", ".egg", ".pyz")
 _IN_USE: Final = ("__main__", "cloudpickle", "starling")
 _BYTES_MAX: Final = 512 * 1024 * 1024
-"""What a cluster keeps of all plugins together."""
+"""The cluster's limit on the total size of all plugins."""
 
 _replaced: Final[weakref.WeakKeyDictionary[types.ModuleType, str]] = weakref.WeakKeyDictionary()
-"""Earlier versions of modules that some code still holds, with their names."""
+"""Superseded module objects that are still referenced, with their names."""
 _reloading: Final = threading.RLock()
 """Several workers may have their threads in one process."""
 
@@ -91,7 +91,7 @@ class UploadFile(_Upload):
     def _write(self, staged: str, target: str) -> None:
         with open(staged, "wb") as file:
             file.write(self._data)
-        # Python takes cached bytecode for current if the source has the same size and the same second.
+        # Python considers cached bytecode valid if the source has the same size and mtime in seconds.
         with contextlib.suppress(FileNotFoundError):
             modified = max(time.time(), os.stat(target).st_mtime + 1)
             os.utime(staged, (modified, modified))
@@ -113,24 +113,24 @@ class UploadFile(_Upload):
 
 
 class UploadDirectory(_Upload):
-    """Copies a folder to each worker. It replaces an earlier upload of that name, whose modules are reloaded.
+    """Copies a directory to each worker. It replaces an earlier upload of that name, whose modules are reloaded.
 
     Parameters
     ----------
     path
-        The folder, which is read at once. Links to files are followed, and links to folders are left out.
+        The directory, which is read at once. Links to files are followed, and links to directories are left out.
     restart_workers
-        True if later tasks get new processes.
+        True to run later tasks in fresh processes.
     update_path
-        True to put the folder on `sys.path`. It can be imported as a package without that.
+        True to put the directory on `sys.path`. It can be imported as a package without that.
     skip_words
-        Names of files and folders inside of it to leave out.
+        Names of files and subdirectories to exclude.
     skip
-        Functions that take the path of a file, and return true to leave it out. Bytecode is always left out.
+        Predicates that receive a file's path, and return true to exclude it. Bytecode is always excluded.
     mode
-        Accepted for Dask's sake, and has no effect: `run_on_scheduler` runs on a worker, too.
+        Accepted for compatibility with Dask, and ignored: `run_on_scheduler` runs on a worker, too.
     restart
-        Dask's former name of `restart_workers`.
+        Dask's deprecated name for `restart_workers`.
 
     Examples
     --------
@@ -207,23 +207,23 @@ def _add_to_path(entry: str) -> None:
 
 
 def _can_reload(package: str) -> bool:
-    """False for what runs this process, and for a package with native code, which can be loaded only once."""
+    """False for the packages that run this process, and for native extensions, which can be loaded only once."""
     members = (module for name, module in list(sys.modules.items()) if name.partition(".")[0] == package)
     return package not in _IN_USE and not any(_file_of(module).endswith(".so") for module in members)
 
 
 def _file_of(module: object) -> str:
-    # A lazy module would answer an attribute by an import.
+    # `getattr` on a lazy module would trigger an import.
     return str(getattr(module, "__dict__", {}).get("__file__"))
 
 
 def _reload(names: Iterable[str]) -> None:
-    """Imports these top-level modules again. Code that holds one of the old modules gets the new members."""
+    """Reimports these top-level modules. Old module objects that are still referenced receive the new members."""
     import importlib.util
 
     names = list(filter(_can_reload, names))
     call_format.forget_functions()
-    # All go first, since they may import from each other.
+    # Remove them all first, since they may import from each other.
     old = {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in names}
     try:
         for name in names:

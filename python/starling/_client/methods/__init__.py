@@ -1,1 +1,1 @@
-"""The methods of `Client`, as one subclass of `ClientBase` for each subject."""
+"""The methods of `Client`, as one `ClientBase` mixin per topic."""

@@ -1,4 +1,4 @@
-"""The client's methods that look at the workers, and at the results that these hold."""
+"""`Client` methods that inspect and manage workers and the placement of data."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NO_DEFAULT: Final = object()
 
 
 class ClusterMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @assignable_property
     def dashboard_link(self) -> str | None:
@@ -41,9 +41,9 @@ class ClusterMethods(ClientBase):
         Returns
         -------
         dict
-            The scheduler's `address` and `id`, the sums `n_workers`, `total_threads` and `total_memory`, and the
-            `workers` by address. Each has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and `python`:
-            its version, such as `"3.11"`, or `None`.
+            The scheduler's `address` and `id`, the totals `n_workers`, `total_threads` and `total_memory`, and the
+            `workers` by address. Each worker has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and
+            `python`, which is a version such as `"3.11"`, or `None`.
 
         Examples
         --------
@@ -62,7 +62,7 @@ class ClusterMethods(ClientBase):
         }
 
     def _describe_scheduler(self) -> Any:
-        # A task keeps its slot, since its own node answers.
+        # A calling task keeps its slot, since its own node answers.
         return Question(self._session, "scheduler", {}).answer(flags=None)
 
     def _select_workers(self, names: str | Iterable[str] | None) -> list[dict[str, Any]]:
@@ -88,12 +88,12 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def nthreads(self, workers: Collection[str] | None = None) -> dict[str, int]:
-        """The number of tasks that each worker runs at a time, by its address.
+        """Returns the number of tasks that each worker can run concurrently, keyed by worker address.
 
         Parameters
         ----------
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
 
         Examples
         --------
@@ -111,9 +111,9 @@ class ClusterMethods(ClientBase):
         Parameters
         ----------
         n_workers
-            The least number of workers.
+            The minimum number of workers.
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
 
         Examples
         --------
@@ -130,14 +130,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def get_versions(self, check: bool = False, packages: Iterable[str] | None = ()) -> dict[str, Any]:
-        """The versions of Python and of the packages that matter for pickles.
+        """Returns the versions of Python and of the packages that affect pickle compatibility.
 
         Parameters
         ----------
         check
             True to raise :class:`VersionMismatch` if a worker differs from the client.
         packages
-            The names of further packages.
+            Names of additional packages to report.
 
         Returns
         -------
@@ -169,14 +169,14 @@ class ClusterMethods(ClientBase):
     def retire_workers(
         self, workers: Iterable[str] | None = None, close_workers: bool = True
     ) -> dict[str, dict[str, Any]]:
-        """Stops workers once others hold their data, and returns their entries of :meth:`scheduler_info`.
+        """Gracefully shuts down workers after moving their data, and returns their :meth:`scheduler_info` entries.
 
         Parameters
         ----------
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
         close_workers
-            Has to be true.
+            Must be true.
 
         Examples
         --------
@@ -197,7 +197,7 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:
-        """The addresses of the workers that hold each future's result, by its key.
+        """Maps the key of each future to the addresses of the workers that hold its result.
 
         Parameters
         ----------
@@ -216,12 +216,12 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def has_what(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
-        """The keys of this client's futures whose results each worker holds, by its address.
+        """Maps each worker's address to the keys of this client's futures whose results it holds.
 
         Parameters
         ----------
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
 
         Examples
         --------
@@ -238,14 +238,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def processing(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
-        """The keys of the tasks that run or wait on each worker, by its address.
+        """Maps each worker's address to the keys of the tasks that are running or queued on it.
 
-        A task of which this client has no future is named by its function and its id.
+        Tasks for which this client has no future are listed by function name and id.
 
         Parameters
         ----------
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
 
         Examples
         --------
@@ -259,14 +259,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def nbytes(self, keys: Iterable[Any] | None = None, summary: bool = True) -> dict[Any, int]:
-        """The sizes of the pickled results of this client's futures.
+        """Returns the pickled size in bytes of the results of this client's futures.
 
         Parameters
         ----------
         keys
             The keys of the futures. The default is all.
         summary
-            True for sums by the prefixes of the keys, which needs Dask. False for the size of each.
+            True to sum the sizes by key prefix, which requires Dask. False for one size per key.
 
         Examples
         --------
@@ -288,18 +288,18 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def replicate(self, futures: Any, n: int | None = None, workers: None = None, branching_factor: int = 2) -> None:
-        """Copies results to several workers, and waits for that.
+        """Replicates results across workers, and waits until the copies exist.
 
         Parameters
         ----------
         futures
-            Futures or persisted collections, also in nested lists and dicts.
+            Futures or persisted collections, possibly nested in lists and dicts.
         n
-            The number of workers that are to hold each result. The default is all.
+            The number of replicas of each result. The default is one on every worker.
         workers
-            Has to be `None`: the scheduler chooses them.
+            Must be `None`: the scheduler chooses the workers.
         branching_factor
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -315,14 +315,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def rebalance(self, futures: Any = None, workers: None = None) -> None:
-        """Moves results from full workers to empty ones.
+        """Evens out memory usage by moving results between workers.
 
         Parameters
         ----------
         futures
-            Futures to wait for first. The results of others are moved, too.
+            Futures to wait for first. Other results may be moved too.
         workers
-            Has to be `None`: the scheduler chooses them.
+            Must be `None`: the scheduler chooses the workers.
 
         Examples
         --------
@@ -334,7 +334,7 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def set_weight(self, weight: int) -> None:
-        """Sets this client's share of a busy cluster.
+        """Sets this client's fair-share weight on a busy cluster.
 
         Clients whose tasks have the same priority share the threads in proportion to their weights. The weight also
         applies to tasks that are queued already. Dask has no such method.
@@ -359,14 +359,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def set_metadata(self, key: str | Iterable[str], value: Any) -> None:
-        """Stores a value for all clients.
+        """Stores a metadata value that all clients can read.
 
         Parameters
         ----------
         key
             A key, or a list of keys that is a path into nested dicts.
         value
-            Anything that JSON can hold.
+            Any JSON-serializable value.
 
         Examples
         --------
@@ -378,14 +378,14 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def get_metadata(self, keys: str | Iterable[str], default: Any = _NO_DEFAULT) -> Any:
-        """A value that :meth:`set_metadata` has stored.
+        """Returns a value stored with :meth:`set_metadata`.
 
         Parameters
         ----------
         keys
             A key, or a list of keys that is a path into nested dicts.
         default
-            What to return if there is no value. Without it, the call raises `KeyError`.
+            Returned if the key is missing. Without a default, a missing key raises `KeyError`.
 
         Examples
         --------

@@ -1,4 +1,4 @@
-"""The client's methods for Dask's collections. They import `starling.dask`, and so Dask, on first use."""
+"""`Client` methods for Dask collections. Dask is imported lazily, on first use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class CollectionMethods(ResultMethods):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @awaitable
     def get(self, dsk: Any, keys: Any, **options: Any) -> Any:
@@ -23,9 +23,9 @@ class CollectionMethods(ResultMethods):
         dsk
             The graph.
         keys
-            A key, or keys in nested lists. The results have the same form.
+            A key, or nested lists of keys. The results have the same structure.
         **options
-            The options for tasks that :meth:`compute` takes, and `sync=False` to get futures.
+            The task options of :meth:`compute`, and `sync=False` to return futures.
 
         Examples
         --------
@@ -37,20 +37,20 @@ class CollectionMethods(ResultMethods):
         return dask.get(cast("Client", self), dsk, keys, **options)
 
     def compute(self, collections: Any, sync: bool = False, optimize_graph: bool = True, **options: Any) -> Any:
-        """Computes Dask's collections, and returns a future of each.
+        """Computes Dask collections, and returns a future for each.
 
         Parameters
         ----------
         collections
-            An array, bag, frame or delayed call, or a list of these. Other values in it are returned as they are.
+            A Dask array, bag, DataFrame or delayed object, or a list of them. Other values are returned unchanged.
         sync
             True to wait, and return the results.
         optimize_graph
-            False to skip Dask's optimizations of the graph.
+            False to skip Dask's graph optimizations.
         **options
             `workers`, `resources`, `retries`, `priority`, `allow_other_workers` and `task_timeout`, as for
-            :meth:`submit`. `actors` is true, or the delayed calls that become actors. With `traverse=False`, nested
-            lists and dicts are not searched for collections.
+            :meth:`submit`. `actors` is true, or a list of the delayed objects to run as actors. With `traverse=False`,
+            nested lists and dicts are not searched for collections.
 
         Examples
         --------
@@ -64,12 +64,12 @@ class CollectionMethods(ResultMethods):
         return self.gather(futures) if sync else futures
 
     def persist(self, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
-        """Computes Dask's collections, and returns equal ones whose partitions stay on the workers.
+        """Computes Dask collections, and returns equivalent collections whose partitions stay on the workers.
 
         Parameters
         ----------
         collections
-            An array, bag, frame or delayed call, or a list of these.
+            A Dask array, bag, DataFrame or delayed object, or a list of them.
         optimize_graph, **options
             As for :meth:`compute`.
 

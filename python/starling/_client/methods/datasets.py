@@ -1,4 +1,4 @@
-"""The client's methods for published data sets."""
+"""`Client` methods for published datasets."""
 
 from __future__ import annotations
 
@@ -13,32 +13,33 @@ _NO_DEFAULT: Final = object()
 
 
 class DatasetMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @property
     def datasets(self) -> Datasets:
-        """The published data sets, as a dict."""
+        """The published datasets, as a mutable mapping."""
         return Datasets(self)
 
     @awaitable
     def publish_dataset(self, *args: Any, name: str | None = None, override: bool = False, **named: Any) -> None:
-        """Keeps values in the cluster under names, also after this client has left.
+        """Publishes named datasets, which stay on the cluster after this client disconnects.
 
         Parameters
         ----------
         *args
-            The value for `name`. It may contain futures and persisted collections. Several become a tuple.
+            The value to publish as `name`. It may contain futures and persisted collections. Several values are
+            published as a tuple.
         name
-            The name of that value.
+            The name for the positional value.
         override
-            True to replace a data set of the same name.
+            True to replace a dataset of the same name.
         **named
-            Further values by their names.
+            Additional datasets, as `name=value`.
 
         Raises
         ------
         KeyError
-            A name is taken.
+            A dataset with that name already exists.
 
         Examples
         --------
@@ -55,14 +56,14 @@ class DatasetMethods(ClientBase):
 
     @awaitable
     def get_dataset(self, name: str, default: Any = _NO_DEFAULT) -> Any:
-        """The value that was published under a name.
+        """Returns a published dataset.
 
         Parameters
         ----------
         name
-            The data set's name.
+            The dataset's name.
         default
-            What to return if there is no such data set. Without it, the call raises `KeyError`.
+            Returned if there is no such dataset. Without a default, a missing dataset raises `KeyError`.
 
         Examples
         --------
@@ -74,7 +75,7 @@ class DatasetMethods(ClientBase):
 
     @awaitable
     def list_datasets(self) -> tuple[str, ...]:
-        """The names of the published data sets, in alphabetical order.
+        """Returns the names of the published datasets, in alphabetical order.
 
         Examples
         --------
@@ -86,12 +87,12 @@ class DatasetMethods(ClientBase):
 
     @awaitable
     def unpublish_dataset(self, name: str) -> None:
-        """Removes a data set.
+        """Removes a dataset.
 
         Parameters
         ----------
         name
-            The data set's name. An unknown one is ignored.
+            The name of the dataset. An unknown name is ignored.
 
         Examples
         --------

@@ -1,4 +1,4 @@
-"""The client's methods for events, logs and the task stream."""
+"""`Client` methods for events, logs and the task stream."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from starling.plugins._log_forwarding import ForwardLogging, handle_record
 
 
 class LogMethods(PluginMethods):
-    """Shows what happens on workers. Logs are forwarded by a plugin."""
+    """The event and log methods of :class:`starling.Client`. Log forwarding uses a worker plugin."""
 
     @awaitable
     def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
-        """Adds an event to a topic of the cluster. Tasks call `get_worker().log_event`.
+        """Logs an event under a topic. From a task, call `get_worker().log_event`.
 
         Parameters
         ----------
         topic
-            A name, or several.
+            A topic name, or a list of names.
         msg
             Up to 48 KB of numbers, strings, bytes, `None`, and lists, tuples, sets and dicts of these.
 
@@ -46,12 +46,12 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def get_events(self, topic: str | None = None) -> Any:
-        """The last 1,000 events of a topic, as pairs of time and message.
+        """Returns the last 1,000 events of a topic, as `(time, message)` pairs.
 
         Parameters
         ----------
         topic
-            The name. Without one, the result is a dict of all topics.
+            The topic name. If omitted, the result is a dict of all topics.
 
         Examples
         --------
@@ -64,12 +64,12 @@ class LogMethods(PluginMethods):
         return events.read(self._session, topic)
 
     def subscribe_topic(self, topic: str, handler: events.Handler) -> None:
-        """Calls `handler((time, message))` for each later event of a topic, in order, on another thread.
+        """Calls `handler((time, message))` for each new event of a topic, in order, on a background thread.
 
         Parameters
         ----------
         topic
-            The name. Its earlier handler in this client is replaced.
+            The topic name. Any handler that this client already has for the topic is replaced.
         handler
             A function, or a coroutine function, which runs on :attr:`loop`. Its exceptions are logged.
 
@@ -92,7 +92,7 @@ class LogMethods(PluginMethods):
         self._subscriptions.add(topic, handle)
 
     def unsubscribe_topic(self, topic: str) -> None:
-        """Removes this client's handler of a topic. Raises `ValueError` if there is none.
+        """Removes this client's handler for a topic. Raises `ValueError` if there is none.
 
         Parameters
         ----------
@@ -108,7 +108,7 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def forward_logging(self, logger_name: str | None = None, level: int | str = logging.NOTSET) -> Any:
-        """Gives the records that workers log to this program's loggers of the same names.
+        """Forwards log records from the workers to the client's loggers with the same names.
 
         Parameters
         ----------
@@ -129,7 +129,7 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def unforward_logging(self, logger_name: str | None = None) -> dict[str, Any]:
-        """Ends :meth:`forward_logging`, for all clients.
+        """Stops :meth:`forward_logging`, for all clients.
 
         Parameters
         ----------
@@ -152,18 +152,19 @@ class LogMethods(PluginMethods):
     def get_worker_logs(
         self, n: int | None = None, workers: Iterable[str] | None = None, nanny: bool = False
     ) -> dict[str, tuple[tuple[str, str], ...]]:
-        """The logs of workers by their addresses, as pairs of level and text, newest first.
+        """Returns the worker logs keyed by address, as `(level, message)` pairs, newest first.
 
-        A log has the node's warnings, failed tasks and plugins, and the records of the logger `distributed.worker`.
+        A log contains the node's warnings, task and plugin failures, and the records of the `distributed.worker`
+        logger.
 
         Parameters
         ----------
         n
-            The largest number of lines of each worker.
+            The maximum number of lines per worker.
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
         nanny
-            Workers have no nannies, so true gives the same logs, with a warning.
+            Workers have no nannies, so true returns the same logs, with a warning.
 
         Examples
         --------
@@ -176,12 +177,12 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def get_scheduler_logs(self, n: int | None = None) -> tuple[tuple[str, str], ...]:
-        """The last warnings and errors of the scheduler's node, as pairs of level and text, newest first.
+        """Returns the recent warnings and errors of the scheduler's node, as `(level, message)` pairs, newest first.
 
         Parameters
         ----------
         n
-            The largest number of lines.
+            The maximum number of lines.
 
         Examples
         --------
@@ -199,18 +200,18 @@ class LogMethods(PluginMethods):
         filename: str | None = None,
         bokeh_resources: object = None,
     ) -> list[dict[str, Any]]:
-        """The last tasks of all clients that have ended, oldest first.
+        """Returns the recently completed tasks of all clients, oldest first.
 
         Parameters
         ----------
         start, stop
-            Bounds for the ends of the tasks: seconds since 1970, or a duration before now such as `"10s"`.
+            Bounds on the completion time: a Unix timestamp, or a duration before now such as `"10s"`.
         count
-            The largest number of tasks: the first ones if only `start` is given, and otherwise the last ones.
+            The maximum number of tasks: the earliest if only `start` is given, and otherwise the latest.
         plot
-            Has to be false. :class:`starling.performance_report` draws tasks.
+            Must be false. Use :class:`starling.performance_report` for a plot.
         filename, bokeh_resources
-            Accepted for Dask's sake, and have no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Returns
         -------

@@ -1,4 +1,4 @@
-"""The client's methods that register plugins and upload files."""
+"""`Client` methods that register plugins and upload files."""
 
 from __future__ import annotations
 
@@ -24,40 +24,40 @@ from starling.plugins.base import Callback, is_kind, observes_tasks
 _NEED_DASK: Final = ("InstallPlugin", "PipInstall", "UploadDirectory", "UploadFile")
 """Plugins of the real `distributed` that use its internals."""
 _WITHDRAW_SECONDS: Final = 10
-"""The longest wait for the removal of a plugin that has failed. The removal goes on afterwards."""
+"""The timeout for unregistering a plugin that failed. The removal continues in the background afterwards."""
 _TRIES: Final = 3
-"""The number of processes that have to end during a plugin's `setup` before that counts as the plugin's fault."""
+"""The number of processes that must die during a plugin's `setup` before the plugin is blamed."""
 
 
 class PluginMethods(ClientBase):
-    """Sets up all workers, also those that join later."""
+    """The plugin methods of :class:`starling.Client`."""
 
     _subscriptions: Subscriptions
 
     @awaitable
     def register_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> Any:
-        """Sets a plugin up on all workers, now and when they join. It stays after this client has closed.
+        """Registers a plugin on all current and future workers. It stays registered after this client closes.
 
         Parameters
         ----------
         plugin
             A :class:`WorkerPlugin`, :class:`NannyPlugin` or :class:`SchedulerPlugin`.
         name
-            The default is `plugin.name`, or a new name. A plugin that has this name already is replaced.
+            The default is `plugin.name`, or a generated name. An existing plugin with this name is replaced.
         idempotent
-            True to keep that plugin instead. The default is `plugin.idempotent`.
+            True to keep an existing plugin with this name instead. The default is `plugin.idempotent`.
 
         Returns
         -------
         dict
-            `{"status": "OK"}` by the addresses of the workers.
+            `{"status": "OK"}` for each worker address.
 
         Raises
         ------
         Exception
-            That of `setup` on a present worker. Then no plugin of this name is registered.
+            Whatever `setup` raised on a current worker. No plugin is then registered under this name.
         StarlingError
-            A present worker cannot fetch the plugin, with the same effect.
+            A current worker cannot fetch the plugin. No plugin is then registered under this name.
 
         Examples
         --------
@@ -105,14 +105,14 @@ class PluginMethods(ClientBase):
 
     @awaitable
     def register_worker_plugin(self, plugin: Any, name: str | None = None, nanny: bool | None = None) -> Any:
-        """Dask's former name of :meth:`register_plugin`.
+        """An alias of :meth:`register_plugin` that Dask has deprecated.
 
         Parameters
         ----------
         plugin, name
             As for :meth:`register_plugin`.
         nanny
-            The plugin's class decides that. The call warns if this says otherwise.
+            The plugin's class determines whether it is a nanny plugin. A contradicting value warns.
 
         Examples
         --------
@@ -126,21 +126,21 @@ class PluginMethods(ClientBase):
 
     @awaitable
     def unregister_worker_plugin(self, name: str, nanny: bool | None = None) -> dict[str, Any]:
-        """Removes a plugin. Idle processes tear it down at once, and busy ones before their next task.
+        """Unregisters a plugin. Idle processes tear it down immediately, and busy ones before their next task.
 
         Parameters
         ----------
         name
-            The name under which `worker.plugins` has it.
+            The plugin's key in `worker.plugins`.
         nanny
-            Accepted for Dask's sake, and has no effect: both kinds of plugins share their names.
+            Accepted for compatibility with Dask, and ignored: worker and nanny plugins share one namespace.
 
         Raises
         ------
         ValueError
             There is no such plugin.
         Exception
-            That of `teardown`. The plugin is removed all the same.
+            Whatever `teardown` raised. The plugin is still removed.
 
         Examples
         --------
@@ -156,14 +156,14 @@ class PluginMethods(ClientBase):
 
     @awaitable
     def register_worker_callbacks(self, setup: Callable[..., Any], name: str | None = None) -> Any:
-        """As :meth:`register_plugin`, for a plugin that only calls a function.
+        """Registers a setup function to run on all current and future workers, as a plugin.
 
         Parameters
         ----------
         setup
-            The function. A parameter named `dask_worker` gets the :class:`Worker`.
+            The function. A parameter named `dask_worker` receives the :class:`Worker`.
         name
-            The name for :meth:`unregister_worker_plugin`. By default, equal functions have the same one.
+            The name for :meth:`unregister_worker_plugin`. By default it is derived from a hash of the function.
 
         Examples
         --------
@@ -178,14 +178,14 @@ class PluginMethods(ClientBase):
 
     @awaitable
     def upload_file(self, filename: str | os.PathLike[str], load: bool = True) -> Any:
-        """Copies a file or folder into the `local_directory` of all workers, now and when they join.
+        """Copies a file or directory into the `local_directory` of all current and future workers.
 
-        That folder is on `sys.path` afterwards. The upload is a plugin, named `upload-` and the last part of the path.
+        `local_directory` is added to `sys.path`. The upload is a plugin named `upload-BASENAME`.
 
         Parameters
         ----------
         filename
-            The path. It replaces an earlier upload with the same last part.
+            The local path. An earlier upload with the same base name is replaced.
         load
             True to import a `.py` file or the modules of a `.zip`, `.egg` or `.pyz`, and to reload earlier versions.
 
@@ -205,7 +205,7 @@ class PluginMethods(ClientBase):
         return self.register_plugin(upload)
 
     def _store_plugin(self, plugin: Any, name: str, id: str, is_idempotent: bool) -> Any:
-        """Adds a plugin to the registry. Returns the `id` that its name has now, and the number of `workers`."""
+        """Adds a plugin to the registry. Returns the `id` now registered under its name, and the `workers` count."""
         # `install` loads the plugin itself, so that it can report a missing module.
         pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
         setup, _ = everywhere.pickle_call(_host.install, (name, id, pieces), {})
@@ -238,7 +238,7 @@ class PluginMethods(ClientBase):
             if not (workers := [address for address, it in outcomes.items() if isinstance(it, errors.ProcessEnded)]):
                 break
         for outcome in outcomes.values():
-            # A worker that was lost catches up if it comes back.
+            # A lost worker catches up when it rejoins.
             if isinstance(outcome, BaseException) and type(outcome) is not errors.KilledWorker:
                 raise outcome
         return {address: outcome for address, outcome in outcomes.items() if isinstance(outcome, bool)}

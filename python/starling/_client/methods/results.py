@@ -1,4 +1,4 @@
-"""The client's methods that list, gather, cancel and retry futures."""
+"""`Client` methods that list, gather, cancel and retry futures."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from starling.future import Future, futures_of
 
 
 class ResultMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @assignable_property
     def futures(self) -> dict[Any, Future]:
-        """A future of each task that this client has one of, by its key."""
+        """This client's live futures, by key."""
         return {key: Future(task, self, key) for key, task in self._session.listed().items()}
 
     def futures_of(self, futures: Any) -> list[Future]:
-        """The futures in a value, as :func:`starling.futures_of` finds them.
+        """Returns the futures contained in a value. See :func:`starling.futures_of`.
 
         Parameters
         ----------
         futures
-            Futures or persisted collections, also in nested lists and dicts.
+            Futures or persisted collections, possibly nested in lists and dicts.
 
         Examples
         --------
@@ -38,19 +38,19 @@ class ResultMethods(ClientBase):
     def gather(
         self, futures: Any, errors: str = "raise", direct: bool | None = None, asynchronous: bool | None = None
     ) -> Any:
-        """Waits for futures, and returns their results in the same form.
+        """Waits for futures, and returns their results in the same structure.
 
         Parameters
         ----------
         futures
-            A future, or futures in lists, tuples, sets and dicts, however nested.
+            A future, or arbitrarily nested lists, tuples, sets and dicts of futures.
         errors
             `"raise"` raises the exception of a failed future. With `"skip"`, failed futures are left out of the
             outermost list, and become `None` elsewhere.
         asynchronous
             True to return an awaitable. The default is `client.asynchronous`.
         direct
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -83,11 +83,11 @@ class ResultMethods(ClientBase):
         Parameters
         ----------
         futures
-            Futures or persisted collections, also in nested lists and dicts.
+            Futures or persisted collections, possibly nested in lists and dicts.
         asynchronous
             True to return an awaitable. The default is `client.asynchronous`.
         force, reason, msg
-            Accepted for Dask's sake, and have no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -100,12 +100,12 @@ class ResultMethods(ClientBase):
 
     @event_loop.awaitable_eagerly
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
-        """Runs failed tasks again. Their futures are pending again when this returns.
+        """Retries failed tasks. Their futures are pending again when this returns.
 
         Parameters
         ----------
         futures
-            Futures or persisted collections, also in nested lists and dicts.
+            Futures or persisted collections, possibly nested in lists and dicts.
         asynchronous
             True to return an awaitable. The default is `client.asynchronous`.
 

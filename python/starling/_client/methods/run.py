@@ -1,4 +1,4 @@
-"""The client's methods that call a function on every worker."""
+"""`Client` methods that call a function on every worker."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from starling._core.event_loop import awaitable
 
 
 class RunMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @awaitable
     def run(
@@ -25,30 +25,30 @@ class RunMethods(ClientBase):
         on_error: str = "raise",
         **kwargs: Any,
     ) -> Any:
-        """Runs `function(*args, **kwargs)` on each worker, at once, even if all its slots are busy.
+        """Runs `function(*args, **kwargs)` on each worker immediately, even if all its slots are busy.
 
-        A worker has several processes. One of them gives the result. If the call returns there, the idle processes
-        repeat it at once, and busy and new ones before their next task, until :meth:`restart`. So tasks see what it has
-        set up. For workers that join later, see :meth:`register_worker_callbacks`. For a call that must not be
-        repeated, see :meth:`run_once`.
+        A worker has several processes, and one of them provides the result. If the call succeeds there, it is replayed
+        in the others until :meth:`restart`: immediately in idle processes, and before the next task in busy and new
+        ones. Tasks therefore see any state that the call sets up. For workers that join later, see
+        :meth:`register_worker_callbacks`. For a call that must not be repeated, see :meth:`run_once`.
 
         Parameters
         ----------
         function, *args, **kwargs
-            The call. A parameter named `dask_worker` gets the :class:`Worker`.
+            The function and its arguments. A parameter named `dask_worker` receives the :class:`Worker`.
         workers
-            Names or addresses. The default is all workers with this version of Python.
+            Worker names or addresses. The default is all workers with this version of Python.
         wait
-            False to return `None` at once.
+            False to return `None` immediately.
         nanny
-            Workers have no nannies, so with true the call runs in their processes all the same, with a warning.
+            Workers have no nannies, so true warns and still runs the call in the worker processes.
         on_error
             `"raise"` the first exception, `"return"` exceptions as results, or `"ignore"` these workers.
 
         Returns
         -------
         dict
-            The results by the workers' addresses, or by the entries of `workers`.
+            The results keyed by worker address, or by the entries of `workers` if given.
 
         Examples
         --------
@@ -66,14 +66,14 @@ class RunMethods(ClientBase):
     def run_once(
         self, function: Callable[..., Any], *args: Any, workers: Iterable[str] | None = None, **kwargs: Any
     ) -> dict[str, Any]:
-        """As :meth:`run`, but in only one process of each worker: for a call that deletes files, say.
+        """Like :meth:`run`, but in only one process per worker, for calls with side effects such as deleting files.
 
         Parameters
         ----------
         function, *args, **kwargs
-            The call. A parameter named `dask_worker` gets the :class:`Worker`.
+            The function and its arguments. A parameter named `dask_worker` receives the :class:`Worker`.
         workers
-            Names or addresses. The default is all workers with this version of Python.
+            Worker names or addresses. The default is all workers with this version of Python.
 
         Examples
         --------

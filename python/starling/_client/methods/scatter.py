@@ -1,4 +1,4 @@
-"""The client's method that sends values to workers."""
+"""`Client.scatter`: sends local data to workers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from starling.future import Future, wait_for
 
 
 class ScatterMethods(SubmitMethods):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     @awaitable
     def scatter(
@@ -30,27 +30,27 @@ class ScatterMethods(SubmitMethods):
         timeout: float | str | None = None,
         asynchronous: bool | None = None,
     ) -> Any:
-        """Puts values on workers, and returns their futures in the form of `data`.
+        """Sends data to the workers, and returns futures in the same structure as `data`.
 
-        If a value's workers are lost, the client sends it again.
+        If the workers holding a value are lost, the client sends it again.
 
         Parameters
         ----------
         data
-            A list, tuple, set or dict of values, or else a single value. The futures of a dict have its keys, unless
-            other futures have these already.
+            A list, tuple, set or dict of values, or a single value. A dict's keys become the keys of its futures,
+            unless other futures already use them.
         workers
-            Names, hosts or addresses. The default is all workers.
+            Worker names, hosts or addresses. The default is all workers.
         broadcast
             True to send each value to every worker.
         hash
-            True if equal values may share one future.
+            True to derive keys from a hash of the data, so that equal values share one future.
         timeout
-            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+            How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         asynchronous
             True to return an awaitable. The default is `client.asynchronous`.
         direct
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -93,7 +93,7 @@ class ScatterMethods(SubmitMethods):
         return Future(task, self)
 
     def _hand_to_thread(self, value: Any, options: bytes, key: Any) -> Future:
-        """Scatters a value that cannot be pickled: a task in this process takes it, and returns it."""
+        """Scatters an unpicklable value with `processes=False`: a task in this process picks it up and returns it."""
         token = uuid.uuid4().hex
         if key is None or self._session.is_taken(key):
             key = f"{type(value).__name__ if key is None else key}-{token}"
@@ -104,7 +104,7 @@ class ScatterMethods(SubmitMethods):
 
 
 _handed: dict[str, Any] = {}
-"""Scattered values that cannot be pickled, until their tasks have ended."""
+"""Unpicklable scattered values, held until their tasks complete."""
 
 
 def _take_handed(token: str) -> Any:

@@ -1,4 +1,4 @@
-"""The client's methods for state that outlasts it: named actors, and the process that stands in for the scheduler."""
+"""`Client` methods for state that outlives the client: named actors, and the process that emulates Dask's scheduler."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class StateMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     _scheduler_process: Actor | None = None
 
@@ -35,14 +35,14 @@ class StateMethods(ClientBase):
         allow_other_workers: bool = False,
         **kwargs: Any,
     ) -> Actor:
-        """Starts an actor that outlasts this client, and returns its handle once it is constructed.
+        """Starts a named actor that outlives this client, and returns its handle once it is constructed.
 
         Parameters
         ----------
         name
-            The name for :meth:`get_actor` and :meth:`stop_actor`, in the whole cluster.
+            The cluster-wide name, for :meth:`get_actor` and :meth:`stop_actor`.
         cls, *args, **kwargs
-            The call of the constructor. A restart repeats it.
+            The class and its constructor arguments. A restart calls the constructor again.
         workers, resources, allow_other_workers
             As for :meth:`submit`.
 
@@ -51,7 +51,7 @@ class StateMethods(ClientBase):
         KeyError
             The name is taken.
         Exception
-            That of the constructor. Then the name is free.
+            Whatever the constructor raised. The name stays available.
 
         Examples
         --------
@@ -66,7 +66,7 @@ class StateMethods(ClientBase):
 
     @awaitable
     def get_actor(self, name: str) -> Actor:
-        """The handle of a named actor, once it runs. Raises `KeyError` if there is none.
+        """Returns the handle of a named actor, once it is running. Raises `KeyError` if there is none.
 
         Parameters
         ----------
@@ -102,16 +102,17 @@ class StateMethods(ClientBase):
 
     @awaitable
     def run_on_scheduler(self, function: Callable[..., Any], *args: Any, wait: bool = True, **kwargs: Any) -> Any:
-        """Runs a function in the cluster's one lasting Python process, and returns its result.
+        """Runs a function in the Python process that emulates Dask's scheduler, and returns its result.
 
-        That process is on a worker. The first call starts it, and waits for a free slot.
+        The cluster has one such long-lived process, on a worker. The first call starts it, and waits for a free slot.
 
         Parameters
         ----------
         function, *args, **kwargs
-            The call, also of a coroutine function. A parameter named `dask_scheduler` gets the :class:`Scheduler`.
+            The function or coroutine function, and its arguments. A parameter named `dask_scheduler` receives the
+            :class:`Scheduler`.
         wait
-            False to return `None` once the process has the call.
+            False to return `None` as soon as the process has received the call.
 
         Examples
         --------
@@ -123,12 +124,12 @@ class StateMethods(ClientBase):
 
     @awaitable
     def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
-        """Registers a :class:`SchedulerPlugin`, which observes the cluster. Warns of hooks that are never called.
+        """Registers a :class:`SchedulerPlugin`, which observes the cluster. Warns about unsupported hooks.
 
         Parameters
         ----------
         plugin
-            The cluster keeps its pickle, up to 700 KB for all plugins together.
+            The plugin. The cluster stores it pickled, with a limit of 700 KB for all scheduler plugins together.
         name
             The default is `plugin.name`, or a new one.
         idempotent
@@ -154,7 +155,7 @@ class StateMethods(ClientBase):
         Parameters
         ----------
         name
-            The name under which `dask_scheduler.plugins` has it.
+            The plugin's key in `dask_scheduler.plugins`.
 
         Examples
         --------

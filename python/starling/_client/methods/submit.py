@@ -1,4 +1,4 @@
-"""The client's methods that submit calls."""
+"""`Client.submit` and `Client.map`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from starling.actor import submit_actor
 from starling.future import Future
 
 _HELD_BYTES_MIN: Final = 1024
-"""From this size on, the function of a `map` is sent once, and not with each call."""
+"""The pickle size from which `map` sends its function once, rather than with every call."""
 _HELD_CALLS_MIN: Final = 32
-"""The number of calls from which that is worth a task, and a smaller function is compressed."""
+"""The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
 _SHARED_BYTES_MIN: Final = 64 * 1024
-"""From this size on, a keyword argument of a `map` is sent once."""
+"""The size from which `map` sends a keyword argument only once."""
 
 
 class SubmitMethods(ClientBase):
-    """A part of :class:`starling.Client`."""
+    """A mixin of :class:`starling.Client`."""
 
     def submit(
         self,
@@ -42,34 +42,34 @@ class SubmitMethods(ClientBase):
         task_timeout: float | str | None = None,
         **kwargs: Any,
     ) -> Future:
-        """Runs `func(*args, **kwargs)` on a worker, and returns its future at once.
+        """Runs `func(*args, **kwargs)` on a worker, and returns its future immediately.
 
         Parameters
         ----------
         func, *args, **kwargs
-            The call. Futures among the arguments are replaced by their results, also inside lists and other values.
+            The function and its arguments. Futures among the arguments are replaced by their results, even when nested.
         key
-            The task's key; by default the function's name with a hash of the call. If a future has this key already,
-            the new one shares its task.
+            The task's key; by default the function name plus a hash of the call. If a future with this key already
+            exists, the new future shares its task.
         workers
             The names, hosts or addresses of the workers that may run the task. The default is all.
         resources
-            What the task needs of its worker's resources while it runs, such as `{"gpu": 1}`.
+            The abstract resources that the task holds while it runs, such as `{"gpu": 1}`.
         retries
-            How often the task runs again after an exception; 0 by default.
+            The number of retries after an exception; 0 by default.
         priority
-            An integer. Tasks with a higher one run first.
+            An integer. Tasks with a higher priority run first.
         allow_other_workers
             True to make `workers` a preference.
         actor, actors
-            True to keep the result in a process of its own. The future then gives an :class:`Actor`.
+            True to create an actor in a dedicated process. The future's result is then an :class:`Actor` handle.
         pure
-            True if equal calls may share one task. Give false for functions with side effects or random results.
+            True if identical calls may share one task. Pass false for functions with side effects or random results.
         task_timeout
             Seconds, or a string like `"10s"`. A task that runs longer is stopped, and raises :class:`TaskTimeout`.
             With `processes=False` it cannot be stopped, and this warns.
         fifo_timeout
-            Accepted for Dask's sake, and has no effect.
+            Accepted for compatibility with Dask, and ignored.
 
         Examples
         --------
@@ -100,7 +100,7 @@ class SubmitMethods(ClientBase):
         else:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
         task = session.find(key)
-        # An input that was submitted again has its old key. The old task may fail with the old input.
+        # A resubmitted input keeps its key, but the existing task may still fail with the old input.
         if task and not is_named and session.may_fail(task) and any(its.number > task.number for its in arguments[1]):
             task = None
         if task is None:
@@ -132,7 +132,7 @@ class SubmitMethods(ClientBase):
         Parameters
         ----------
         func
-            The function. It gets one argument from each iterable.
+            The function. It receives one argument from each iterable.
         *iterables
             The items, which may be futures. The shortest iterable decides the number of tasks.
         key
@@ -140,7 +140,7 @@ class SubmitMethods(ClientBase):
         workers, retries, resources, priority, allow_other_workers, actor, actors, pure, task_timeout
             As for :meth:`submit`.
         fifo_timeout, batch_size
-            Accepted for Dask's sake, and have no effect.
+            Accepted for compatibility with Dask, and ignored.
         **kwargs
             Keyword arguments for every call.
 
@@ -179,7 +179,7 @@ class SubmitMethods(ClientBase):
     def _submit_plain(
         self, function: call_format.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
     ) -> list[Future]:
-        """Submits the first calls, as long as their arguments are plain. That takes a third of the time."""
+        """Fast path, three times as fast: submits the leading calls in bulk, while their arguments are plain data."""
         session = self._session
         session.check()
         (head,), inputs = function.call(([b""], []))
@@ -200,7 +200,8 @@ class SubmitMethods(ClientBase):
         return futures
 
     def _shared(self, value: Any, pure: bool, options: bytes) -> Any:
-        """An argument of many calls, or if it is large, the future of a task that returns it."""
+        """Returns an argument shared by many calls as it is, or if it is large, the future of a task that returns
+        it."""
         pieces, inputs = call_format.pickle_arguments(value, None)
         is_small = inputs or wire.nbytes(pieces) < _SHARED_BYTES_MIN
         return (
@@ -210,15 +211,15 @@ class SubmitMethods(ClientBase):
         )
 
     def _hold(self, function: call_format.PickledFunction, options: bytes) -> None:
-        """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
-        can be computed again."""
+        """Submits a task that returns the pickled function, which the calls then take as an input. Unlike a scattered
+        value, its output can be recomputed."""
         call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
 
 
 def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
-    """Makes many futures. The collector of cycles would go through them several times meanwhile, and find nothing."""
+    """Creates many futures with the cyclic garbage collector paused, which would scan them repeatedly for nothing."""
     if not gc.isenabled():
         return make(*args)
     try:
@@ -229,7 +230,7 @@ def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
 
 
 def _as_sent(argument: Any) -> Any:
-    """An argument of a call, or what stands for it if it is a list of futures."""
+    """Replaces a list of futures by a `FutureList`. Other arguments are returned unchanged."""
     if type(argument) is list and argument and type(argument[0]) is Future and set(map(type, argument)) == {Future}:
         return call_format.FutureList([future._task for future in argument])
     return argument
