@@ -36,6 +36,9 @@ from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import REFUSED_METHODS, no_attribute
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
+from starling.datasets import Datasets as Datasets
+from starling.errors import KilledWorker as KilledWorker
+from starling.errors import VersionMismatch as VersionMismatch
 from starling.executor import ClientExecutor
 from starling.future import Future as Future
 from starling.future import futures_of as futures_of

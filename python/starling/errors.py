@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import concurrent.futures
-from typing import Final
+import importlib
+from typing import TYPE_CHECKING, Final
 
 
 class StarlingError(Exception):
@@ -65,3 +66,11 @@ class NativeError(StarlingError):
 class NativeWarning(RuntimeWarning):
     """A DataFrame computation fell back from the SQL engine to Python tasks, because the engine is unavailable, does
     not support an expression of the installed Dask, or failed. The result is the same."""
+
+
+if not TYPE_CHECKING:
+    # `pack` and `unpack` are public names of this module, but the module that defines them imports this one.
+    def __getattr__(name):
+        if name not in ("pack", "unpack"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(importlib.import_module("starling._protocol.error_format"), name)

@@ -7,10 +7,13 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._core.lazy_exports import lazy_exports
 from starling.future import Future
 
 if TYPE_CHECKING:
-    from starling.client import Client
+    from starling.client import Client as Client
+else:
+    __getattr__ = lazy_exports(__name__, "starling.client", "Client")
 _OPTIONS: Final = {"allow_other_workers", "priority", "pure", "resources", "retries", "task_timeout", "workers"}
 
 

@@ -14,12 +14,16 @@ from starling import errors
 from starling._core import open_clients
 from starling._core.durations import seconds
 from starling._core.event_loop import in_thread
+from starling._core.lazy_exports import lazy_exports
 from starling._core.questions import ask, is_awaited
 from starling._core.session import Question
 from starling._protocol import wire
 
 if TYPE_CHECKING:
-    from starling.client import Client
+    from starling.client import Client as Client
+    from starling.client import get_client as get_client
+else:
+    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "get_client")
 _Self = TypeVar("_Self", bound="_Leased")
 
 _SLOT_SECONDS: Final = 0.25

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starling._core import open_clients
 from starling._core.durations import deadline
 from starling._core.questions import is_awaited
+from starling.client import Client as Client
+from starling.client import get_client as get_client
 from starling.lock import Lock
 
-if TYPE_CHECKING:
-    from starling.client import Client
 _RETRY_SECONDS: Final = (0.01, 0.1)
 """The range of the delay between attempts. It is jittered so that competing callers do not collide again."""
 

@@ -13,11 +13,15 @@ from starling import _shared_values
 from starling._core import event_loop, open_clients
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
+from starling._core.lazy_exports import lazy_exports
 from starling._core.questions import ask, is_awaited
 from starling._core.session import Question
 
 if TYPE_CHECKING:
-    from starling.client import Client
+    from starling.client import Client as Client
+    from starling.client import get_client as get_client
+else:
+    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "get_client")
 _TEXT_BYTES_MAX = 2**20
 """The cluster refuses a longer value."""
 

@@ -74,7 +74,7 @@ def of_task() -> Client | None:
 
 
 def find() -> Client | None:
-    """The current client, or else that of the running task, or else the default one."""
+    """The current client, or else the running task's client, or else the default client."""
     return current.get() or of_task() or default()
 
 

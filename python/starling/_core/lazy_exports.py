@@ -1,0 +1,18 @@
+"""Lazy re-exports, for public modules whose layer may not import the module that defines the name."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable
+from typing import Any
+
+
+def lazy_exports(module: str, source: str, *names: str) -> Callable[[str], Any]:
+    """Returns a `__getattr__` for `module` that imports these names from the module `source` on first use."""
+
+    def load_export(name: str) -> Any:
+        if name not in names:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        return getattr(importlib.import_module(source), name)
+
+    return load_export
