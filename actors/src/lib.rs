@@ -6,6 +6,9 @@
 //! The modules build on each other in this order: `data_dir`, `node_config`, `node`, `embedded`. Each imports only
 //! modules that are named before it.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod data_dir;
 mod embedded;
 mod node;

@@ -17,6 +17,7 @@ pub(crate) const NTHREADS_MAX: u32 = 4096;
 
 /// The role of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum NodeRole {
     /// The node runs the scheduler, and has priority in elections.
     Scheduler,
@@ -46,6 +47,7 @@ impl NodeRole {
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct NodeConfig {
     /// A human-readable name.
     pub name: String,
@@ -134,6 +136,7 @@ impl MeshOptions {
 
 /// The file in which a scheduler records its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct RecordConfig {
     /// The file.
     pub path: PathBuf,
@@ -181,6 +184,7 @@ impl NodeConfig {
 
 /// The reasons why a node has stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Stopped {
     /// The program has shut the node down.
     #[error("the node was shut down")]

@@ -90,7 +90,7 @@ async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions()
         }
         let mut answers = MessageReceiver::<ClientReply>::new(link.rx, term);
         while let Some(answers) = answers.recv(node.id()).await.unwrap() {
-            if answers.iter().any(|answer| !matches!(answer, ClientReply::Released(ToClient::Worker { .. }))) {
+            if answers.iter().any(|answer| !matches!(answer, ClientReply::Base(ToClient::Worker { .. }))) {
                 return true;
             }
         }

@@ -2,6 +2,9 @@
 //!
 //! `starling_core` decides where and when a task runs; this crate carries its decisions out.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 #[doc(hidden)]
 pub mod command;
 pub mod deep;

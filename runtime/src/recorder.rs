@@ -36,6 +36,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Errors of starting a recording. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum RecordError {
     /// The file cannot be created or read.
     #[error("the recording {path} cannot be written: {source}; give --record another file")]

@@ -44,6 +44,9 @@
 //! typed [`Future`]s. [`Bag`] builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
 //! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 pub use starling_actors::blocking;
 pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 pub use starling_actors::{

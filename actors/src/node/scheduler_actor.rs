@@ -410,10 +410,8 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::FromWorker { worker, messages } => {
                 let now = self.now();
                 for message in messages {
-                    let is_all = matches!(
-                        &message,
-                        WorkerMessage::Released(FromWorker::Inventory(Inventory { is_last: true, .. }))
-                    );
+                    let is_all =
+                        matches!(&message, WorkerMessage::Base(FromWorker::Inventory(Inventory { is_last: true, .. })));
                     self.event_at(now, Input::FromWorker { worker, message });
                     if let Some(node) = self.workers.get(&worker).map(|link| link.node).filter(|_| is_all) {
                         self.stop_waiting_for(node);
@@ -585,7 +583,7 @@ fn is_question(message: &ClientMessage) -> bool {
         message,
         ClientMessage::Shares { .. }
             | ClientMessage::Demand { .. }
-            | ClientMessage::Released(
+            | ClientMessage::Base(
                 FromClient::OpenJob { .. }
                     | FromClient::Jobs { .. }
                     | FromClient::Kept { .. }

@@ -155,7 +155,7 @@ impl WorkerActor {
             let is_lost = |input| self.store.should_recompute(input);
             self.machine.give_back_if_inputs_lost(task, attempt, is_lost, &mut self.effects);
         }
-        self.machine.apply(now, WorkerEvent::Released(event), &mut self.effects);
+        self.machine.apply(now, WorkerEvent::Base(event), &mut self.effects);
     }
 
     fn drain(&mut self, step: DrainCommand) {
@@ -436,7 +436,7 @@ impl NodeActor for WorkerActor {
             std::mem::swap(&mut effects, &mut self.effects);
             for effect in effects.0.drain(..) {
                 match effect {
-                    WorkerEffect::Released(effect) => self.perform_one(effect, &mut freed),
+                    WorkerEffect::Base(effect) => self.perform_one(effect, &mut freed),
                     WorkerEffect::ToScheduler(message) => {
                         self.is_urgent = true;
                         self.to_scheduler.push(message);

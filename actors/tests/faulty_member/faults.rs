@@ -157,7 +157,7 @@ impl FaultyMember {
     async fn repeat(&self, message: impl Fn(u64) -> FromClient) -> Option<()> {
         let (link, term) = self.register().await?;
         for number in 0.. {
-            link.tx.send(frame_with(term, &ClientMessage::Released(message(number))).ok()?).await.ok()?;
+            link.tx.send(frame_with(term, &ClientMessage::Base(message(number))).ok()?).await.ok()?;
         }
         None
     }

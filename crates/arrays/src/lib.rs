@@ -21,6 +21,9 @@
 //! | input and output | `files`, `convert` |
 //! | algorithms | `sorting`, `scans`, `statistics`, `products`, `linalg`, `fft` |
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod arrange;
 mod axis_map;
 mod block;

@@ -78,6 +78,9 @@
 //! # }
 //! ```
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod aggregate;
 mod combine;
 // Not `csv`, which `use starling::bag::*` would bring into conflict with the crate of that name.

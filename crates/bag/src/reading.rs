@@ -20,6 +20,7 @@ const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// Options for reading text files.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct TextOptions {
     /// The size of a partition in bytes. By default, 0, it is 16 to 64 MiB, depending on the size of all files and the
     /// number of the cluster's threads. A compressed file is one partition, and is streamed.
@@ -63,6 +64,7 @@ impl TextOptions {
 
 /// How to handle lines that are invalid JSON, such as truncated ones, or that do not match the item type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum JsonErrors {
     /// The computation fails. The error names the file, the line, the column and the problem.
     #[default]
@@ -83,6 +85,7 @@ impl JsonErrors {
 
 /// Options for reading files of JSON lines.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct JsonOptions {
     /// The size of a partition in bytes. By default, 0, it is 16 to 64 MiB, depending on the size of all files and the
     /// number of the cluster's threads. A compressed file is one partition, and is streamed.

@@ -27,6 +27,7 @@ use starling_files::paths::{absolute, is_url, shown_url};
 
 /// A file that a bag was written to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct WrittenFile {
     /// Its path or URL.
     pub path: String,

@@ -9,6 +9,7 @@ use starling_link::LinkRefusal;
 
 /// The reasons why a cluster could not be started or connected to. Nothing of the attempt is left running.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ClusterError {
     /// The mesh could not be started or joined.
     #[error(transparent)]

@@ -292,8 +292,8 @@ async fn wait_for_job_opened(
         let mut opened = None;
         for message in messages.recv(peer).await.ok()?? {
             match message {
-                ClientReply::Released(ToClient::JobOpened { job, .. }) => opened = Some(job),
-                ClientReply::Released(ToClient::WhoHas { token: 0, .. }) => opened = Some(NO_JOB),
+                ClientReply::Base(ToClient::JobOpened { job, .. }) => opened = Some(job),
+                ClientReply::Base(ToClient::WhoHas { token: 0, .. }) => opened = Some(NO_JOB),
                 other => early.push(other),
             }
         }

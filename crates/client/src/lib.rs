@@ -7,6 +7,9 @@
 //!
 //! Nodes have clients, but clients know nothing of nodes. Hidden items are for Starling's own crates.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod access;
 pub mod blocking;
 mod cluster;

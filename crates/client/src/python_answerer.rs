@@ -13,6 +13,7 @@ use crate::node_client::{CurrentNode, NodeClient};
 
 /// The handler of requests to a node's Python processes. Requests and replies are opaque outside `starling-pyhost`.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct PythonAnswerer(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
 
 inventory::collect!(PythonAnswerer);

@@ -15,6 +15,7 @@ type Answer<'a, T> = BoxFuture<'a, Result<T, String>>;
 
 /// Answers a query, which the Python package writes in JSON. The futures are the partitions of its tables.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> Answer<'static, QueryRows>);
 
 inventory::collect!(QueryAnswerer);
@@ -27,6 +28,7 @@ impl QueryAnswerer {
 }
 
 /// The result of a query.
+#[allow(clippy::exhaustive_enums)]
 pub enum QueryRows {
     /// The rows in Arrow's stream format.
     Fetched(Bytes),
@@ -48,6 +50,7 @@ pub trait StoredRows: Send + Sync {
 
 /// The partitioning that a client requests for a result.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct PartitionLayout {
     /// The columns whose hash chooses the partition of a row, if any.
     pub by: Vec<String>,

@@ -9,6 +9,7 @@ use crate::ids::NodeId;
 
 /// A node's reachability. Higher is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Reach {
     /// The node cannot be dialled. It only dials others.
     #[default]
@@ -23,6 +24,7 @@ pub enum Reach {
 
 /// A node's preference as scheduler. The highest rank is preferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Rank {
     /// True if the user has designated this node as the scheduler.
     pub pinned: bool,
@@ -35,6 +37,7 @@ pub struct Rank {
 
 /// A candidate for the voter set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Standing {
     /// The node's id.
     pub node: NodeId,

@@ -14,6 +14,7 @@ pub const NAMED_MAX: usize = 16;
 
 /// A task's state at this moment, and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Explanation {
     /// The task.
     pub task: TaskId,
@@ -25,6 +26,7 @@ pub struct Explanation {
 
 /// An unfinished task that another task waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Awaited {
     /// The task.
     pub task: TaskId,
@@ -36,6 +38,7 @@ pub struct Awaited {
 
 /// A worker to which the task cannot be assigned now, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Obstacle {
     /// The worker's name.
     pub worker: String,
@@ -45,6 +48,7 @@ pub struct Obstacle {
 
 /// The reason why a worker does not get a task now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ObstacleKind {
     /// The worker is saturated.
     Full {
@@ -93,6 +97,7 @@ impl ObstacleKind {
 
 /// A task's state and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Why {
     /// The scheduler does not know the task: it never was submitted, or everybody has released it.
     Forgotten,

@@ -9,6 +9,7 @@ use crate::ids::{NodeId, TaskId};
 
 /// A task's failure as its client sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct TaskFailure {
     /// The task that failed. If a task did not run because an input had failed, this is the input that failed first.
     pub task: TaskId,
@@ -23,6 +24,7 @@ pub struct TaskFailure {
 /// The reason why a task failed. An error in the user's task, a lost node and a fault of the system have variants of
 /// their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum FailureCause {
     /// The task returned an error.
     Error {

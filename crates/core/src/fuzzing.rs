@@ -74,10 +74,9 @@ fn run_scheduler(bytes: &[u8], mut observe: impl FnMut(Time, &Input)) {
             SchedulerStep::Client(id, message) => Input::FromClient { client: client_id(id), message },
             SchedulerStep::ClientLost(id) => Input::ClientLost { client: client_id(id) },
             SchedulerStep::Finish(nbytes) => {
-                let mut assignments = effects
-                    .to_workers
-                    .extract_if(.., |sent| matches!(sent.1, WorkerOrder::Released(ToWorker::Compute(_))));
-                let Some((worker, WorkerOrder::Released(ToWorker::Compute(Assignment { task, attempt, .. })))) =
+                let mut assignments =
+                    effects.to_workers.extract_if(.., |sent| matches!(sent.1, WorkerOrder::Base(ToWorker::Compute(_))));
+                let Some((worker, WorkerOrder::Base(ToWorker::Compute(Assignment { task, attempt, .. })))) =
                     assignments.next()
                 else {
                     continue;

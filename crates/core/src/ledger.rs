@@ -24,6 +24,7 @@ pub const KEPT_MAX: usize = 10_000;
 
 /// One change of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Entry {
     /// The cluster was founded. Its terms start after this one.
     Founded(Term),
@@ -45,6 +46,7 @@ pub enum Entry {
 
 /// Tasks that the cluster computes without a client and whose outputs it keeps: a detached job or a data set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct KeptEntry {
     /// The name that the outputs are kept under.
     pub name: KeptName,
@@ -62,6 +64,7 @@ pub struct KeptEntry {
 
 /// The labels of tasks that are kept under one name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct KeptLabels {
     /// The name that the tasks' outputs are kept under.
     pub name: KeptName,
@@ -79,6 +82,7 @@ pub type Kept = KeptEntry;
 
 /// The state that all voters share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Ledger {
     /// The cluster's terms start after this one. It is the default term if the founding is not recorded.
     pub terms_after: Term,

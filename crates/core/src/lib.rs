@@ -23,6 +23,9 @@
 //! - [`query`]: introspection of workers, tasks and outputs; [`vitals`]: worker metrics.
 //! - [`fixed`]: deterministic hash maps.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 pub mod coordination;
 pub mod directory;
 pub mod election;

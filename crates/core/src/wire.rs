@@ -36,6 +36,7 @@ pub const INVENTORY_MAX: usize = 16 * 1024;
 
 /// A function that a binary contains.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct KindInfo {
     /// The function's id: a hash of its path, signature and version.
     pub kind: KindId,
@@ -47,6 +48,7 @@ pub struct KindInfo {
 
 /// The description that a worker gives when it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct WorkerInfo {
     /// The node that the worker runs on.
     pub node: NodeId,
@@ -64,6 +66,7 @@ pub struct WorkerInfo {
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum FromClient {
     /// Opens a job. Answered by [`ToClient::JobOpened`].
     OpenJob {
@@ -260,6 +263,7 @@ pub enum FromClient {
 
 /// A message from the scheduler to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ToClient {
     /// Introduces a worker that outputs may be fetched from. Sent before the first message that names its id.
     Worker {
@@ -371,6 +375,7 @@ pub enum ToClient {
 
 /// The name of outputs that are kept without a client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum KeptName {
     /// A detached job.
     Job(JobId),
@@ -389,6 +394,7 @@ impl fmt::Display for KeptName {
 
 /// Outputs that are kept together, and their number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct KeptSet {
     /// The name that the outputs are kept under.
     pub name: KeptName,
@@ -398,6 +404,7 @@ pub struct KeptSet {
 
 /// A summary of a job for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct JobSummary {
     /// The job's id.
     pub job: JobId,
@@ -427,6 +434,7 @@ pub struct JobSummary {
 
 /// The location of a finished output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ResultAt {
     /// The encoded output itself.
     Inline(Bytes),
@@ -455,6 +463,7 @@ impl ResultAt {
 
 /// The reason why a submission was rejected. The scheduler keeps nothing of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum SubmitError {
     /// The job is not open, or belongs to another client.
     #[error("job {0:?} is not open: connect again")]
@@ -489,6 +498,7 @@ pub enum SubmitError {
 
 /// A message from the scheduler to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ToWorker {
     /// Introduces another worker that inputs may be fetched from. Sent before the first message that names its id.
     Worker {
@@ -545,6 +555,7 @@ pub enum ToWorker {
 
 /// An output that a worker lists in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct ListedOutput {
     /// The task whose output it is.
     pub task: TaskId,
@@ -554,6 +565,7 @@ pub struct ListedOutput {
 
 /// A task that the scheduler has given to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Assignment {
     /// The task.
     pub task: TaskId,
@@ -583,6 +595,7 @@ pub struct Assignment {
 /// An input and its holders at the time of the assignment. They are a hint, as outputs may move. If the task was sent
 /// ahead of its inputs, the worker itself is named as the holder of an input that it computes first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct InputAt {
     /// The task whose output it is.
     pub task: TaskId,
@@ -597,6 +610,7 @@ pub struct InputAt {
 /// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by position in the
 /// submission. Between jobs only the user priority counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Priority {
     /// The user's priority, negated.
     pub user: i32,
@@ -608,6 +622,7 @@ pub struct Priority {
 
 /// One chunk of the outputs and running tasks that a worker has from before it registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Inventory {
     /// The outputs in the worker's store: task, attempt and size in bytes.
     pub outputs: Vec<(TaskId, Attempt, u64)>,
@@ -619,6 +634,7 @@ pub struct Inventory {
 
 /// A task that a worker started for an earlier scheduler, or over an earlier connection, and still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct StillRunning {
     /// The task.
     pub task: TaskId,
@@ -630,6 +646,7 @@ pub struct StillRunning {
 
 /// A message from a worker to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum FromWorker {
     /// Reports the outputs and tasks that the worker already has, in chunks of at most [`INVENTORY_MAX`] entries. Sent
     /// first after registering. The scheduler frees outputs and cancels tasks that nobody turns out to need.
@@ -728,6 +745,7 @@ pub enum PinKind {
 
 /// The state of a worker's memory and threads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct WorkerStatus {
     /// True if the worker is short of memory, and so neither starts tasks nor accepts data.
     pub paused: bool,

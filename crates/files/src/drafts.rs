@@ -32,6 +32,7 @@ const PRIORITY: i32 = 1000;
 
 /// An error from committing or cleaning up a write.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum WriteError {
     /// A file could not be renamed or removed.
     #[error("{path}: {source}")]

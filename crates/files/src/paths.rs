@@ -8,6 +8,7 @@
 /// node's environment names the server and the keys (`AWS_*`, `GOOGLE_*`, `AZURE_*`; `HADOOP_CONF_DIR` for a name
 /// service). URLs need the feature `object-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Paths(#[doc(hidden)] pub Vec<String>);
 
 impl Paths {

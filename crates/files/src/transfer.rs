@@ -29,6 +29,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The workers that get a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Targets {
     /// All workers.
     All,
@@ -40,6 +41,7 @@ pub enum Targets {
 
 /// Options for copying a file to nodes.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct PutOptions {
     /// The absolute path on the nodes. By default it is that of the local file.
     pub path: Option<String>,
@@ -51,6 +53,7 @@ pub struct PutOptions {
 
 /// The result of [`put`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Put {
     /// The path on the nodes.
     pub path: String,
@@ -64,6 +67,7 @@ pub struct Put {
 
 /// Options for fetching a file.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct GetOptions {
     /// The source node, by name or id prefix. By default it is any node that has the file.
     pub node: Option<String>,
@@ -75,6 +79,7 @@ pub struct GetOptions {
 
 /// The result of [`get`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Got {
     /// The path of the local copy.
     pub path: PathBuf,

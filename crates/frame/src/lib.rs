@@ -22,6 +22,9 @@
 //! A task's inputs are the outputs of upstream stages. These stay in the store of the worker that produced them, spill
 //! under memory pressure, and are recomputed if the worker is lost. Each consumer fetches only its own part.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod codec;
 mod exec;
 pub mod files;

@@ -7,7 +7,7 @@ use starling_core::wire::FromClient;
 /// it changes no task and reveals no result.
 pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     match message {
-        ClientMessage::Released(message) => released_action(message),
+        ClientMessage::Base(message) => released_action(message),
         ClientMessage::Shares { .. } | ClientMessage::Demand { .. } => None,
         ClientMessage::Shrink { .. } => Some("retire"),
         ClientMessage::CancelAnyJob { .. } => Some("cancel"),

@@ -16,6 +16,9 @@
 //! Every message is in one of four states, which the sender can observe: rejected with an error, in flight and counted
 //! in the window, handled and credited back, or lost. The next use of the address reports a loss.
 
+// Programs can name this crate's public types, so new ones must be able to grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod actors;
 mod addr;
 mod busy_poll;

@@ -30,6 +30,7 @@ pub trait RemoteMessage:
 
 /// The identity of a message type. Two nodes understand each other's messages only if all fields are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[allow(clippy::exhaustive_structs)]
 pub struct MessageDef {
     /// The path of the type.
     pub name: &'static str,

@@ -32,6 +32,7 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a spawned actor at some moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Snapshot {
     /// The actor's spec and incarnation, and the number of the snapshot.
     pub version: Version,

@@ -69,6 +69,7 @@ pub(crate) enum ToHost<'a> {
 
 /// The version of a spawned actor's snapshot. Of two versions with the same spec the later one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Version {
     /// The id of the spec that the actor was spawned from.
     pub spec: u64,

@@ -93,6 +93,7 @@ use crate::value::Encoded;
 
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Role {
     /// Schedules tasks, and takes precedence over `Auto` members as leader.
     Scheduler,
@@ -108,6 +109,7 @@ pub enum Role {
 
 /// The data that a member announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct MemberInfo {
     /// A display name of at most 128 bytes.
     pub name: String,
@@ -121,6 +123,7 @@ pub struct MemberInfo {
 
 /// A live member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Member {
     /// The member's id.
     pub node: NodeId,
@@ -146,6 +149,7 @@ pub enum DownReason {
 
 /// The limits of a mesh, the same on every node of a cluster.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct MeshLimits {
     /// The largest frame of a link, in bytes.
     pub frame_bytes_max: usize,
@@ -210,6 +214,7 @@ impl Default for MeshLimits {
 
 /// The configuration of a mesh.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct MeshConfig {
     /// The node's identity, an ed25519 key; `None` to generate one.
     pub keypair: Option<Keypair>,
@@ -240,6 +245,7 @@ pub trait BlockStore: Send + Sync + 'static {
 
 /// An event that the mesh reports to its owner.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum MeshEvent {
     /// A member has joined or come back, or its incarnation, data or addresses have changed.
     MemberUp(Member),

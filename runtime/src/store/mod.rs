@@ -103,6 +103,7 @@ struct StoredValue {
 
 /// Errors of storing and getting a value. Nothing was changed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum StoreError {
     /// The value does not fit, and nothing can be spilled. Free some values, or run with a larger memory limit.
     #[error(
@@ -176,6 +177,7 @@ impl From<StoreError> for FailureCause {
 
 /// Errors of starting a store. Nothing of it is left.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum StoreStartError {
     /// The thresholds are invalid.
     #[error(transparent)]

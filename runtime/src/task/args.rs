@@ -15,6 +15,7 @@ use crate::value::{CodecError, Data, Encoded, LiveValue, Value};
 
 /// An argument in a task's payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Arg {
     /// The encoded value.
     Value(Encoded),
@@ -55,6 +56,7 @@ pub trait IntoArg<T> {
 
 /// An output that an argument refers to.
 #[derive(Clone)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Input {
     /// A submitted task's output.
     Future(Arc<FutureInner>),

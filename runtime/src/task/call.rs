@@ -76,6 +76,7 @@ impl<R> IntoCall<R> for Call<R> {
 
 /// A call without the type of its output, for the client.
 #[derive(Clone)]
+#[allow(clippy::exhaustive_structs)]
 pub struct CallParts {
     /// The function.
     pub def: &'static TaskDef,

@@ -52,6 +52,7 @@ pub struct Graph {
 }
 
 /// A graph without the types of its outputs, for the client.
+#[allow(clippy::exhaustive_structs)]
 pub struct GraphParts {
     /// The tasks.
     pub graph: TaskGraph,

@@ -51,6 +51,7 @@ fn describe_codec_error(error: &CodecError) -> String {
 }
 
 /// A function of the binary that can be run as a task. Written by the macros.
+#[allow(clippy::exhaustive_structs)]
 pub struct TaskDef {
     /// The function's path; for a closure also its line and column.
     pub name: &'static str,
@@ -65,6 +66,7 @@ pub struct TaskDef {
 }
 
 /// A definition that is linked into the binary. Written by the macros.
+#[allow(clippy::exhaustive_structs)]
 pub struct Linked(pub &'static TaskDef);
 
 inventory::collect!(Linked);
@@ -108,6 +110,7 @@ const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
 pub type CallFn = Arc<dyn Fn(&mut TaskArgs) -> Result<Value, FailureCause> + Send + Sync>;
 
 /// The ways to run a function.
+#[allow(clippy::exhaustive_structs)]
 pub struct Entries {
     /// Runs it once, as a task.
     pub call: CallFn,
@@ -116,6 +119,7 @@ pub struct Entries {
 }
 
 /// A function, ready to run.
+#[allow(clippy::exhaustive_structs)]
 pub struct Task {
     /// The definition of the function.
     pub def: &'static TaskDef,
@@ -131,6 +135,7 @@ pub struct Tasks {
 /// Two different functions have the same id. Rename one of them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the tasks {one} and {other} have the same id: rename one of them")]
+#[allow(clippy::exhaustive_structs)]
 pub struct SameKind {
     /// The name of one function.
     pub one: String,

@@ -80,14 +80,14 @@ impl SchedulerSpans {
             Input::FromWorker { message: WorkerMessage::ProcessEnded { task, attempt, message, .. }, .. } => {
                 self.end(now, *task, *attempt, AttemptOutcome::Failed(format!("was given up: {message}")));
             }
-            Input::FromClient { message: ClientMessage::Released(message), .. } => match message {
+            Input::FromClient { message: ClientMessage::Base(message), .. } => match message {
                 FromClient::OpenJob { name, .. } => self.opening = Some(name.clone()),
                 // The earlier scheduler has added the job's span.
                 FromClient::Resume { job, name, .. } => self.open(now, *job, name.clone(), true),
                 FromClient::Submit { job, tasks, .. } => self.submit(now, *job, tasks),
                 _ => {}
             },
-            Input::FromWorker { message: WorkerMessage::Released(message), .. } => match message {
+            Input::FromWorker { message: WorkerMessage::Base(message), .. } => match message {
                 FromWorker::Finished { task, attempt, nbytes, .. } => {
                     self.end(now, *task, *attempt, AttemptOutcome::Finished(*nbytes));
                 }
@@ -114,13 +114,13 @@ impl SchedulerSpans {
         to_clients: &[(ClientId, ClientReply)],
     ) {
         for (_, message) in to_clients {
-            if let ClientReply::Released(ToClient::JobOpened { job, .. }) = message
+            if let ClientReply::Base(ToClient::JobOpened { job, .. }) = message
                 && let Some(name) = self.opening.take()
             {
                 self.open(now, *job, name, false);
             }
         }
-        for (worker, WorkerOrder::Released(message)) in to_workers {
+        for (worker, WorkerOrder::Base(message)) in to_workers {
             match message {
                 ToWorker::Compute(assignment) => {
                     let (task, attempt) = (assignment.task, assignment.attempt);
@@ -242,8 +242,7 @@ mod tests {
     fn assigned() -> (SchedulerSpans, WaitingSpans) {
         let (spans, waiting) = Spans::queue();
         let mut spans = SchedulerSpans::new(spans, Instant::now());
-        let from_client =
-            |message| Input::FromClient { client: ClientId(1), message: ClientMessage::Released(message) };
+        let from_client = |message| Input::FromClient { client: ClientId(1), message: ClientMessage::Base(message) };
         let info = WorkerInfo { name: "alpha".to_owned(), ..WorkerInfo::default() };
         spans.event(Time(0), &Input::WorkerJoined { worker: WORKER, info, protocol: V11 });
         spans.event(Time(10), &from_client(FromClient::OpenJob { name: "nightly".to_owned(), token: 1 }));

@@ -40,6 +40,7 @@ struct CsvFilesState {
 
 /// The result of the boundary scan: the columns, and the byte ranges of each file.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Scanned {
     /// The names of the columns of all files together.
     pub columns: Vec<String>,

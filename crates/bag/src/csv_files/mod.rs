@@ -14,6 +14,7 @@ mod files;
 mod options;
 mod scan;
 mod split;
+#[allow(clippy::exhaustive_structs)]
 mod tasks;
 
 #[cfg(test)]

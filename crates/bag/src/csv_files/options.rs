@@ -7,6 +7,7 @@ use starling_files::input::Compression;
 
 /// Basic options for reading CSV files. The dialect is detected.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct CsvOptions {
     /// The size of a block in bytes, at least 1 KiB and by default 16 MiB. Each block is one task.
     pub block_bytes: u64,
@@ -26,6 +27,7 @@ impl Default for CsvOptions {
 /// All options for reading CSV files. Unset options are detected from the first records of each file. Tables have
 /// options of the same names.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct CsvFileOptions {
     /// As [`CsvOptions::block_bytes`].
     pub block_bytes: u64,
@@ -110,6 +112,7 @@ impl CsvFileOptions {
 
 /// How to handle a malformed row of a table or record of a bag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum OnBadRow {
     /// Fails the query or computation. The error names the row's location.
     #[default]

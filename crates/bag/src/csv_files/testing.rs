@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 /// A posts file, and the facts that `counts.json` beside it lists.
+#[allow(clippy::exhaustive_structs)]
 pub struct KnownPosts {
     pub path: String,
     pub truths: serde_json::Value,

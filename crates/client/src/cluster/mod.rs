@@ -49,6 +49,7 @@ pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 
 /// The options of connecting to a running cluster.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct ConnectOptions {
     /// The cluster's secret or a [ticket](Ticket::to_secret), if the program gives it.
     pub secret: Option<ClusterSecret>,

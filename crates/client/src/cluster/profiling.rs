@@ -15,6 +15,7 @@ const SYMBOLIZE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reasons why there is no profile. No task is affected.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ProfileError {
     /// The workers are not known, or the named one is none of them.
     #[error(transparent)]

@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use starling_core::ids::{JobId, TaskId};
-use starling_core::protocol::ClientMessage::{self, Released};
+use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, KeptName, SubmitError};
 use starling_runtime::task::{CallParts, ClientError, Graph, GraphParts, Input};
@@ -126,7 +126,7 @@ impl JobState {
         specs.iter_mut().for_each(|spec| spec.options.wanted = true);
         let token = self.next_token();
         let (reply, outcome) = oneshot::channel();
-        self.queue.push_back(Queued::Message(Released(FromClient::OpenJob { name: name.clone(), token })));
+        self.queue.push_back(Queued::Message(Base(FromClient::OpenJob { name: name.clone(), token })));
         self.detaching.push(PendingDetach { name, specs, wanted, stage: DetachStage::Opening { token }, reply });
         Ok(outcome)
     }
@@ -147,12 +147,7 @@ impl JobState {
         for tasks in split_batches(self.detaching[at].specs.clone().into_iter()) {
             let token = self.next_token();
             unaccepted.insert(token);
-            self.queue.push_back(Queued::Message(Released(FromClient::Submit {
-                job,
-                token,
-                kinds: Vec::new(),
-                tasks,
-            })));
+            self.queue.push_back(Queued::Message(Base(FromClient::Submit { job, token, kinds: Vec::new(), tasks })));
         }
         self.detaching[at].stage = DetachStage::Submitting { job, unaccepted };
         self.keep_if_submitted(at);
@@ -179,7 +174,7 @@ impl JobState {
         let detaching = &mut self.detaching[at];
         detaching.stage = DetachStage::Keeping { job, token };
         let (name, wanted) = (KeptName::Job(job), detaching.wanted.clone());
-        self.queue.push_back(Queued::Message(Released(FromClient::Keep { token, name, job, wanted })));
+        self.queue.push_back(Queued::Message(Base(FromClient::Keep { token, name, job, wanted })));
     }
 
     /// Handles a rejected batch. Returns the error if the batch belongs to the client's own job.
@@ -216,10 +211,10 @@ impl JobState {
         match stage {
             DetachStage::Submitting { job, unaccepted } => {
                 self.rejected_tokens.extend(unaccepted);
-                self.queue.push_back(Queued::Message(Released(FromClient::CancelJob { job })));
+                self.queue.push_back(Queued::Message(Base(FromClient::CancelJob { job })));
             }
             DetachStage::Keeping { job, .. } if outcome.is_err() => {
-                self.queue.push_back(Queued::Message(Released(FromClient::CancelJob { job })));
+                self.queue.push_back(Queued::Message(Base(FromClient::CancelJob { job })));
             }
             DetachStage::Opening { .. } | DetachStage::Keeping { .. } => {}
         }
@@ -237,8 +232,8 @@ impl JobState {
     pub(super) fn restore_detaching(&mut self) -> Vec<ClientMessage> {
         let answers = &self.answers;
         self.queue.retain(|queued| match queued {
-            Queued::Message(Released(FromClient::OpenJob { .. } | FromClient::Submit { .. })) => false,
-            Queued::Message(Released(FromClient::Keep { token, .. })) => answers.contains_key(token),
+            Queued::Message(Base(FromClient::OpenJob { .. } | FromClient::Submit { .. })) => false,
+            Queued::Message(Base(FromClient::Keep { token, .. })) => answers.contains_key(token),
             _ => true,
         });
         self.rejected_tokens.clear();
@@ -248,7 +243,7 @@ impl JobState {
             let (name, specs) = (name.clone(), specs.clone());
             match *stage {
                 DetachStage::Opening { token } => {
-                    self.queue.push_back(Queued::Message(Released(FromClient::OpenJob { name, token })));
+                    self.queue.push_back(Queued::Message(Base(FromClient::OpenJob { name, token })));
                 }
                 DetachStage::Submitting { job, .. } | DetachStage::Keeping { job, .. } => {
                     let unaccepted = self.restore_detached(job, name, specs, &mut messages);
@@ -268,7 +263,7 @@ impl JobState {
         messages: &mut Vec<ClientMessage>,
     ) -> BTreeSet<u64> {
         let end = specs.len() as u32;
-        messages.push(Released(FromClient::Resume { token: self.next_token(), job, name }));
+        messages.push(Base(FromClient::Resume { token: self.next_token(), job, name }));
         messages.extend(self.weight_message(job));
         let mut unaccepted = BTreeSet::new();
         // An empty final batch always marks the end.
@@ -276,14 +271,7 @@ impl JobState {
         {
             let token = self.next_token();
             unaccepted.insert(token);
-            messages.push(Released(FromClient::Restore {
-                job,
-                token,
-                tasks,
-                values: Vec::new(),
-                failed: Vec::new(),
-                end,
-            }));
+            messages.push(Base(FromClient::Restore { job, token, tasks, values: Vec::new(), failed: Vec::new(), end }));
         }
         unaccepted
     }

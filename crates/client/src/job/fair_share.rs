@@ -32,7 +32,7 @@ impl JobClient {
         let forgotten = self.forget_if_unfinished(job).await?;
         loop {
             let answer = self.request(|token| ClientMessage::CancelAnyJob { token, job }).await?;
-            let ClientReply::Released(ToClient::Done { moved: cancelled, problem, .. }) = answer else {
+            let ClientReply::Base(ToClient::Done { moved: cancelled, problem, .. }) = answer else {
                 return Err(unexpected_reply());
             };
             if cancelled > 0 && forgotten.is_none() {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{TaskId, WorkerId};
-use starling_core::protocol::ClientMessage::Released;
+use starling_core::protocol::ClientMessage::Base;
 use starling_core::wire::{FromClient, ResultAt};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::{Encoded, Value};
@@ -83,11 +83,11 @@ impl JobClient {
                 entry.outcome = None;
                 state
                     .queue
-                    .push_back(Queued::Message(Released(FromClient::Unreachable { task, holders: holders.to_vec() })));
+                    .push_back(Queued::Message(Base(FromClient::Unreachable { task, holders: holders.to_vec() })));
                 if origin == FutureOrigin::Kept {
                     // The scheduler ignores the first message if the task was forgotten in the meantime, but always
                     // answers this one.
-                    state.queue.push_back(Queued::Message(Released(FromClient::Watch { tasks: vec![task] })));
+                    state.queue.push_back(Queued::Message(Base(FromClient::Watch { tasks: vec![task] })));
                 }
             }
             self.queued.notify_one();

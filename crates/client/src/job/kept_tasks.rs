@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::TaskId;
-use starling_core::protocol::ClientMessage::Released;
+use starling_core::protocol::ClientMessage::Base;
 use starling_core::wire::{FromClient, JobSummary, KeptName, ResultAt, ToClient};
 use starling_runtime::task::{ClientError, FutureStatus, ResultSource};
 use starling_runtime::value::Value;
@@ -146,7 +146,7 @@ impl JobClient {
             state.watched.entry(*task).or_default().holds += 1;
         }
         let messages = tasks.chunks(IDS_MAX).map(|tasks| FromClient::Watch { tasks: tasks.to_vec() });
-        state.queue.extend(messages.map(Released).map(Queued::Message));
+        state.queue.extend(messages.map(Base).map(Queued::Message));
         drop(state);
         self.queued.notify_one();
         Ok(())
@@ -175,7 +175,7 @@ impl JobState {
 
     /// The messages that ask for the outcomes of watched tasks after a reconnect.
     pub(super) fn watch_messages(&mut self) -> Vec<FromClient> {
-        self.queue.retain(|queued| !matches!(queued, Queued::Message(Released(FromClient::Watch { .. }))));
+        self.queue.retain(|queued| !matches!(queued, Queued::Message(Base(FromClient::Watch { .. }))));
         let open = self.watched.iter().filter(|(_, watched)| watched.entry.outcome.is_none());
         let open: Vec<TaskId> = open.map(|(task, _)| *task).collect();
         open.chunks(IDS_MAX).map(|tasks| FromClient::Watch { tasks: tasks.to_vec() }).collect()

@@ -439,7 +439,7 @@ impl JobClient {
         let mut state = self.lock();
         for reply in messages.into_iter().map(Into::into) {
             let message = match reply {
-                ClientReply::Released(message) => message,
+                ClientReply::Base(message) => message,
                 ClientReply::Shares { token, .. }
                 | ClientReply::Demand { token, .. }
                 | ClientReply::Explained { token, .. } => {

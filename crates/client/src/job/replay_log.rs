@@ -10,7 +10,7 @@ use bytes::Bytes;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, Term};
-use starling_core::protocol::ClientMessage::{self, Released};
+use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, PROTOCOL_VERSION};
 
@@ -90,7 +90,7 @@ impl ReplayLog {
         let term = Term::default();
         let mut keep = |message: FromClient| {
             // A message that was decoded can be encoded again.
-            if let Ok(frame) = frame_with(term, &Released(message)) {
+            if let Ok(frame) = frame_with(term, &Base(message)) {
                 self.store(SentMessage { frame, protocol: PROTOCOL_VERSION, indices: None });
             }
         };
@@ -147,7 +147,7 @@ impl ReplayLog {
             }
             let decoding = Decoding::<ClientMessage>::of_protocol(*protocol);
             match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| decoding.first(rest)) {
-                Ok(Released(FromClient::Submit { tasks, .. })) => {
+                Ok(Base(FromClient::Submit { tasks, .. })) => {
                     for spec in tasks.into_iter().rev() {
                         if is_needed(spec.task.index, &inputs) {
                             inputs.extend(&spec.inputs);
@@ -155,7 +155,7 @@ impl ReplayLog {
                         }
                     }
                 }
-                Ok(Released(FromClient::Scattered { values, .. })) => {
+                Ok(Base(FromClient::Scattered { values, .. })) => {
                     let values = values.into_iter().map(|(index, nbytes, _)| (index, nbytes));
                     needed.values.extend(values.filter(|(index, _)| is_needed(*index, &inputs)));
                 }
@@ -211,7 +211,7 @@ mod tests {
 
     fn scatter(graph: &mut ReplayLog, index: u32) {
         let message = FromClient::Scattered { job: JOB, values: vec![(index, 10, Vec::new())] };
-        graph.push(frame_with(Term(9), &Released(message)).unwrap(), PROTOCOL_VERSION, index + 1);
+        graph.push(frame_with(Term(9), &Base(message)).unwrap(), PROTOCOL_VERSION, index + 1);
     }
 
     /// The tasks with their `wanted` option, the values, the failures, the end, and the released tasks.

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, WorkerId};
-use starling_core::protocol::ClientMessage::{self, Released};
+use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::wire::{FromClient, ResultAt};
 use starling_link::background::spawn_on;
 use starling_runtime::task::ClientError;
@@ -246,14 +246,14 @@ impl JobClient {
 impl JobState {
     fn answer_resent(&mut self, task: TaskId, nbytes: u64, holders: Vec<WorkerId>) {
         let values = vec![(task.index, nbytes, holders)];
-        self.queue.push_back(Queued::Message(Released(FromClient::Scattered { job: task.job, values })));
+        self.queue.push_back(Queued::Message(Base(FromClient::Scattered { job: task.job, values })));
     }
 
     /// Clears the previous scheduler's requests. The new scheduler requests whatever it is missing.
     pub(super) fn forget_resending(&mut self, job: JobId) {
         self.resending.link += 1;
         self.resending.asked.clear();
-        let is_answer = |queued: &Queued| matches!(queued, Queued::Message(Released(FromClient::Scattered { .. })));
+        let is_answer = |queued: &Queued| matches!(queued, Queued::Message(Base(FromClient::Scattered { .. })));
         self.queue.retain(|queued| !is_answer(queued));
         // The scheduler assumes that the client knows where it scattered a value, but those locations were just
         // cleared.
@@ -262,6 +262,6 @@ impl JobState {
             _ => None,
         });
         let questions: Vec<_> = unreported.map(|task| FromClient::Unreachable { task, holders: Vec::new() }).collect();
-        self.queue.extend(questions.into_iter().map(Released).map(Queued::Message));
+        self.queue.extend(questions.into_iter().map(Base).map(Queued::Message));
     }
 }

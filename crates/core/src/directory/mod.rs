@@ -55,10 +55,12 @@ const FREED_MAX: usize = 10_000;
 
 /// A link of a node or client to the directory. An id is never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(clippy::exhaustive_structs)]
 pub struct LinkId(pub u64);
 
 /// An event that the directory reacts to.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Event {
     /// The ledger contains this actor. Comes before all other events.
     Restored(Arc<ActorSpec>),
@@ -101,6 +103,7 @@ pub enum Event {
 
 /// The messages and ledger entries that the directory wants to send.
 #[derive(Debug, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Effects {
     /// Messages, in order for each link.
     pub to_nodes: Vec<(LinkId, ToNode)>,

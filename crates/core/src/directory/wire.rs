@@ -15,6 +15,7 @@ pub const NAME_BYTES_MAX: usize = 256;
 
 /// The description of an actor that the cluster creates and restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct ActorSpec {
     /// The actor's name.
     pub name: String,
@@ -32,6 +33,7 @@ pub struct ActorSpec {
 
 /// The nodes that may run a spawned actor. Schedulers and clients run none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Placement {
     /// The node with the fewest spawned actors.
     #[default]
@@ -44,6 +46,7 @@ pub enum Placement {
 
 /// The conditions under which a spawned actor is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Restart {
     /// The actor is never restarted. Its name is free when the actor ends or its node is lost.
     Never,
@@ -68,6 +71,7 @@ impl Default for Restart {
 
 /// The number of one start of a spawned actor. Later starts have greater numbers, across terms as well.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Incarnation {
     /// The term in which the start was ordered.
     pub term: Term,
@@ -77,6 +81,7 @@ pub struct Incarnation {
 
 /// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct NodeInfo {
     /// The node's name.
     pub name: String,
@@ -88,6 +93,7 @@ pub struct NodeInfo {
 
 /// A name that an actor on a node holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct HeldName {
     /// The name.
     pub name: String,
@@ -101,6 +107,7 @@ pub struct HeldName {
 
 /// The actor that holds a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Holder {
     /// The holder's node.
     pub node: NodeId,
@@ -112,6 +119,7 @@ pub struct Holder {
 
 /// The way in which an actor ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum End {
     /// The actor ended by itself.
     Stopped,
@@ -121,6 +129,7 @@ pub enum End {
 
 /// A message from a node or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum FromNode {
     /// Introduces the node. This is the first message.
     Introduce(NodeInfo),
@@ -167,6 +176,7 @@ pub enum FromNode {
 
 /// A request to the directory. All requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Ask {
     /// Asks for the holder of a name.
     Find(String),
@@ -189,6 +199,7 @@ pub enum Ask {
 
 /// The answer to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Answer {
     /// The holder of the name, if there is one.
     Held(Option<Holder>),
@@ -209,6 +220,7 @@ pub const LISTED_MAX: usize = 10_000;
 
 /// The status of an actor that holds a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct ActorStatus {
     /// The name.
     pub name: String,
@@ -229,6 +241,7 @@ pub struct ActorStatus {
 
 /// The state of an actor that holds a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ActorState {
     /// The actor was registered by its node.
     Registered,
@@ -244,6 +257,7 @@ pub enum ActorState {
 
 /// A message to a node or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ToNode {
     /// The answer to a request.
     Answer {

@@ -21,7 +21,7 @@ pub struct TaskExplanation {
 #[allow(missing_docs, reason = "`Why` describes the fields")]
 pub enum StateReason {
     /// A state without obstacles.
-    Released(Why),
+    Base(Why),
     /// As [`Why::Queued`].
     Queued { queue_len: u32, next: Option<Awaited>, obstacles: Vec<WorkerObstacle>, more: u32 },
     /// As [`Why::NoWorker`].
@@ -41,7 +41,7 @@ pub struct WorkerObstacle {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObstacleReason {
     /// A reason that protocol 10 has too.
-    Released(ObstacleKind),
+    Base(ObstacleKind),
     /// The task, or another of its function, has failed on the worker, so this retry waits for other workers first.
     Avoided,
     /// Several tasks in a row have failed on the worker, which gets none for a while.

@@ -89,7 +89,7 @@ pub struct Outputs {
 #[derive(Debug)]
 pub enum WorkerEvent {
     /// An event that protocol 10 has too.
-    Released(worker::Event),
+    Base(worker::Event),
     /// The scheduler has sent a message.
     FromScheduler(WorkerOrder),
     /// An output was pinned to this worker, or unpinned.
@@ -100,7 +100,7 @@ pub enum WorkerEvent {
 #[derive(Debug)]
 pub enum WorkerEffect {
     /// An effect that protocol 10 has too.
-    Released(worker::Effect),
+    Base(worker::Effect),
     /// Sends a message to the scheduler immediately.
     ToScheduler(WorkerMessage),
 }
@@ -121,7 +121,7 @@ impl WorkerEffects {
 
 impl From<worker::Effect> for WorkerEffect {
     fn from(effect: worker::Effect) -> WorkerEffect {
-        WorkerEffect::Released(effect)
+        WorkerEffect::Base(effect)
     }
 }
 

@@ -14,7 +14,7 @@ use super::TaskExplanation;
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum ClientMessage {
     /// A message that protocol 10 has too.
-    Released(FromClient),
+    Base(FromClient),
     /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no
     /// worker has a task or an output. Otherwise a request for all workers is ignored.
     Shrink { nodes: Vec<NodeId> },
@@ -41,7 +41,7 @@ pub enum ClientMessage {
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum ClientReply {
     /// A message that protocol 10 has too.
-    Released(ToClient),
+    Base(ToClient),
     /// The answer to [`ClientMessage::Shares`], ordered by job.
     Shares { token: u64, shares: Vec<JobShare> },
     /// The answer to [`ClientMessage::Demand`].
@@ -57,7 +57,7 @@ pub enum ClientReply {
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WorkerMessage {
     /// A message that protocol 10 has too.
-    Released(FromWorker),
+    Base(FromWorker),
     /// An output is pinned to state on this worker. Sent before the task's completion, and again before each inventory.
     /// With `None` the state is lost, and the worker drops the output.
     Pin { task: TaskId, kind: Option<PinKind> },
@@ -70,29 +70,29 @@ pub enum WorkerMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerOrder {
     /// A message that protocol 10 has too.
-    Released(ToWorker),
+    Base(ToWorker),
 }
 
 impl From<FromClient> for ClientMessage {
     fn from(message: FromClient) -> ClientMessage {
-        ClientMessage::Released(message)
+        ClientMessage::Base(message)
     }
 }
 
 impl From<ToClient> for ClientReply {
     fn from(message: ToClient) -> ClientReply {
-        ClientReply::Released(message)
+        ClientReply::Base(message)
     }
 }
 
 impl From<FromWorker> for WorkerMessage {
     fn from(message: FromWorker) -> WorkerMessage {
-        WorkerMessage::Released(message)
+        WorkerMessage::Base(message)
     }
 }
 
 impl From<ToWorker> for WorkerOrder {
     fn from(message: ToWorker) -> WorkerOrder {
-        WorkerOrder::Released(message)
+        WorkerOrder::Base(message)
     }
 }

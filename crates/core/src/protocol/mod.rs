@@ -20,6 +20,9 @@
 //! One such encoding is also in the current protocol: [`FailureCause::process_ended`](crate::failure::FailureCause).
 //! The released `TaskFailure` is the error of tasks, futures, explanations and task streams, so it has no envelope.
 
+// `starling` does not export this module, and a new message should break every match that lacks it.
+#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 mod explanation;
 mod ledger;
 mod machines;

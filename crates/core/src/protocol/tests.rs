@@ -59,7 +59,7 @@ fn the_messages_of_clients_convert_both_ways() {
     assert_converts(ClientMessage::Demand { token, target_us: 4_000 }, FromClient::Query { token, query });
     assert_converts(ClientMessage::OfferResend { job }, FromClient::Scattered { job, values: Vec::new() });
     let plain = FromClient::Replicate { token, tasks: vec![TASK], copies: 2 };
-    assert_converts(ClientMessage::Released(plain.clone()), plain);
+    assert_converts(ClientMessage::Base(plain.clone()), plain);
     assert_eq!(ClientMessage::FireAndForget { tasks: vec![TASK] }.into_v10(), None);
 }
 
@@ -79,7 +79,7 @@ fn the_obstacles_in_explanations_convert_both_ways() {
     for (reason, what) in [
         (ObstacleReason::Avoided, in_use("avoided", 0)),
         (ObstacleReason::Quarantined, in_use("quarantined", 0)),
-        (ObstacleReason::Released(in_use("avoided", 1_000)), in_use("avoided", 1_000)),
+        (ObstacleReason::Base(in_use("avoided", 1_000)), in_use("avoided", 1_000)),
     ] {
         let obstacles = vec![WorkerObstacle { worker: "w".into(), reason }];
         let why = StateReason::Queued { queue_len: 2, next: None, obstacles, more: 1 };

@@ -54,13 +54,13 @@ impl Envelope for ClientMessage {
                 ClientMessage::Demand { token, target_us }
             }
             FromClient::Scattered { job, values } if values.is_empty() => ClientMessage::OfferResend { job },
-            other => ClientMessage::Released(other),
+            other => ClientMessage::Base(other),
         }
     }
 
     fn into_v10(self) -> Option<FromClient> {
         Some(match self {
-            ClientMessage::Released(message) => message,
+            ClientMessage::Base(message) => message,
             ClientMessage::Shrink { nodes } => FromClient::shrink(nodes),
             ClientMessage::SetWeight { job, weight } => FromClient::set_weight(job, weight),
             ClientMessage::CancelAnyJob { token, job } => FromClient::cancel_any_job(token, job),
@@ -86,13 +86,13 @@ impl Envelope for ClientReply {
             ToClient::Explained { token, explanation } => {
                 ClientReply::Explained { token, explanation: explanation.into() }
             }
-            other => ClientReply::Released(other),
+            other => ClientReply::Base(other),
         }
     }
 
     fn into_v10(self) -> Option<ToClient> {
         Some(match self {
-            ClientReply::Released(message) => message,
+            ClientReply::Base(message) => message,
             ClientReply::Shares { token, shares } => ToClient::Report { token, report: Report::shares(&shares) },
             ClientReply::Demand { token, demand } => ToClient::Report { token, report: Report::demand(&demand) },
             ClientReply::Explained { token, explanation } => {
@@ -116,7 +116,7 @@ impl From<Explanation> for TaskExplanation {
                 StateReason::Queued { queue_len, next, obstacles: convert(obstacles), more }
             }
             Why::NoWorker { obstacles, more } => StateReason::NoWorker { obstacles: convert(obstacles), more },
-            other => StateReason::Released(other),
+            other => StateReason::Base(other),
         };
         TaskExplanation { task, name, why }
     }
@@ -131,7 +131,7 @@ impl From<TaskExplanation> for Explanation {
                 .collect()
         };
         let why = match why {
-            StateReason::Released(why) => why,
+            StateReason::Base(why) => why,
             StateReason::Queued { queue_len, next, obstacles, more } => {
                 Why::Queued { queue_len, next, obstacles: convert(obstacles), more }
             }
@@ -146,7 +146,7 @@ impl From<ObstacleKind> for ObstacleReason {
         match kind {
             ObstacleKind::InUse { resource, needed: 0, .. } if resource == AVOIDED => ObstacleReason::Avoided,
             ObstacleKind::InUse { resource, needed: 0, .. } if resource == QUARANTINED => ObstacleReason::Quarantined,
-            other => ObstacleReason::Released(other),
+            other => ObstacleReason::Base(other),
         }
     }
 }
@@ -154,7 +154,7 @@ impl From<ObstacleKind> for ObstacleReason {
 impl From<ObstacleReason> for ObstacleKind {
     fn from(reason: ObstacleReason) -> ObstacleKind {
         let resource = match reason {
-            ObstacleReason::Released(kind) => return kind,
+            ObstacleReason::Base(kind) => return kind,
             ObstacleReason::Avoided => AVOIDED,
             ObstacleReason::Quarantined => QUARANTINED,
         };
@@ -182,13 +182,13 @@ impl Envelope for WorkerMessage {
         match message {
             _ if let Some((task, kind)) = message.as_pin() => WorkerMessage::Pin { task, kind },
             FromWorker::Failed { task, attempt, failure } => WorkerMessage::failed(task, attempt, failure),
-            other => WorkerMessage::Released(other),
+            other => WorkerMessage::Base(other),
         }
     }
 
     fn into_v10(self) -> Option<FromWorker> {
         Some(match self {
-            WorkerMessage::Released(message) => message,
+            WorkerMessage::Base(message) => message,
             WorkerMessage::Pin { task, kind } => FromWorker::pin(task, kind),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
                 let failure = TaskFailure { task, name, node, cause: FailureCause::process_ended(message) };
@@ -216,11 +216,11 @@ impl Envelope for WorkerOrder {
     type V10 = ToWorker;
 
     fn from_v10(message: ToWorker) -> WorkerOrder {
-        WorkerOrder::Released(message)
+        WorkerOrder::Base(message)
     }
 
     fn into_v10(self) -> Option<ToWorker> {
-        let WorkerOrder::Released(message) = self;
+        let WorkerOrder::Base(message) = self;
         Some(message)
     }
 }
@@ -335,7 +335,7 @@ impl Outputs {
 impl WorkerEffect {
     pub(crate) fn into_v10(self) -> Option<Effect> {
         match self {
-            WorkerEffect::Released(effect) => Some(effect),
+            WorkerEffect::Base(effect) => Some(effect),
             WorkerEffect::ToScheduler(message) => message.into_v10().map(Effect::ToScheduler),
         }
     }

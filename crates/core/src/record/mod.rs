@@ -62,6 +62,7 @@ const ENDING_BYTES_MAX: u64 = 64;
 
 /// The scheduler's initial state, which the record starts with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Header {
     /// The scheduler's configuration.
     pub config: Config,
@@ -85,6 +86,7 @@ impl Header {
 
 /// The reason why a record ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Ending {
     /// The scheduler was stopped.
     Stopped,
@@ -109,6 +111,7 @@ impl fmt::Display for Ending {
 
 /// An event or the end, read from a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Item {
     /// The scheduler received this event at this time.
     Event(Time, Event),
@@ -124,6 +127,7 @@ enum WrittenItem {
 
 /// The reason why a record cannot be read further. Items that were read before the error are valid.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ReadError {
     /// The source of the bytes failed.
     #[error("the record cannot be read: {0}")]
@@ -224,10 +228,10 @@ impl Encoder {
     pub fn record_input(&mut self, now: Time, input: &Input) -> Option<Ending> {
         self.append_entry(now, |encoder| {
             let short = match input {
-                Input::FromClient { client, message: ClientMessage::Released(message) } => {
+                Input::FromClient { client, message: ClientMessage::Base(message) } => {
                     encoder.client_entry(*client, message)
                 }
-                Input::FromWorker { worker, message: WorkerMessage::Released(message) } => {
+                Input::FromWorker { worker, message: WorkerMessage::Base(message) } => {
                     encoder.worker_entry(*worker, message)
                 }
                 _ => None,

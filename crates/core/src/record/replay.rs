@@ -28,6 +28,7 @@ pub struct Replay {
 
 /// Aggregate statistics of the events replayed so far.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Summary {
     /// The number of events, ticks included.
     pub events: u64,
@@ -54,6 +55,7 @@ pub struct Summary {
 
 /// A worker in a [`Summary`].
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct WorkerSummary {
     /// The worker's name.
     pub name: String,
@@ -73,6 +75,7 @@ pub struct WorkerSummary {
 
 /// A job in a [`Summary`].
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct JobSummary {
     /// The job's name.
     pub name: String,
@@ -84,6 +87,7 @@ pub struct JobSummary {
 
 /// An event that concerns the watched task.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Moment {
     /// The time of the event since the scheduler's start.
     pub at: Time,
@@ -229,7 +233,7 @@ impl Replay {
             Input::ClientLost { .. } => summary.clients.1 += 1,
             Input::FromWorker {
                 worker,
-                message: WorkerMessage::Released(FromWorker::Finished { task, attempt, run_us, .. }),
+                message: WorkerMessage::Base(FromWorker::Finished { task, attempt, run_us, .. }),
             } if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) => {
                 summary.attempts.1 += 1;
                 if let Some(worker) = summary.workers.get_mut(worker) {
@@ -240,7 +244,7 @@ impl Replay {
             Input::FromWorker {
                 worker,
                 message:
-                    WorkerMessage::Released(FromWorker::Failed { task, attempt, .. })
+                    WorkerMessage::Base(FromWorker::Failed { task, attempt, .. })
                     | WorkerMessage::ProcessEnded { task, attempt, .. },
             } if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) => {
                 summary.attempts.2 += 1;
@@ -252,7 +256,7 @@ impl Replay {
     /// Remembers the name of the watched task's function.
     fn note_spec(&mut self, event: &Input) {
         let Some(watched) = &mut self.watched else { return };
-        let Input::FromClient { message: ClientMessage::Released(FromClient::Submit { tasks, .. }), .. } = event else {
+        let Input::FromClient { message: ClientMessage::Base(FromClient::Submit { tasks, .. }), .. } = event else {
             return;
         };
         if let Some(spec) = find_spec(tasks, watched.task) {
@@ -377,7 +381,7 @@ impl Input {
                 message: WorkerMessage::Pin { task: named, .. } | WorkerMessage::ProcessEnded { task: named, .. },
                 ..
             } => *named == task,
-            Input::FromWorker { message: WorkerMessage::Released(message), .. } => match message {
+            Input::FromWorker { message: WorkerMessage::Base(message), .. } => match message {
                 FromWorker::Finished { task: named, .. }
                 | FromWorker::Failed { task: named, .. }
                 | FromWorker::InputsMissing { task: named, .. }
@@ -394,7 +398,7 @@ impl Input {
             },
             Input::FromClient { message: ClientMessage::CancelAnyJob { job, .. }, .. } => *job == task.job,
             Input::FromClient { message: ClientMessage::FireAndForget { tasks }, .. } => tasks.contains(&task),
-            Input::FromClient { message: ClientMessage::Released(message), .. } => match message {
+            Input::FromClient { message: ClientMessage::Base(message), .. } => match message {
                 FromClient::Submit { tasks, .. } => find_spec(tasks, task).is_some(),
                 FromClient::Restore { job, tasks, values, .. } => {
                     find_spec(tasks, task).is_some()
@@ -453,7 +457,7 @@ fn opened_job(event: &Input) -> Option<(ClientId, String)> {
     match event {
         Input::FromClient {
             client,
-            message: ClientMessage::Released(FromClient::OpenJob { name, .. } | FromClient::Resume { name, .. }),
+            message: ClientMessage::Base(FromClient::OpenJob { name, .. } | FromClient::Resume { name, .. }),
         } => Some((*client, name.clone())),
         _ => None,
     }
@@ -461,7 +465,7 @@ fn opened_job(event: &Input) -> Option<(ClientId, String)> {
 
 fn describe_from_worker(message: &WorkerMessage) -> String {
     match message {
-        WorkerMessage::Released(message) => describe_released_report(message),
+        WorkerMessage::Base(message) => describe_released_report(message),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
             format!("{task} was given up: {message}, attempt {}", attempt.number())
@@ -508,7 +512,7 @@ fn describe_released_report(message: &FromWorker) -> String {
 
 fn describe_from_client(message: &ClientMessage) -> String {
     match message {
-        ClientMessage::Released(message) => describe_released_message(message),
+        ClientMessage::Base(message) => describe_released_message(message),
         ClientMessage::Shrink { nodes } => format!("scales down by {}", pluralize(nodes.len(), "worker")),
         ClientMessage::SetWeight { job, weight } => format!("gave job {} the weight {}", job.0, weight.get()),
         ClientMessage::CancelAnyJob { job, .. } => format!("cancelled job {}", job.0),

@@ -46,6 +46,7 @@ pub type Digest = BTreeMap<NodeId, u64>;
 
 /// Some of one node's changes. Any node may pass them on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Delta {
     /// The node whose entries these are.
     pub origin: NodeId,
@@ -66,6 +67,7 @@ pub struct Delta {
 
 /// A node has an output, has it under other names, or has dropped it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Change {
     /// The task whose output it is.
     pub task: TaskId,
@@ -81,6 +83,7 @@ pub struct Change {
 
 /// An output that a node holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Holding {
     /// The attempt that computed the output.
     pub attempt: Attempt,
@@ -92,6 +95,7 @@ pub struct Holding {
 
 /// A partition of a data set, or one result of a detached job.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct KeptPlace {
     /// The data set or detached job.
     pub set: Arc<KeptSet>,

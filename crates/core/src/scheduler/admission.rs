@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::fixed::FixedMap;
 use crate::ids::{ClientId, JobId, TaskId};
-use crate::protocol::ClientMessage::{self, Released};
+use crate::protocol::ClientMessage::{self, Base};
 use crate::protocol::Outputs;
 use crate::wire::{FromClient, SubmitError, ToClient};
 
@@ -44,15 +44,15 @@ struct ClientBacklog {
 /// The number of known tasks that a message adds.
 fn new_tasks_in(message: &ClientMessage) -> usize {
     match message {
-        Released(FromClient::Submit { tasks, .. }) => tasks.len(),
-        Released(FromClient::Scattered { values, .. }) => values.len(),
+        Base(FromClient::Submit { tasks, .. }) => tasks.len(),
+        Base(FromClient::Scattered { values, .. }) => values.len(),
         _ => 0,
     }
 }
 
 fn tasks_in(message: &ClientMessage) -> usize {
     match message {
-        Released(FromClient::Release { tasks }) | ClientMessage::FireAndForget { tasks } => tasks.len(),
+        Base(FromClient::Release { tasks }) | ClientMessage::FireAndForget { tasks } => tasks.len(),
         _ => new_tasks_in(message),
     }
 }
@@ -60,7 +60,7 @@ fn tasks_in(message: &ClientMessage) -> usize {
 /// The inputs that belong to earlier submissions. An input that is named twice appears twice.
 fn earlier_inputs(message: &ClientMessage) -> impl Iterator<Item = TaskId> + '_ {
     let submission = match message {
-        Released(FromClient::Submit { job, tasks, .. }) => tasks.first().map(|first| (*job, first.task.index, tasks)),
+        Base(FromClient::Submit { job, tasks, .. }) => tasks.first().map(|first| (*job, first.task.index, tasks)),
         _ => None,
     };
     submission.into_iter().flat_map(|(job, first, tasks)| {
@@ -103,7 +103,7 @@ impl ClientBacklog {
     /// Removes and returns the cancelled tasks of a submission. The caller cancels them once the submission is
     /// accepted.
     fn take_cancelled(&mut self, message: &ClientMessage) -> Vec<TaskId> {
-        let Released(FromClient::Submit { tasks, .. }) = message else { return Vec::new() };
+        let Base(FromClient::Submit { tasks, .. }) = message else { return Vec::new() };
         let Some((first, last)) = tasks.first().zip(tasks.last()) else { return Vec::new() };
         if first.task > last.task {
             return Vec::new();
@@ -118,7 +118,7 @@ impl ClientBacklog {
     /// True if one of the submissions contains this task.
     fn contains_task(&self, task: TaskId) -> bool {
         self.messages.iter().any(|message| match message {
-            Released(FromClient::Submit { tasks, .. }) => {
+            Base(FromClient::Submit { tasks, .. }) => {
                 let ends = tasks.first().zip(tasks.last());
                 ends.is_some_and(|(first, last)| (first.task..=last.task).contains(&task))
             }
@@ -203,7 +203,7 @@ impl Scheduler {
             if backlog.is_empty() {
                 self.admission.backlogs.remove(&client);
             }
-            if let Released(FromClient::Submit { token, .. }) = message {
+            if let Base(FromClient::Submit { token, .. }) = message {
                 let error = SubmitError::TooManyTasks { tasks_max: self.admission.tasks_max };
                 effects.send_to_client(client, ToClient::Rejected { token, error });
             }
@@ -225,7 +225,7 @@ impl Scheduler {
         let is_later = |task: &TaskId| is_upcoming(jobs, *task) || backlog.inputs.contains_key(task);
         let (later, now): (Vec<TaskId>, Vec<TaskId>) = tasks.into_iter().partition(is_later);
         if !later.is_empty() {
-            backlog.push(Released(FromClient::Release { tasks: later }));
+            backlog.push(Base(FromClient::Release { tasks: later }));
         }
         now
     }
@@ -305,11 +305,11 @@ impl Scheduler {
     /// Handles a message that may wait in a backlog.
     pub(super) fn admit_message(&mut self, client: ClientId, message: ClientMessage, effects: &mut Outputs) {
         match message {
-            Released(FromClient::Submit { job, token, kinds, tasks }) => {
+            Base(FromClient::Submit { job, token, kinds, tasks }) => {
                 self.on_submit(client, job, token, &kinds, tasks, effects);
             }
-            Released(FromClient::Scattered { job, values }) => self.on_scattered(client, job, values, effects),
-            Released(FromClient::Release { tasks }) => {
+            Base(FromClient::Scattered { job, values }) => self.on_scattered(client, job, values, effects),
+            Base(FromClient::Release { tasks }) => {
                 tasks.into_iter().for_each(|task| self.cluster.on_release(client, task))
             }
             ClientMessage::FireAndForget { tasks } => self.on_fire_and_forget(client, tasks, effects),
@@ -346,7 +346,7 @@ impl Scheduler {
     pub(super) fn drop_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
         let Some(backlog) = self.admission.backlogs.remove(&client) else { return };
         for message in backlog.messages {
-            let Released(FromClient::Scattered { job, values }) = message else { continue };
+            let Base(FromClient::Scattered { job, values }) = message else { continue };
             for (index, _, workers) in values {
                 let task = TaskId::new(job, index);
                 if !self.cluster.is_owned_by(client, job) || !is_upcoming(&self.cluster.jobs, task) {
@@ -367,11 +367,11 @@ impl Scheduler {
         let mut others = ClientBacklog::default();
         for message in backlog.messages {
             match message {
-                Released(FromClient::Submit { job, .. }) if job == job_id => {}
-                Released(FromClient::Scattered { job, values }) if job == job_id => self.orphan_values(job_id, values),
-                Released(FromClient::Release { mut tasks }) => {
+                Base(FromClient::Submit { job, .. }) if job == job_id => {}
+                Base(FromClient::Scattered { job, values }) if job == job_id => self.orphan_values(job_id, values),
+                Base(FromClient::Release { mut tasks }) => {
                     tasks.retain(|task| task.job != job_id);
-                    others.push(Released(FromClient::Release { tasks }));
+                    others.push(Base(FromClient::Release { tasks }));
                 }
                 other => others.push(other),
             }

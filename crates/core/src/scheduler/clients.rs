@@ -78,7 +78,7 @@ impl Scheduler {
         let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
         let Some(message) = now else { return };
         match message {
-            ClientMessage::Released(message) => self.on_released_message(client, message, effects),
+            ClientMessage::Base(message) => self.on_released_message(client, message, effects),
             ClientMessage::Shrink { nodes } => self.on_shrink(nodes, effects),
             ClientMessage::SetWeight { job, weight } => self.on_set_weight(client, job, weight),
             ClientMessage::CancelAnyJob { token, job } => self.on_cancel_any_job(client, token, job, effects),

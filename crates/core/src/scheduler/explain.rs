@@ -24,7 +24,7 @@ impl Scheduler {
         let Some(record) = self.cluster.jobs.get(task) else {
             let is_backlogged = self.admission.contains_task(task);
             let why = if is_backlogged { Why::Kept { tasks_max: self.admission.tasks_max } } else { Why::Forgotten };
-            return TaskExplanation { task, name: String::new(), why: StateReason::Released(why) };
+            return TaskExplanation { task, name: String::new(), why: StateReason::Base(why) };
         };
         TaskExplanation {
             task,
@@ -36,7 +36,7 @@ impl Scheduler {
 
 impl ClusterState {
     fn state_reason(&self, task: TaskId, record: &SchedulerTask) -> StateReason {
-        StateReason::Released(match &record.state {
+        StateReason::Base(match &record.state {
             StateData::Released => Why::Released,
             StateData::Waiting { .. } | StateData::AtClient => {
                 let (inputs, more) = self.missing_inputs(task, record);
@@ -116,9 +116,7 @@ impl ClusterState {
         obstacles.sort_by_key(|obstacle| {
             matches!(
                 obstacle.reason,
-                ObstacleReason::Released(
-                    ObstacleKind::Restricted | ObstacleKind::Lacks { .. } | ObstacleKind::Retiring
-                )
+                ObstacleReason::Base(ObstacleKind::Restricted | ObstacleKind::Lacks { .. } | ObstacleKind::Retiring)
             )
         });
         let more = obstacles.len().saturating_sub(NAMED_MAX) as u32;
@@ -127,7 +125,7 @@ impl ClusterState {
     }
 
     fn obstacle(&self, class_id: ClassId, slot: PoolSlot, worker: &PoolWorker) -> ObstacleReason {
-        use ObstacleReason::Released;
+        use ObstacleReason::Base;
         let class = self.classes.get(class_id);
         let is_avoided = class.is_some_and(|class| class.is_only_avoided(worker));
         if let Some(class) = class {
@@ -135,24 +133,24 @@ impl ClusterState {
                 let total = worker.info.resources.get(name);
                 if total < Some(needed) {
                     let total = total.map_or(0, |total| total.0);
-                    return Released(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
+                    return Base(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
                 }
             }
             if !class.is_eligible(slot) && !is_avoided {
-                return Released(ObstacleKind::Restricted);
+                return Base(ObstacleKind::Restricted);
             }
         }
         if worker.is_retiring {
-            return Released(ObstacleKind::Retiring);
+            return Base(ObstacleKind::Retiring);
         }
         if worker.status.paused {
-            return Released(ObstacleKind::Paused);
+            return Base(ObstacleKind::Paused);
         }
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
                 let left = worker.free_amount(name);
                 if left < *needed {
-                    return Released(ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 });
+                    return Base(ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 });
                 }
             }
         }
@@ -163,8 +161,8 @@ impl ClusterState {
             return ObstacleReason::Avoided;
         }
         if worker.load_level() == LoadLevel::Idle {
-            return Released(ObstacleKind::Free);
+            return Base(ObstacleKind::Free);
         }
-        Released(ObstacleKind::Full { processing: worker.processing.len() as u32, occupancy_us: worker.occupancy_us })
+        Base(ObstacleKind::Full { processing: worker.processing.len() as u32, occupancy_us: worker.occupancy_us })
     }
 }

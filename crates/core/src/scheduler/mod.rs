@@ -119,6 +119,7 @@ pub use self::view::{JobView, StateCounts, TaskState, WorkerView};
 
 /// An event that the scheduler reacts to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Event {
     /// Some time has passed. Sent about every [`TICK_US`] microseconds.
     Tick,
@@ -182,6 +183,7 @@ pub enum Event {
 /// The messages and ledger entries that the scheduler wants to send, in order. The caller groups messages by receiver
 /// and sends each group as a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Effects {
     /// Messages to workers.
     pub to_workers: Vec<(WorkerId, ToWorker)>,
@@ -196,6 +198,7 @@ pub const TICK_US: u64 = 50_000;
 
 /// The settings of a scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Config {
     /// The functions in this binary, and so in every worker that may join. A submission that names another function is
     /// refused.

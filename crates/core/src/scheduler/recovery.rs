@@ -14,7 +14,7 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{ClientId, JobId, TaskId};
 use crate::ledger::{KeptEntry, KeptLabels};
-use crate::protocol::ClientMessage::{self, Released};
+use crate::protocol::ClientMessage::{self, Base};
 use crate::protocol::Outputs;
 use crate::share::Weight;
 use crate::spec::TaskSpec;
@@ -61,15 +61,15 @@ impl DeferredMessages {
     /// Adds a message, or returns it if there are too many.
     fn push(&mut self, client: ClientId, message: ClientMessage) -> Result<(), ClientMessage> {
         let size = match &message {
-            Released(FromClient::Submit { tasks, .. }) => tasks.len(),
-            Released(FromClient::Scattered { values, .. }) => values.len(),
-            Released(FromClient::Keep { wanted, .. }) => wanted.len(),
-            Released(FromClient::Release { tasks })
-            | Released(FromClient::Cancel { tasks })
-            | Released(FromClient::Watch { tasks })
-            | Released(FromClient::Retry { tasks, .. })
-            | Released(FromClient::WhoHas { tasks, .. })
-            | Released(FromClient::Replicate { tasks, .. })
+            Base(FromClient::Submit { tasks, .. }) => tasks.len(),
+            Base(FromClient::Scattered { values, .. }) => values.len(),
+            Base(FromClient::Keep { wanted, .. }) => wanted.len(),
+            Base(FromClient::Release { tasks })
+            | Base(FromClient::Cancel { tasks })
+            | Base(FromClient::Watch { tasks })
+            | Base(FromClient::Retry { tasks, .. })
+            | Base(FromClient::WhoHas { tasks, .. })
+            | Base(FromClient::Replicate { tasks, .. })
             | ClientMessage::FireAndForget { tasks } => tasks.len(),
             _ => 0,
         };
@@ -134,7 +134,7 @@ impl Scheduler {
     pub(super) fn abort_restore(&mut self, job: JobId) {
         let Some(restoring) = self.recovery.restoring.remove(&job) else { return };
         for (_, message) in restoring.deferred.messages {
-            if let Released(FromClient::Scattered { values, .. }) = message {
+            if let Base(FromClient::Scattered { values, .. }) = message {
                 self.orphan_values(job, values);
             }
         }
@@ -225,15 +225,15 @@ impl Scheduler {
         let is_restoring = |job: JobId| self.recovery.client_of(job) == Some(client);
         let of_tasks = |tasks: &[TaskId]| tasks.iter().map(|task| task.job).find(|job| is_restoring(*job));
         let job = match &message {
-            Released(FromClient::Submit { job, .. })
-            | Released(FromClient::Scattered { job, .. })
-            | Released(FromClient::CancelJob { job })
-            | Released(FromClient::Keep { job, .. }) => Some(*job).filter(|job| is_restoring(*job)),
-            Released(FromClient::WhoHas { tasks, .. })
-            | Released(FromClient::Replicate { tasks, .. })
-            | Released(FromClient::Retry { tasks, .. })
+            Base(FromClient::Submit { job, .. })
+            | Base(FromClient::Scattered { job, .. })
+            | Base(FromClient::CancelJob { job })
+            | Base(FromClient::Keep { job, .. }) => Some(*job).filter(|job| is_restoring(*job)),
+            Base(FromClient::WhoHas { tasks, .. })
+            | Base(FromClient::Replicate { tasks, .. })
+            | Base(FromClient::Retry { tasks, .. })
             | ClientMessage::FireAndForget { tasks } => of_tasks(tasks),
-            Released(FromClient::Release { tasks }) | Released(FromClient::Cancel { tasks }) => {
+            Base(FromClient::Release { tasks }) | Base(FromClient::Cancel { tasks }) => {
                 let job = of_tasks(tasks);
                 if let Some(first) = job.filter(|first| tasks.iter().any(|task| task.job != *first)) {
                     return self.split_and_defer(client, first, message, effects);
@@ -241,16 +241,16 @@ impl Scheduler {
                 job
             }
             // The output's location is announced again after the restore.
-            Released(FromClient::Unreachable { task, .. }) if is_restoring(task.job) => return None,
+            Base(FromClient::Unreachable { task, .. }) if is_restoring(task.job) => return None,
             _ => None,
         };
         let needs_recovery = matches!(
             message,
-            Released(FromClient::Keep { .. })
-                | Released(FromClient::Forget { .. })
-                | Released(FromClient::Kept { .. })
-                | Released(FromClient::Watch { .. })
-                | Released(FromClient::Jobs { .. })
+            Base(FromClient::Keep { .. })
+                | Base(FromClient::Forget { .. })
+                | Base(FromClient::Kept { .. })
+                | Base(FromClient::Watch { .. })
+                | Base(FromClient::Jobs { .. })
         ) || matches!(
             message,
             ClientMessage::Shrink { .. } | ClientMessage::CancelAnyJob { .. } | ClientMessage::Demand { .. }
@@ -261,7 +261,7 @@ impl Scheduler {
             None => None,
         };
         let Some(deferred) = deferred else { return Some(message) };
-        if let Err(Released(FromClient::Submit { token, .. })) = deferred.push(client, message) {
+        if let Err(Base(FromClient::Submit { token, .. })) = deferred.push(client, message) {
             let error = SubmitError::TooManyTasks { tasks_max: DEFERRED_MAX as u64 };
             effects.send_to_client(client, ToClient::Rejected { token, error });
         }
@@ -278,13 +278,13 @@ impl Scheduler {
         effects: &mut Outputs,
     ) -> Option<ClientMessage> {
         let (of_job, others) = match message {
-            Released(FromClient::Release { tasks }) => {
+            Base(FromClient::Release { tasks }) => {
                 let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (Released(FromClient::Release { tasks: of_job }), Released(FromClient::Release { tasks: others }))
+                (Base(FromClient::Release { tasks: of_job }), Base(FromClient::Release { tasks: others }))
             }
-            Released(FromClient::Cancel { tasks }) => {
+            Base(FromClient::Cancel { tasks }) => {
                 let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (Released(FromClient::Cancel { tasks: of_job }), Released(FromClient::Cancel { tasks: others }))
+                (Base(FromClient::Cancel { tasks: of_job }), Base(FromClient::Cancel { tasks: others }))
             }
             other => return Some(other),
         };

@@ -128,7 +128,7 @@ impl Scheduler {
     pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: WorkerMessage, effects: &mut Outputs) {
         let Some(slot) = self.cluster.pool.slot(worker) else { return };
         match message {
-            WorkerMessage::Released(message) => self.on_released_report(slot, message, effects),
+            WorkerMessage::Base(message) => self.on_released_report(slot, message, effects),
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
             WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {

@@ -111,8 +111,7 @@ pub(super) fn discard_scheduler_messages(effects: &mut WorkerEffects, from: usiz
         number <= from
             || !matches!(
                 effect,
-                WorkerEffect::ToScheduler(_)
-                    | WorkerEffect::Released(Effect::ToScheduler(_) | Effect::ToSchedulerSoon(_))
+                WorkerEffect::ToScheduler(_) | WorkerEffect::Base(Effect::ToScheduler(_) | Effect::ToSchedulerSoon(_))
             )
     });
 }

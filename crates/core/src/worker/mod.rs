@@ -91,6 +91,7 @@ use self::registry_lookup::RegistryLookup;
 
 /// An event that the worker reacts to.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Event {
     /// The scheduler has sent a message.
     FromScheduler(ToWorker),
@@ -179,6 +180,7 @@ pub const TICK_US: u64 = 20_000;
 
 /// The result of an execution.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Outcome {
     /// The output is in the store.
     Stored {
@@ -198,6 +200,7 @@ pub enum Outcome {
 
 /// An action that the worker wants its caller to perform, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Effect {
     /// Sends a message to the scheduler.
     ToScheduler(FromWorker),
@@ -273,6 +276,7 @@ pub enum Effect {
 
 /// A task whose inputs are all in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Execution {
     /// The task.
     pub task: TaskId,
@@ -295,6 +299,7 @@ pub struct Execution {
 
 /// The settings of a worker.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Config {
     /// The worker's node.
     pub node: NodeId,
@@ -458,7 +463,7 @@ impl Worker {
     /// Handles an event and appends its effects. Time never runs backwards here: a `now` that is earlier than in a
     /// previous event is ignored.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
-        self.apply_released(now, WorkerEvent::Released(event), effects);
+        self.apply_released(now, WorkerEvent::Base(event), effects);
     }
 
     fn apply_released(&mut self, now: Time, event: WorkerEvent, effects: &mut Vec<Effect>) {
@@ -472,8 +477,8 @@ impl Worker {
     pub fn apply(&mut self, now: Time, event: WorkerEvent, effects: &mut WorkerEffects) {
         self.now = self.now.max(now);
         match event {
-            WorkerEvent::Released(event) => self.on_event(event, effects),
-            WorkerEvent::FromScheduler(WorkerOrder::Released(message)) => {
+            WorkerEvent::Base(event) => self.on_event(event, effects),
+            WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
                 self.on_event(Event::FromScheduler(message), effects);
             }
             WorkerEvent::Pin(change) => self.on_pin_change(change, effects),

@@ -8,6 +8,7 @@ use super::{Effect, Worker};
 
 /// The creation or loss of the state that a pinned output refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs)]
 pub struct PinChange {
     /// The task, which still runs when its pin starts.
     pub task: TaskId,

@@ -33,6 +33,7 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// The dialect options that the user set. The encoding, delimiter, escape and decimal separator are detected if `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Given {
     pub encoding: Option<Encoding>,
     pub delimiter: Option<u8>,
@@ -91,6 +92,7 @@ impl Given {
 
 /// A file's encoding and special characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Dialect {
     pub encoding: Encoding,
     pub marks: Marks,
@@ -125,6 +127,7 @@ impl Beginning {
 }
 
 /// The result of inspecting a file.
+#[allow(clippy::exhaustive_structs)]
 pub struct InspectedFile {
     /// The sample: the start of the file, or all of it.
     pub first: Vec<u8>,

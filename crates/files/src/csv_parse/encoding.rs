@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The encoding of a file's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Encoding {
     #[default]
     Utf8,

@@ -16,6 +16,7 @@ use crate::scratch;
 
 /// The dialect of a file, and the mapping of the table's columns to the file's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct CsvLayout {
     pub dialect: Dialect,
     /// The number of fields in a record.

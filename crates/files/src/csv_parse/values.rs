@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 /// The meaning of a comma in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Commas {
     /// A decimal separator.
     Decimals,

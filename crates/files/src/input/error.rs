@@ -6,6 +6,7 @@ use crate::csv_parse::CsvError;
 
 /// The reason why a bag's files cannot be read or written.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum ReadError {
     /// A file could not be found or read.
     #[error(transparent)]

@@ -24,6 +24,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An object store, with the hints for its error messages.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Remote {
     pub store: Arc<Ranged>,
     /// The name of the service in errors of tables.
@@ -48,6 +49,7 @@ impl Remote {
 
 /// An error from creating a store.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum MakeError {
     /// No store has URLs of this scheme.
     #[error("only paths and URLs with http://, https://, s3://, s3a://, gs://, az://, abfss:// and hdfs:// are known")]

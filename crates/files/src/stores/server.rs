@@ -47,6 +47,7 @@ struct ServerData {
 
 /// The capabilities and injected faults of a server.
 #[derive(Clone, Default)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Manner {
     /// The server ignores ranges and sends whole files.
     pub is_whole: bool,
@@ -65,6 +66,7 @@ pub struct Manner {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Tags {
     #[default]
     Strong,

@@ -36,6 +36,7 @@ pub struct Batches {
 
 /// One batch of an output, in memory or on disk.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum OutputBatch {
     InMemory(RecordBatch),
     /// In a scratch file of the node that made the batch.

@@ -10,6 +10,7 @@ use starling_files::FilesError;
 
 /// The reason why a CSV table cannot be opened or read. Nothing was changed; the same files give the same error.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum CsvTableError {
     /// A file cannot be read, or is not valid CSV.
     #[error(transparent)]

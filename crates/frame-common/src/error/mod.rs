@@ -14,6 +14,7 @@ pub use self::table::TableError;
 
 /// An error of a query. Nothing was changed, unless the query itself changes data.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum FrameError {
     /// DataFusion refused the query, or a task of it failed.
     #[error(transparent)]

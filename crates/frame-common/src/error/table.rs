@@ -28,6 +28,7 @@ fn about_extension(path: &str) -> String {
 
 /// The reason why files cannot be a table. Nothing was registered.
 #[derive(Debug, thiserror::Error)]
+#[allow(clippy::exhaustive_enums)]
 pub enum TableError {
     /// No location was given.
     #[error("a table needs at least one file: give its path")]

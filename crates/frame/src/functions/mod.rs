@@ -17,6 +17,7 @@ use crate::functions::nan_to_null::nan_to_null_function;
 use crate::sql::chains::chain_function;
 
 /// Functions that [`functions!`](crate::functions) links into the binary.
+#[allow(clippy::exhaustive_structs)]
 pub struct LinkedFunctions(pub fn(&mut dyn FunctionRegistry) -> Result<()>);
 
 starling_runtime::task::inventory::collect!(LinkedFunctions);

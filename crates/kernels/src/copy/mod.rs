@@ -16,6 +16,7 @@ use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scal
 
 /// The destination indices of a piece along one axis of the block.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Target {
     /// Consecutive indices, starting at this one.
     From(usize),
@@ -25,6 +26,7 @@ pub enum Target {
 
 /// A chunk and its destination in the block being assembled.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Piece {
     /// The elements.
     pub chunk: Chunk,

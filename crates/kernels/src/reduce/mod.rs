@@ -21,6 +21,7 @@ pub(crate) use fold::{BlockReduction, FOLDED_ROWS, TileSpan};
 
 /// The aggregate function of a reduction.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Fold {
     /// The sum.
     Sum,
@@ -56,6 +57,7 @@ pub enum Fold {
 
 /// An aggregate function and its NaN policy.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Reduction {
     /// The aggregate function.
     pub fold: Fold,
@@ -66,6 +68,7 @@ pub struct Reduction {
 /// The partial result of a reduction. The chunks have the result's shape, with reduced axes of length 1 (`keepdims`).
 /// Their meaning depends on the reduction.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct Partial(pub Vec<Chunk>);
 
 impl Reduction {

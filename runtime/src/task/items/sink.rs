@@ -18,6 +18,7 @@ use crate::value::{Data, Value};
 
 /// Why a sink accepts no more items.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_enums)]
 pub enum Stop {
     /// The limit is reached: the task finishes early, and succeeds.
     Enough,
@@ -52,6 +53,7 @@ pub trait Sink<A>: 'static {
 }
 
 /// A CSV record as it is passed to a sink, with only the projected columns.
+#[allow(clippy::exhaustive_structs)]
 pub struct Row<'a> {
     /// The names of the columns.
     pub header: &'a ByteRecord,

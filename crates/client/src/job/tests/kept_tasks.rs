@@ -1,7 +1,7 @@
 //! Tests of detached jobs and data sets.
 
 use smallvec::smallvec;
-use starling_core::protocol::ClientMessage::Released;
+use starling_core::protocol::ClientMessage::Base;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{JobSummary, KeptName, ResultAt, SubmitError};
 use starling_runtime::value::Encoded;
@@ -209,10 +209,7 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
     let detaching = detach(&client, 3_000);
     let FromClient::OpenJob { token: opening, .. } = next_message(&client).await else { panic!("not opened") };
     // The job is not open yet, so the next scheduler opens it, once.
-    client
-        .lock()
-        .queue
-        .push_back(Queued::Message(Released(FromClient::OpenJob { name: "client".into(), token: opening })));
+    client.lock().queue.push_back(Queued::Message(Base(FromClient::OpenJob { name: "client".into(), token: opening })));
     let own = |messages: &[FromClient]| {
         messages.iter().filter(|message| matches!(message, FromClient::Restore { job: JOB, .. })).count()
     };
@@ -328,7 +325,7 @@ async fn kept_tasks_are_watched_again_after_a_reconnect_unless_failed() {
         ToClient::Finished { task: there, nbytes: 9, result: at },
         ToClient::Failed { task: failed, failure: failure(failed, FailureCause::Cancelled) },
     ]);
-    client.lock().queue.push_back(Queued::Message(Released(FromClient::Watch { tasks: vec![open] })));
+    client.lock().queue.push_back(Queued::Message(Base(FromClient::Watch { tasks: vec![open] })));
     let said_first = super::resume(&client, Vec::new());
     let again: Vec<TaskId> = said_first
         .iter()

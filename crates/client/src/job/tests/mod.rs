@@ -13,7 +13,7 @@ use std::time::Duration;
 use starling_core::explain::{Explanation, Why};
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, TaskId, WorkerId};
-use starling_core::protocol::ClientMessage::Released;
+use starling_core::protocol::ClientMessage::Base;
 use starling_core::protocol::Envelope;
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
@@ -358,7 +358,7 @@ async fn a_label_goes_before_its_task() {
     let client = client().await;
     let _future = submit(&client, call().label("load"));
     let NextToSend::Send(sent) = client.next_to_send() else { panic!("nothing to send") };
-    assert!(matches!(&sent[..], [Queued::Message(Released(FromClient::Labels { .. })), Queued::Task(_)]));
+    assert!(matches!(&sent[..], [Queued::Message(Base(FromClient::Labels { .. })), Queued::Task(_)]));
 }
 
 #[tokio::test]

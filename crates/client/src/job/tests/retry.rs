@@ -1,7 +1,7 @@
 //! Tests of retries, of tasks without futures, of restarts, and of kept outputs as inputs.
 
 use smallvec::smallvec;
-use starling_core::protocol::ClientMessage::{self, Released};
+use starling_core::protocol::ClientMessage::{self, Base};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::ResultAt;
 use starling_runtime::task::FutureStatus;
@@ -129,7 +129,7 @@ async fn tasks_dropped_by_a_restart_are_not_replayed_or_usable_as_arguments() {
     });
     let asked = || {
         client.lock().queue.iter().find_map(|queued| match queued {
-            Queued::Message(Released(FromClient::WhoHas { token, .. })) => Some(*token),
+            Queued::Message(Base(FromClient::WhoHas { token, .. })) => Some(*token),
             _ => None,
         })
     };
@@ -140,7 +140,7 @@ async fn tasks_dropped_by_a_restart_are_not_replayed_or_usable_as_arguments() {
         }
     };
     let first = client.lock().queue.pop_front();
-    assert!(matches!(first, Some(Queued::Message(Released(FromClient::CancelJob { job: JOB })))));
+    assert!(matches!(first, Some(Queued::Message(Base(FromClient::CancelJob { job: JOB })))));
     assert_eq!(released(&client), [futures[0].task(), futures[1].task()]);
     client.handle(vec![ToClient::WhoHas { token, holders: Vec::new() }, inline(futures[1].task(), 9)]);
     restarting.await.unwrap().unwrap();

@@ -13,6 +13,7 @@ use starling_files::csv_parse::{ENCODING_NAMES, Encoding, Given, Marks};
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct CsvReadOptions {
     /// Whether the first record of each file has the column names. Otherwise they are `column_1` and so on.
     pub has_header: bool,

@@ -55,6 +55,7 @@ pub use starling_frame_common::{TableError, TableFormat};
 
 /// Options for reading the files of a table.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs)]
 pub struct TableOptions {
     /// True if CSV files begin with the names of the columns.
     pub has_header: bool,
