@@ -14,7 +14,7 @@ from typing import Any, Final
 from starling.client import Client, get_client
 from starling.future import Future, as_completed, futures_of
 
-_EVERY_SECONDS: Final = 0.1
+_REFRESH_SECONDS: Final = 0.1
 
 
 def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None:
@@ -37,36 +37,36 @@ def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None
     if notebook is None:
         notebook = "ipykernel" in sys.modules
     if not notebook:
-        _follow(found, _print)
+        _track_progress(found, _print)
         print(file=sys.stderr)
         return
     ipython: Any = importlib.import_module("IPython.display")
     shown = ipython.display(ipython.HTML(_bar(0, 0, len(found))), display_id=True)
     arguments = (found, lambda *counts: shown.update(ipython.HTML(_bar(*counts))))
-    threading.Thread(target=_follow, args=arguments, name="starling-progress", daemon=True).start()
+    threading.Thread(target=_track_progress, args=arguments, name="starling-progress", daemon=True).start()
 
 
-def _follow(futures: Sequence[Future], show: Callable[[int, int, int], None]) -> None:
+def _track_progress(futures: Sequence[Future], show: Callable[[int, int, int], None]) -> None:
     """Calls `show` with the counts of done, failed and total tasks, until all are done."""
     failed, shown_at = 0, 0.0
-    for ended, future in enumerate(as_completed(futures), 1):
+    for done, future in enumerate(as_completed(futures), 1):
         failed += future.status != "finished"
-        if ended == len(futures) or time.monotonic() - shown_at >= _EVERY_SECONDS:
-            show(ended, failed, len(futures))
+        if done == len(futures) or time.monotonic() - shown_at >= _REFRESH_SECONDS:
+            show(done, failed, len(futures))
             shown_at = time.monotonic()
 
 
-def _told(ended: int, failed: int, total: int) -> str:
-    return f"{ended} of {total} tasks" + (f", {failed} failed" if failed else "")
+def _format_counts(done: int, failed: int, total: int) -> str:
+    return f"{done} of {total} tasks" + (f", {failed} failed" if failed else "")
 
 
-def _print(ended: int, failed: int, total: int) -> None:
-    marks = "#" * (40 * ended // total)
-    print(f"\r[{marks:40}] {_told(ended, failed, total)}", end="", file=sys.stderr, flush=True)
+def _print(done: int, failed: int, total: int) -> None:
+    marks = "#" * (40 * done // total)
+    print(f"\r[{marks:40}] {_format_counts(done, failed, total)}", end="", file=sys.stderr, flush=True)
 
 
-def _bar(ended: int, failed: int, total: int) -> str:
-    return f'<progress value="{ended}" max="{max(1, total)}"></progress> {_told(ended, failed, total)}'
+def _bar(done: int, failed: int, total: int) -> str:
+    return f'<progress value="{done}" max="{max(1, total)}"></progress> {_format_counts(done, failed, total)}'
 
 
 @contextlib.contextmanager

@@ -29,7 +29,7 @@ RECEIVE_FLAGS: Final = 0 if IS_PORTABLE else int(getattr(socket, "MSG_CMSG_CLOEX
 """Flags for `recvmsg`. Pass the received descriptors to :func:`close_on_exec`."""
 CAN_SEND_WITHOUT_WAITING: Final = not IS_PORTABLE
 """On a blocking socket, macOS may block on a full buffer despite `MSG_DONTWAIT`."""
-NO_ROOM_FOR_DESCRIPTOR: Final = (errno.ETOOMANYREFS, errno.EMSGSIZE)
+DESCRIPTOR_RETRY_ERRNOS: Final = (errno.ETOOMANYREFS, errno.EMSGSIZE)
 """Transient errors when sending a descriptor: Linux limits those in flight per user, and macOS fails on a full
 buffer."""
 IO_BYTES_MAX: Final = 1 << 30
@@ -43,7 +43,7 @@ _F_ADD_SEALS: Final = 1033
 _ALL_SEALS: Final = 0b1111
 
 _SOCKET_BUFFER_BYTES: Final = 256 * 1024
-"""About the default of Linux. That of macOS is 8 KiB."""
+"""Roughly Linux's default. The macOS default is 8 KiB."""
 _SHUTDOWN_POLL_SECONDS: Final = 0.1
 _WATCHDOG: Final = "trap '' HUP INT TERM; exec 3<&0; { read -r line <&3; kill -s KILL 0; } &"
 """Kills its process group on EOF. It runs in the background, so that it is not a child that a task could wait for."""
@@ -82,7 +82,7 @@ def process_age(pid: int | None) -> float:
     return 0
 
 
-def be_killed_first() -> None:
+def raise_oom_score() -> None:
     """Makes the OOM killer prefer this process over its node."""
     if not IS_PORTABLE:
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
@@ -118,7 +118,7 @@ def seal(descriptor: int) -> None:
 
 
 def write_some(descriptor: int, pieces: list[memoryview]) -> int:
-    """As `os.writev`, for pieces of any size."""
+    """Like `os.writev`, for buffers of any size."""
     if IS_PORTABLE and sum(map(len, pieces)) > IO_BYTES_MAX:
         return os.write(descriptor, pieces[0][:IO_BYTES_MAX])
     return os.writev(descriptor, pieces)

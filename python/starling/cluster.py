@@ -161,7 +161,7 @@ class Cluster:
         cores: int | None = None,
         *,
         jobs: int | None = None,
-    ) -> _Requested:
+    ) -> _ScaleResult:
         """Sets the cluster's target size, and stops adaptive scaling. Does not wait.
 
         Retiring workers finish their tasks and hand over their results first. The last worker therefore stays while it
@@ -173,10 +173,10 @@ class Cluster:
             The number of workers, their total memory such as `"100 GB"`, their total number of threads, or the number
             of jobs. The largest of these applies, rounded up to whole jobs.
         """
-        count = max(self._in_jobs(math.ceil, n, jobs, cores, memory), default=0)
-        self._check_room(count)
-        self._scaler.follow(Policy(count, count))
-        return _Requested()
+        count = max(self._to_job_counts(math.ceil, n, jobs, cores, memory), default=0)
+        self._check_capacity(count)
+        self._scaler.set_policy(Policy(count, count))
+        return _ScaleResult()
 
     def adapt(self, minimum: int | None = None, maximum: float | None = None, **options: Any) -> Adaptive:
         """Turns on adaptive scaling, so that the number of workers follows the load.
@@ -194,7 +194,7 @@ class Cluster:
         """
         return Adaptive(self, minimum=minimum, maximum=maximum, **options)
 
-    def _in_jobs(
+    def _to_job_counts(
         self,
         rounded: Callable[[float], int],
         workers: float | None,
@@ -224,7 +224,7 @@ class Cluster:
         """The number of workers that have joined or will join, without a change of the load."""
         return max(self._scaler.policy.minimum, self._scaler.size) * self._workers_per_job
 
-    def _check_room(self, jobs: int) -> None:
+    def _check_capacity(self, jobs: int) -> None:
         if jobs >= _UNBOUNDED:
             raise ValueError("this size is too large: give a finite one")
         if jobs > self._jobs_max:
@@ -259,7 +259,7 @@ class Cluster:
         except BaseException:
             question.withdraw()
             raise
-        question.told()
+        question.result()
 
     # State.
 
@@ -444,12 +444,12 @@ class Adaptive:
         minimum_memory: str | int | None = None,
         maximum_memory: str | int | None = None,
     ) -> None:
-        least = max(cluster._in_jobs(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0)
-        bounds = cluster._in_jobs(_within, maximum, maximum_jobs, maximum_cores, maximum_memory)
+        least = max(cluster._to_job_counts(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0)
+        bounds = cluster._to_job_counts(_round_maximum, maximum, maximum_jobs, maximum_cores, maximum_memory)
         most = min(bounds, default=max(least, cluster._default_maximum()))
-        cluster._check_room(least)
+        cluster._check_capacity(least)
         if least > most:
-            raise ValueError(f"the minimum takes {least} jobs and the maximum allows {most}: raise the maximum")
+            raise ValueError(f"the minimum needs {least} jobs and the maximum allows {most}: raise the maximum")
         most = min(most, cluster._jobs_max)
         self.cluster = cluster
         self.minimum = least * cluster._workers_per_job
@@ -458,7 +458,7 @@ class Adaptive:
         self.wait_count = _setting("wait_count", wait_count, 3)
         self.target_duration = _setting("target_duration", target_duration, 5)
         self._policy = Policy(least, most, self.interval, self.interval * self.wait_count, self.target_duration)
-        cluster._scaler.follow(self._policy)
+        cluster._scaler.set_policy(self._policy)
 
     def stop(self) -> None:
         """Stops adaptive scaling, and keeps the current size. Retiring workers are not replaced."""
@@ -470,7 +470,7 @@ class Adaptive:
         return f"<Adaptive: {self.minimum} to {self.maximum} workers>"
 
 
-class _Requested:
+class _ScaleResult:
     """The return value of `scale`: awaitable for asynchronous programs, and not displayed in notebooks."""
 
     def __await__(self) -> Generator[Any, None, None]:
@@ -480,7 +480,7 @@ class _Requested:
         pass
 
 
-def _within(jobs: float) -> int:
+def _round_maximum(jobs: float) -> int:
     """Rounds a maximum down to whole jobs, but a positive one to at least 1, or nothing could run."""
     return max(math.floor(jobs), int(jobs > 0))
 

@@ -44,7 +44,7 @@ class ClientExecutor(concurrent.futures.Executor):
         self._is_shut_down = False
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> concurrent.futures.Future[Any]:
-        """Runs `fn(*args, **kwargs)`. The future can be cancelled until the task has ended.
+        """Runs `fn(*args, **kwargs)`. The future can be cancelled until the task is done.
 
         Parameters
         ----------
@@ -56,11 +56,11 @@ class ClientExecutor(concurrent.futures.Executor):
         future = self._client.submit(fn, *args, **{**self._options, **kwargs})
         standard: concurrent.futures.Future[Any] = concurrent.futures.Future()
         self._pending.add(standard)
-        standard.add_done_callback(functools.partial(self._ended, future))
-        future.add_done_callback(functools.partial(_pass_on, standard))
+        standard.add_done_callback(functools.partial(self._on_done, future))
+        future.add_done_callback(functools.partial(_copy_outcome, standard))
         return standard
 
-    def _ended(self, future: Future, standard: concurrent.futures.Future[Any]) -> None:
+    def _on_done(self, future: Future, standard: concurrent.futures.Future[Any]) -> None:
         self._pending.discard(standard)
         if standard.cancelled():
             self._client.cancel(future, asynchronous=False)
@@ -85,7 +85,7 @@ class ClientExecutor(concurrent.futures.Executor):
             concurrent.futures.wait(pending)
 
 
-def _pass_on(standard: concurrent.futures.Future[Any], future: Future) -> None:
+def _copy_outcome(standard: concurrent.futures.Future[Any], future: Future) -> None:
     if future.cancelled():
         standard.cancel()
     if standard.set_running_or_notify_cancel():

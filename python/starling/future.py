@@ -129,7 +129,7 @@ class Future:
         (3, 1)
         """
         if self.client.asynchronous:
-            return self._once_ended_async(self._load, timeout)
+            return self._when_done_async(self._load, timeout)
         left = deadline(timeout)
         self._task.wait(left())
         if self._task.failure is not None:
@@ -141,23 +141,25 @@ class Future:
         """The result of a task that is done."""
         return self._task.fetch().load(self._task._session, timeout)
 
-    def _once_ended(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
+    def _when_done(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
         """Waits for the task, and returns `answer(remaining_timeout)`, or an awaitable of it for an asynchronous
         client."""
         if self.client.asynchronous:
-            return self._once_ended_async(answer, timeout)
+            return self._when_done_async(answer, timeout)
         left = deadline(timeout)
         self._task.wait(left())
         return answer(left())
 
-    async def _once_ended_async(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
+    async def _when_done_async(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
         import asyncio
 
         left = deadline(timeout)
         try:
             await asyncio.wait_for(called_back(self._task.when_done), left())
         except asyncio.TimeoutError:
-            raise TimeoutError(f"{self.key} has not ended in time: it continues, and can be awaited again") from None
+            raise TimeoutError(
+                f"{self.key} has not finished in time: it is still running, and can be awaited again"
+            ) from None
         if self._task._value is not None or self._task.failure is not None:
             return answer(left())
         return await event_loop.in_thread(answer, left())
@@ -175,7 +177,7 @@ class Future:
         >>> client.submit(divmod, 1, 0).exception()
         ZeroDivisionError(...)
         """
-        return self._once_ended(self._exception, timeout)  # type: ignore[no-any-return]
+        return self._when_done(self._exception, timeout)  # type: ignore[no-any-return]
 
     def _exception(self, timeout: float | None = None) -> BaseException | None:
         """The exception of a task that is done."""
@@ -197,7 +199,7 @@ class Future:
         >>> traceback.extract_tb(client.submit(invert, 0).traceback())[-1].name
         'invert'
         """
-        return self._once_ended(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
+        return self._when_done(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
 
     def cancel(self, reason: str | None = None, msg: str | None = None, asynchronous: bool | None = None) -> None:
         """Cancels the task and its dependents, even if other futures refer to them.
@@ -270,7 +272,7 @@ class Future:
         call_when_done(self._task, functools.partial(function, self))
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return self._once_ended_async(self._load, None).__await__()
+        return self._when_done_async(self._load, None).__await__()
 
     def __reduce__(self) -> tuple[Any, ...]:
         reduce_future = serialization.pickling.reduce_future
@@ -337,7 +339,7 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
         for value in futures:
             collect(value, found, in_graphs)
     elif isinstance(futures, Iterator):
-        raise TypeError(f"a {type(futures).__qualname__} can be read only once: make a list of it")
+        raise TypeError(f"a {type(futures).__qualname__} can be iterated only once: convert it to a list")
 
 
 def _may_hold_futures(value: Any) -> bool:
@@ -404,30 +406,30 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
     if futures and futures[0].client.asynchronous:
         return _wait_async(futures, timeout, count)  # type: ignore[return-value]
     wait_for(futures, timeout, count)
-    return _sorted_out(futures)
+    return _partition_done(futures)
 
 
 def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> None:
     """Blocks until `count` of the futures are done."""
     left, ended = deadline(timeout), threading.Event()
-    _when_ended(futures, count, ended.set)
+    _notify_when_done(futures, count, ended.set)
     if futures and not futures[0]._task._session.wait_for(ended, left()):
-        raise _still_pending(futures, timeout)
+        raise _pending_error(futures, timeout)
 
 
 async def _wait_async(futures: list[Future], timeout: float | str | None, count: int) -> DoneAndNotDoneFutures:
     import asyncio
 
-    ended = called_back(functools.partial(_when_ended, futures, count))
+    ended = called_back(functools.partial(_notify_when_done, futures, count))
     try:
         await asyncio.wait_for(ended, seconds(timeout))
     except asyncio.TimeoutError:
         if sum(future.done() for future in futures) < count:
-            raise _still_pending(futures, timeout) from None
-    return _sorted_out(futures)
+            raise _pending_error(futures, timeout) from None
+    return _partition_done(futures)
 
 
-def _when_ended(futures: list[Future], count: int, callback: Callable[[], None]) -> None:
+def _notify_when_done(futures: list[Future], count: int, callback: Callable[[], None]) -> None:
     """Calls `callback` once `count` of the futures are done."""
     pending = [future._task for future in futures if not future.done()]
     missing, lock = count - (len(futures) - len(pending)), threading.Lock()
@@ -445,11 +447,11 @@ def _when_ended(futures: list[Future], count: int, callback: Callable[[], None])
         task.when_done(count_one)
 
 
-def _still_pending(futures: list[Future], timeout: float | str | None) -> TimeoutError:
+def _pending_error(futures: list[Future], timeout: float | str | None) -> TimeoutError:
     return TimeoutError(f"after {timeout} s, {sum(not future.done() for future in futures)} futures are pending")
 
 
-def _sorted_out(futures: list[Future]) -> DoneAndNotDoneFutures:
+def _partition_done(futures: list[Future]) -> DoneAndNotDoneFutures:
     done = {future for future in futures if future.done()}
     if cancelled := [future for future in done if future.cancelled()]:
         raise errors.FutureCancelledError(f"{len(cancelled)} of the futures were cancelled, such as {cancelled[0].key}")
@@ -532,7 +534,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         # The caller may release its future meanwhile.
         own = Future(future._task, future.client, future.key)
 
-        def come() -> None:
+        def on_done() -> None:
             with lock:
                 count = pending.pop(own, 0)
                 if count > 1:
@@ -543,7 +545,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
         with lock:
             pending[own] += 1
-        own._task.when_done(come)
+        own._task.when_done(on_done)
 
     def update(self, futures: Iterable[Future]) -> None:
         """Adds futures to wait for.
@@ -602,10 +604,10 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
                 try:
                     future = self.queue.get(timeout=self._left())
                 except queue.Empty:
-                    raise self._late() from None
+                    raise self._timeout_error() from None
         return future
 
-    def _late(self) -> TimeoutError:
+    def _timeout_error(self) -> TimeoutError:
         return TimeoutError(f"after {self._timeout} s, {self.count()} futures are pending")
 
     def _result_of(self, future: Future) -> Any:
@@ -663,7 +665,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             try:
                 await asyncio.wait_for(called_back(self._wake_for_next), self._left())
             except asyncio.TimeoutError:
-                raise self._late() from None
+                raise self._timeout_error() from None
         if self.is_empty():
             raise StopAsyncIteration
         future = self._get()

@@ -49,12 +49,12 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     """The name that joblib calls up to version 1.4."""
 
     def retrieve_result_callback(self, out: Future) -> Any:
-        """The results of a batch that has ended."""
+        """The results of a completed batch."""
         self._futures.discard(out)
         return out._load()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Cancels the batches that have not ended."""
+        """Cancels the pending batches."""
         self._client.cancel(list(self._futures), asynchronous=False)
         self._futures.clear()
 

@@ -57,7 +57,7 @@ class LocalCluster(Cluster):
         divide the available cores among themselves. With `n_workers=0` the default is 1.
     processes
         False to run tasks in threads of this program, so that they share its modules and their state. Then a timeout
-        or a cancellation cannot stop a task, a crash in a task ends the program, and `memory_limit` covers only
+        or a cancellation cannot stop a task, a crash in a task kills the program, and `memory_limit` covers only
         results.
     memory_limit
         The memory limit of each worker, including its processes. By default memory is divided like the cores.

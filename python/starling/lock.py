@@ -32,24 +32,24 @@ _PROCESS_SECONDS: Final = 5.0
 """The additional time for which it keeps its process to itself. It may hold a process-local lock that the next task
 would take after ours. Sharing the process is needed only if the holder waits for queued tasks."""
 
-_sharing: set[Question] = set()
+_long_waits: set[Question] = set()
 """The lock requests of this process's tasks that have waited longer than that."""
 
 
 def _wait_for_lease(question: Question) -> Any:
     """Sends the request and waits. A blocked task yields in stages: first its slot, and then its process."""
     session = question.ask()._session
-    keeping = (None, _SLOT_SECONDS), (wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS, _PROCESS_SECONDS)
-    if _sharing or not any(session.wait_for(question.arrived, seconds, flags) for flags, seconds in keeping):
-        _sharing.add(question)
+    stages = (None, _SLOT_SECONDS), (wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS, _PROCESS_SECONDS)
+    if _long_waits or not any(session.wait_for(question.arrived, seconds, flags) for flags, seconds in stages):
+        _long_waits.add(question)
         try:
             session.wait_for(question.arrived, None, wire.NOT_FOR_TASKS)
         finally:
-            _sharing.discard(question)
-    return question.told()
+            _long_waits.discard(question)
+    return question.result()
 
 
-def _wait_in_place(question: Question) -> Any:
+def _wait_in_slot(question: Question) -> Any:
     """Sends the request and waits, without yielding the task's slot."""
     return question.answer(flags=None)
 
@@ -74,15 +74,15 @@ class _Leased:
     def _acquire(self, limit: float | None) -> bool:
         client = self._own_client()
         question = Question(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
-        return ask(client, question, self._take, self._give_back, self._wait)
+        return ask(client, question, self._record_lease, self._release_late_lease, self._wait)
 
-    def _take(self, token: int | None) -> bool:
+    def _record_lease(self, token: int | None) -> bool:
         if token is not None:
             self._tokens.append(token)
             self._thread = threading.get_ident()
         return token is not None
 
-    def _give_back(self, token: int) -> None:
+    def _release_late_lease(self, token: int) -> None:
         assert self._client is not None
         with contextlib.suppress(errors.ClusterLost):
             Question(self._client._session, "release", {"name": self.name, "token": token}).ask()
@@ -92,13 +92,13 @@ class _Leased:
         if not self._tokens or self._client is None:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
         question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
-        return ask(self._client, question, lambda _: None, wait=_wait_in_place)
+        return ask(self._client, question, lambda _: None, wait=_wait_in_slot)
 
     def get_value(self) -> int:
         """Returns the number of leases currently held across the cluster."""
         client = self._own_client()
         question = Question(client._session, "holders", {"name": self.name, "leases": self._leases})
-        return ask(client, question, int, wait=_wait_in_place)
+        return ask(client, question, int, wait=_wait_in_slot)
 
     def close(self) -> Any:
         """Releases all leases held by this object. The cluster keeps no state for a lock or semaphore without
@@ -191,7 +191,7 @@ class _FileLock(Lock):
     """The lock under which Dask and xarray write a file. Its holders never wait for tasks, so waiters keep their
     slots."""
 
-    _wait = staticmethod(_wait_in_place)
+    _wait = staticmethod(_wait_in_slot)
 
     @classmethod
     def of(cls, path: object) -> _FileLock:

@@ -74,7 +74,7 @@ class MultiLock:
 
         # Locks are always acquired in sorted order, and a caller that needs only some never blocks on one.
         wait = left if count == len(locks) else lambda: 0.0
-        while not await _take(locks, count, wait):
+        while not await _acquire_some(locks, count, wait):
             if left() == 0:
                 return False
             await asyncio.sleep(random.SystemRandom().uniform(*_RETRY_SECONDS))
@@ -120,7 +120,7 @@ class MultiLock:
         return f"<MultiLock: {self.names}>"
 
 
-async def _take(locks: list[Any], count: int, wait: Callable[[], float | None]) -> bool:
+async def _acquire_some(locks: list[Any], count: int, wait: Callable[[], float | None]) -> bool:
     """Acquires `count` of the locks, or none."""
     missing = count
     try:

@@ -140,7 +140,7 @@ class Scheduler:
         self._update_observer()
 
     def __getattr__(self, name: str) -> Any:
-        advice = "this object only stands in for Dask's scheduler, so ask the client about tasks and workers"
+        advice = "this object only emulates Dask's scheduler, so use the client to inspect tasks and workers"
         raise AttributeError(f"there is no Scheduler.{name}: {advice}")
 
     # Methods that clients call by name, so they cannot be renamed.
@@ -151,14 +151,14 @@ class Scheduler:
         if "dask_scheduler" in _parameters_of(function):
             kwargs = {**kwargs, "dask_scheduler": self}
         call = functools.partial(function, *args, **kwargs)
-        return await _called(call) if waits else self.loop.add_callback(call)
+        return await _call_maybe_async(call) if waits else self.loop.add_callback(call)
 
     async def _handle(self, name: str, kwargs: Any) -> Any:
         if name not in self.handlers:
             raise no_handler(name)
         handler = self.handlers[name]
         connection = [None] if _parameters_of(handler)[:1] in (["comm"], ["stream"]) else []
-        return await _called(handler, *connection, **kwargs)
+        return await _call_maybe_async(handler, *connection, **kwargs)
 
     async def _register(self, pickled: bytes, name: str, is_idempotent: bool) -> None:
         if is_idempotent and name in self.plugins:
@@ -185,7 +185,7 @@ class Scheduler:
     async def _start_plugin(self, pickled: bytes) -> Any:
         plugin = serialization.loads([pickled])
         if "start" in hooks_of(plugin):
-            await _called(plugin.start, self)
+            await _call_maybe_async(plugin.start, self)
         return plugin
 
     async def _restore_plugins(self) -> None:
@@ -231,7 +231,7 @@ class Scheduler:
         for name, plugin in list(self.plugins.items()):
             try:
                 if method := getattr(plugin, hook, None):
-                    await _called(method, *args, **kwargs)
+                    await _call_maybe_async(method, *args, **kwargs)
             except Exception:
                 _logger.exception("%s of the scheduler plugin %r has failed", hook, name)
 
@@ -247,7 +247,7 @@ def no_plugin(name: str) -> Exception:
     return ValueError(f"there is no scheduler plugin {name!r}: `dask_scheduler.plugins` has their names")
 
 
-async def _called(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+async def _call_maybe_async(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     result = function(*args, **kwargs)
     return await result if inspect.isawaitable(result) else result
 

@@ -82,7 +82,7 @@ class SchedulerPlugin:
         """
 
     def transition(self, key: Any, start: str, finish: str, *args: Any, stimulus_id: str, **kwargs: Any) -> Any:
-        """Called when an attempt of a task has ended.
+        """Called when a task attempt completes.
 
         Parameters
         ----------

@@ -48,10 +48,10 @@ class _Shared:
         self,
         request: str,
         then: Callable[[Any], _T],
-        give_back: Callable[[Any], None] = lambda answer: None,
+        on_late_answer: Callable[[Any], None] = lambda answer: None,
         **details: Any,
     ) -> _T:
-        return ask(self._resolved_client(), self._question(request, **details), then, give_back)
+        return ask(self._resolved_client(), self._question(request, **details), then, on_late_answer)
 
     def _question(self, request: str, **details: Any) -> Question:
         session = self._resolved_client()._session
@@ -94,16 +94,16 @@ def _milliseconds(timeout: float | str | None) -> int | None:
     return None if limit is None else max(0, round(limit * 1000))
 
 
-def _nothing(answer: object) -> None:
+def _ignore_answer(answer: object) -> None:
     return None
 
 
-def _in_time(then: Callable[[Any], _T], late: str) -> Callable[[Any], _T]:
+def _or_timeout(then: Callable[[Any], _T], timeout_message: str) -> Callable[[Any], _T]:
     """Wraps `then`, so that an empty response raises `TimeoutError` with this message."""
 
     def take(answer: Any) -> _T:
         if answer is None:
-            raise TimeoutError(late)
+            raise TimeoutError(timeout_message)
         return then(answer)
 
     return take
@@ -132,11 +132,11 @@ class Event(_Shared):
 
     def set(self) -> None:
         """Sets the event, and wakes all waiters."""
-        return self._ask("set_event", _nothing)
+        return self._ask("set_event", _ignore_answer)
 
     def clear(self) -> None:
         """Clears the event, so that it can be waited for again."""
-        return self._ask("clear_event", _nothing)
+        return self._ask("clear_event", _ignore_answer)
 
     def is_set(self) -> bool:
         """True if the event is set."""
@@ -182,7 +182,7 @@ class Variable(_Shared):
         timeout
             Accepted for compatibility with Dask, and ignored.
         """
-        return self._store(value, self._replacement, _nothing, may_wait=False)
+        return self._store(value, self._replacement, _ignore_answer, may_wait=False)
 
     def _replacement(self, text: str | None) -> Question:
         return Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
@@ -197,8 +197,8 @@ class Variable(_Shared):
         """
 
         def read(then: Callable[[str], Any]) -> Any:
-            late = f"the variable {self.name} has had no value for {timeout} s"
-            return self._ask("get_variable", _in_time(then, late), wait_ms=_milliseconds(timeout))
+            timeout_message = f"the variable {self.name} has had no value for {timeout} s"
+            return self._ask("get_variable", _or_timeout(then, timeout_message), wait_ms=_milliseconds(timeout))
 
         def load(text: str) -> Any:
             try:
@@ -214,7 +214,7 @@ class Variable(_Shared):
 
     def delete(self) -> None:
         """Removes the value."""
-        return ask(self._resolved_client(), self._replacement(None), _nothing)
+        return ask(self._resolved_client(), self._replacement(None), _ignore_answer)
 
 
 class Queue(_Shared):
@@ -255,7 +255,7 @@ class Queue(_Shared):
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         limits = {"maxsize": self.maxsize, "wait_ms": _milliseconds(timeout)}
-        check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
+        check = _or_timeout(_ignore_answer, f"the queue {self.name} has been full for {timeout} s")
         return self._store(value, lambda text: self._question("put", value=text, **limits), check, self.maxsize > 0)
 
     def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
@@ -278,20 +278,20 @@ class Queue(_Shared):
                 if is_awaited(self._resolved_client())
                 else self._resolved_client().sync(self._get_batch, batch, asynchronous=False)
             )
-        load = _in_time(self._load, f"the queue {self.name} has been empty for {timeout} s")
-        return self._ask("get", load, self._give_back, wait_ms=_milliseconds(timeout))
+        load = _or_timeout(self._load, f"the queue {self.name} has been empty for {timeout} s")
+        return self._ask("get", load, self._requeue, wait_ms=_milliseconds(timeout))
 
     async def _get_batch(self, size: bool | int) -> list[Any]:
         texts: list[str] = []
         count, wait_ms = (await cast(Any, self.qsize()), 0) if size is True else (size, None)
         try:
             while len(texts) < count and (
-                text := await self._ask("get", lambda it: it, self._give_back, wait_ms=wait_ms)
+                text := await self._ask("get", lambda it: it, self._requeue, wait_ms=wait_ms)
             ):
                 texts.append(text)
         except BaseException:
             for text in texts:
-                self._give_back(text)
+                self._requeue(text)
             raise
         return self._load_batch(texts)
 
@@ -303,7 +303,7 @@ class Queue(_Shared):
                 values.append(_shared_values.load(text, client))
             except BaseException:
                 for other in texts[:index] + texts[index + 1 :]:
-                    self._give_back(other)
+                    self._requeue(other)
                 _shared_values.unlink(text, client._session)
                 raise
         for text in texts:
@@ -316,7 +316,7 @@ class Queue(_Shared):
         finally:
             _shared_values.unlink(text, self._resolved_client()._session)
 
-    def _give_back(self, text: str) -> None:
+    def _requeue(self, text: str) -> None:
         self._question("put", value=text, maxsize=0, wait_ms=None).ask()
 
     def qsize(self) -> int:

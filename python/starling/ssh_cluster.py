@@ -104,7 +104,9 @@ class SSHCluster(Cluster):
             node = RemoteNode(first, _scheduler_arguments(scheduler), self._read_secret())
             undo.callback(node.stop)
             node.wait_until_ready(seconds(timeout))
-            contacts = [scheduler.contact_address] if scheduler.contact_address else map(_address, _for_others(node))
+            contacts = (
+                [scheduler.contact_address] if scheduler.contact_address else map(_address, _external_addresses(node))
+            )
             self._worker_arguments += [f"--join={address}" for address in contacts]
             super().__init__(
                 workers_per_job=count,
@@ -211,19 +213,19 @@ def _arguments(options: Mapping[str, Any]) -> list[str]:
 def _scheduler_arguments(options: SchedulerOptions) -> list[str]:
     if options.interface and (options.host or options.port):
         raise ValueError("scheduler_options has an interface with a host or port: give its IP address as the host")
-    place = {"interface": options.interface} if options.interface else {"host": options.host or "0.0.0.0"}
+    binding = {"interface": options.interface} if options.interface else {"host": options.host or "0.0.0.0"}
     dashboard = {"dashboard_address": options.dashboard_address, "no_dashboard": options.dashboard_address is None}
-    return _arguments({"role": "scheduler", "no_data_dir": True, "port": options.port, **place, **dashboard})
+    return _arguments({"role": "scheduler", "no_data_dir": True, "port": options.port, **binding, **dashboard})
 
 
-def _for_others(node: RemoteNode) -> list[tuple[str, int]]:
+def _external_addresses(node: RemoteNode) -> list[tuple[str, int]]:
     """A node's addresses that are not loopback, or else all."""
     return [(ip, port) for ip, port in node.addresses if not ipaddress.ip_address(ip).is_loopback] or node.addresses
 
 
 def _reachable_address(scheduler: RemoteNode) -> str:
     """The address by which this machine reaches the scheduler. Behind NAT, that is none of the scheduler's own."""
-    own = _for_others(scheduler)
+    own = _external_addresses(scheduler)
     candidates = [(scheduler.host.real_name(), own[0][1]), *own]
     for candidate in candidates:
         with contextlib.suppress(OSError), socket.create_connection(candidate, _CONNECT_SECONDS) as connection:

@@ -1,4 +1,4 @@
-"""The program that `STARLING_PROGRAM` names, and clusters of it."""
+"""Fixtures: the `starling` binary given by `STARLING_PROGRAM`, and clusters that run it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselects the tests that are for the other build of the program."""
+    """Deselects the tests that need the other build of the binary, full or minimal."""
     has_sql = subprocess.run([find_program(), "sql", "--help"], capture_output=True).returncode == 0
     mark = "minimal_program" if has_sql else "full_program"
     config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker(mark)])
@@ -37,7 +37,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def find_program() -> str:
-    """The path of the program that clients start. Without it no test runs."""
+    """The path of the `starling` binary, without which no test can run."""
     path = os.environ.get("STARLING_PROGRAM")
     if not path or shutil.which(path) is None:
         problem = f"{path} is not an executable file" if path else "STARLING_PROGRAM is not set"

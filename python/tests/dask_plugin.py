@@ -1,6 +1,7 @@
-"""Has Dask's own tests compute on a cluster of two slots: `pytest -p dask_plugin --pyargs dask.bag`.
+"""Runs Dask's own tests on a two-slot cluster: `pytest -p dask_plugin --pyargs dask.bag`.
 
-Those tests name Dask's schedulers, so each of these becomes the client's. `CONTRIBUTING.md` has the command.
+Those tests select Dask's schedulers by name, so each name is redirected to the client. `CONTRIBUTING.md` has the
+command.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import pytest
 
 from starling import Client
 
-# Tests that cannot pass here, by the reason. A name that several modules have follows its module or package.
+# Known failures, grouped by reason. A test name that occurs in several modules is qualified by its module or package.
 KNOWN = {
     "looks into the process of the tasks": (
         "test_bag_with_single_callable",
@@ -133,7 +134,7 @@ for name in list(dask.base.named_schedulers):
 
 @pytest.fixture(autouse=True)
 def _scheduler() -> Any:
-    """Tests that set a scheduler of their own leave none behind."""
+    """Restores the scheduler after tests that set their own."""
     with dask.config.set(scheduler=client):
         yield
 

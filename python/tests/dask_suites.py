@@ -1,4 +1,4 @@
-"""Runs the tests of others on a cluster of two slots. Arguments that are not named here go to pytest.
+"""Runs upstream test suites on a two-slot cluster. Unknown arguments are passed to pytest.
 
 python tests/dask_suites.py                     a selection of the tests of Dask, and those of xarray about Dask
 python tests/dask_suites.py --quick             a part of them that takes less than two minutes
@@ -94,7 +94,7 @@ def main() -> int:
         chosen = ["-p", "distributed_plugin", "--noconftest", "-c", os.devnull, "--rootdir", str(tests)]
         chosen += ["-W", "ignore::pytest.PytestUnknownMarkWarning"]
         chosen += [str(tests / f"{name}.py") for name in CLIENT]
-    # Dask's tests are small. More threads for each array would only be in each other's way.
+    # Dask's tests are small, so more threads per array would only cause contention.
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     # Long tracebacks print arguments, and a test that is known to fail has an array whose memory it has closed.
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *chosen, *options]

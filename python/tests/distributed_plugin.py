@@ -1,7 +1,7 @@
-"""Runs the tests of Dask's own client on this one: `python tests/dask_suites.py --client FOLDER`.
+"""Runs the client tests of `distributed` against Starling: `python tests/dask_suites.py --client FOLDER`.
 
-These are the tests that need nothing but a client, and no inside of Dask's scheduler or workers. In their modules, the
-names of Dask's client stand for Starling's. `CONTRIBUTING.md` has the command.
+It selects the tests that need only a client, and no internals of Dask's scheduler or workers. In their modules, the
+names imported from `distributed` are replaced by Starling's. `CONTRIBUTING.md` has the command.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from starling._distributed import NAMES, resolve
 
 _NAMES = {name.partition(".")[2]: resolve(name) for name in NAMES if name.rpartition(".")[0] == "distributed"}
 
-# Tests that are left out, by the reason.
+# Excluded tests, grouped by reason.
 LEFT_OUT = {
     "the name of a data set is a string": (
         "test_publish::test_datasets_delitem",
@@ -77,12 +77,12 @@ def client() -> Iterator[Client]:
 
 @pytest.fixture
 def c(client: Client) -> Client:
-    """The name that some tests give it."""
+    """An alias of `client` that some tests use."""
     return client
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Changes a module before its fixtures are looked up."""
+    """Patches a test module before its fixtures are collected."""
     if isinstance(collector, pytest.Module):
         _change(collector.obj)
 
@@ -101,12 +101,12 @@ def _change(module: types.ModuleType) -> None:
     for name, value in names.items():
         is_helper = isinstance(value, types.FunctionType) and not name.startswith("test_")
         if is_helper and (_is_theirs(value) or value.__module__ == module.__name__):
-            # Workers cannot import it, and get its code.
+            # Workers cannot import the module, so it is pickled by value.
             value.__module__ = "__main__"
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves out what needs more than a client, and what is listed above."""
+    """Deselects the tests that need more than a client, and those listed above."""
     left_out = {name for names in LEFT_OUT.values() for name in names}
     chosen = []
     for item in items:

@@ -1,4 +1,4 @@
-"""Compares results of dask.dataframe, independently of the comparison that the package itself has."""
+"""Compares dask.dataframe results, independently of the package's own comparison code."""
 
 from typing import Any, NamedTuple
 from unittest import mock

@@ -1,4 +1,5 @@
-"""Runs random dask.dataframe programs on the engine and as Python tasks: `frame_differential.py SEED COUNT`.
+"""Differential testing of random dask.dataframe programs, on the engine and as Python tasks:
+`frame_differential.py SEED COUNT`.
 
 Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
 native as a whole must also have pandas' values. The one exception is "Dask differs": the engine has pandas' values,

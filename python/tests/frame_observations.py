@@ -1,4 +1,4 @@
-"""The ways in which a program can look at a lazy frame. Each runs with the executor that Dask's settings select."""
+"""The ways in which a program can materialize a lazy DataFrame. Each uses the executor that Dask's settings select."""
 
 import random
 import tempfile

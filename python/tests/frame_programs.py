@@ -1,4 +1,4 @@
-"""Random programs over awkward values, which pandas and dask.dataframe can both run."""
+"""Generates random programs over edge-case values, which both pandas and dask.dataframe can run."""
 
 import datetime
 import random
@@ -40,11 +40,11 @@ class Program:
     lines: list[str]
     """Each is an expression of `f`, the value of the line before."""
     model: object
-    """What pandas makes of the last line."""
+    """pandas' result for the last line."""
     expected: list[object] = field(default_factory=list)
     """pandas' values of the lines, for as long as `has_values` held."""
     has_values: bool = True
-    """False once the values depend on Dask's partitions, so that pandas tells only the columns."""
+    """False once the values depend on Dask's partitioning, so that pandas determines only the columns."""
     has_order: bool = True
     """True while Dask has the rows in pandas' order."""
     has_column_order: bool = True

@@ -1,4 +1,4 @@
-"""Small frames of awkward values in many layouts, as inputs of random dask.dataframe programs."""
+"""Small DataFrames with edge-case values in many layouts, as inputs of random dask.dataframe programs."""
 
 import csv
 import random

@@ -1,4 +1,4 @@
-"""Rows of all types for Delta Lake and Iceberg tables, and conditions by which files may be skipped."""
+"""Test rows of all types for Delta Lake and Iceberg tables, and random filters that exercise file pruning."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Beside `dask_plugin`, has Dask's own tests use the engine for frames of any size, and counts how often they do."""
+"""Used with `dask_plugin`: makes Dask's own tests use the engine at any data size, and counts how often they do."""
 
 import dask
 import pytest

@@ -1,4 +1,4 @@
-"""Nodes that run in processes of their own."""
+"""A test cluster whose nodes run as separate processes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Nodes:
         self.address = listening.findall(log.read_text())[0]
 
     def start_worker(self, name: str, *before: Path, options: Sequence[str] = ("--python", sys.executable)) -> None:
-        """Starts a worker, whose Python looks into these folders first."""
+        """Starts a worker, with these directories prepended to its Python path."""
         role = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
         self.start(name, [*role, *options], *before)
 
@@ -57,7 +57,7 @@ class Nodes:
         process.wait()
 
     def run(self, *command: str) -> str:
-        """What a command of the program prints about this cluster."""
+        """Runs a `starling` command against this cluster, and returns its output."""
         joined = [self.program, *command, "--join", self.address, "--secret-file", str(self.secret)]
         environment = {**os.environ, "HOME": str(self.folder)}
         ended = subprocess.run(joined, env=environment, capture_output=True, text=True, timeout=PATIENCE)

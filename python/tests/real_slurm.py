@@ -47,7 +47,7 @@ def nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: st
 
 
 @pytest.mark.parametrize(("ending", "code"), [("exit 3", 3), ("scancel -b -s TERM $SLURM_JOB_ID; exec sleep 600", 143)])
-def test_the_batch_script_ends_its_nodes_in_order(ending: str, code: int) -> None:
+def test_the_batch_script_shuts_its_nodes_down_in_order(ending: str, code: int) -> None:
     program = f'"$STARLING_NODE" status --join "$STARLING_ADDRESS" > status; {ending}'
     job = run("sbatch", "--parsable", BATCH_SCRIPT, "sh", "-c", program)
     until(lambda: not jobs())
@@ -84,7 +84,7 @@ def test_an_adaptive_cluster_has_jobs_only_while_there_is_work() -> None:
         until(lambda: not jobs())
 
 
-def test_results_outlast_the_wall_time_of_the_only_job() -> None:
+def test_results_survive_the_wall_time_of_the_only_job() -> None:
     with slurm(n_workers=1, walltime="00:01:00") as cluster, Client(cluster) as client:
         future = client.submit(os.getenv, "SLURM_JOB_ID")
         first = future.result(PATIENCE)
@@ -118,7 +118,7 @@ def test_a_job_that_fails_is_reported_and_replaced(monkeypatch: pytest.MonkeyPat
     assert caplog.text.count("has ended before a worker joined") == 1
 
 
-def test_a_refusal_has_the_message_of_slurm() -> None:
+def test_a_rejected_job_reports_the_slurm_error() -> None:
     with slurm(n_workers=1, queue="none") as cluster, pytest.raises(RuntimeError, match="invalid partition"):
         cluster.wait_for_workers(1, PATIENCE)
 

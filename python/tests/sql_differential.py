@@ -1,4 +1,4 @@
-"""Compares the answers to random queries with DuckDB's. A seed determines the tables and the queries.
+"""Differential testing of random SQL queries against DuckDB. A seed determines the tables and the queries.
 
 STARLING_PROGRAM=... PYTHONPATH=python python python/tests/sql_differential.py --seeds 200
 """

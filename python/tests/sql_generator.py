@@ -1,4 +1,4 @@
-"""Random tables, and random queries over them that have one right answer.
+"""Generates random tables, and random queries over them that have a deterministic result.
 
 Every table and derived table has the same columns: integers `id`, `k` and `n`, a float `x` and a string `s`.
 `k` is skewed. Floats are multiples of 1/4, so that their sums do not depend on the order. The table `edges` has

@@ -1,4 +1,4 @@
-"""Runs SQL over tables that other programs wrote, and compares the rows."""
+"""A helper that runs SQL over tables written by other tools, and compares the rows."""
 
 from __future__ import annotations
 

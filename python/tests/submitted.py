@@ -1,4 +1,4 @@
-"""The calls that a client sends."""
+"""Intercepts the calls that a client submits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[b
     send = connection.send
 
     def listen(data: bytes, descriptor: int = -1) -> None:
-        for frame in wire._frames(data, deque([descriptor]))[0]:
+        for frame in wire._parse_frames(data, deque([descriptor]))[0]:
             if frame.kind == wire.SUBMIT:
                 note(frame.body)
             elif frame.kind == wire.SUBMIT_ALL:

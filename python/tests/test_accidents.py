@@ -1,4 +1,4 @@
-"""Accidents that cost a program only time, one at a time. `test_faults.py` mixes them."""
+"""Recovery from single faults, which must not change any result. `test_faults.py` combines them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def holders(client: Client, future: Future) -> list[str]:
     return [workers[address]["name"] for address in client.who_has([future])[future.key]]
 
 
-def die_at_first(folder: Path, times: int) -> int:
+def crash_on_first_attempt(folder: Path, times: int) -> int:
     tries = len(os.listdir(folder))
     (folder / str(tries)).touch()
     if tries < times:
@@ -29,7 +29,7 @@ def die_at_first(folder: Path, times: int) -> int:
 
 
 def test_a_task_whose_process_is_killed_runs_again(client: Client, tmp_path: Path) -> None:
-    assert client.submit(die_at_first, tmp_path, 2).result() == 2
+    assert client.submit(crash_on_first_attempt, tmp_path, 2).result() == 2
 
 
 def test_a_task_that_kills_every_process_fails_after_the_allowed_failures(nodes: Nodes, tmp_path: Path) -> None:
@@ -37,8 +37,8 @@ def test_a_task_that_kills_every_process_fails_after_the_allowed_failures(nodes:
     nodes.start_scheduler("--allowed-failures", "1")
     nodes.start_worker("first")
     (tries := tmp_path / "tries").mkdir()
-    with nodes.client() as client, pytest.raises(starling.KilledWorker, match="die_at_first"):
-        client.submit(die_at_first, tries, 100).result(PATIENCE)
+    with nodes.client() as client, pytest.raises(starling.KilledWorker, match="crash_on_first_attempt"):
+        client.submit(crash_on_first_attempt, tries, 100).result(PATIENCE)
     assert len(os.listdir(tries)) == 2
 
 
@@ -73,7 +73,7 @@ def test_a_value_waits_for_a_scheduler(nodes: Nodes) -> None:
         assert length.result(PATIENCE) == 2 << 20
 
 
-def test_a_data_set_outlasts_all_nodes(nodes: Nodes) -> None:
+def test_a_dataset_survives_a_restart_of_all_nodes(nodes: Nodes) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
         client.publish_dataset(kept={"number": client.submit(abs, -7)})
@@ -85,7 +85,7 @@ def test_a_data_set_outlasts_all_nodes(nodes: Nodes) -> None:
         assert client.get_dataset("kept")["number"].result(PATIENCE) == 7
 
 
-def test_a_worker_without_python_gets_no_tasks_and_is_named(nodes: Nodes) -> None:
+def test_a_worker_without_python_gets_no_tasks_and_is_reported(nodes: Nodes) -> None:
     nodes.start_worker("plain", options=())
     with nodes.client() as client:
         until(lambda: client.scheduler_info()["workers"])

@@ -47,7 +47,7 @@ def counter(client: Client) -> Any:
     return client.submit(Counter, client.submit(abs, -10), actor=True).result()
 
 
-def test_calls_run_in_order_also_beyond_the_window(counter: Actor) -> None:
+def test_calls_run_in_order_beyond_the_outstanding_call_limit(counter: Actor) -> None:
     first = counter.total + 1
     calls = [counter.add() for _ in range(5000)]
     assert [call.result(PATIENCE) for call in calls] == list(range(first, first + 5000))
@@ -144,7 +144,7 @@ def test_an_asynchronous_client_awaits_calls_and_attributes(client: Client) -> N
     assert asyncio.run(main()) == (2, 2)
 
 
-def test_a_named_actor_outlasts_its_client_the_scheduler_and_its_worker(nodes: Nodes) -> None:
+def test_a_named_actor_survives_its_client_the_scheduler_and_its_worker(nodes: Nodes) -> None:
     for name in "abc":
         nodes.start_worker(name)
     with nodes.client() as client:
@@ -171,7 +171,7 @@ def test_a_named_actor_outlasts_its_client_the_scheduler_and_its_worker(nodes: N
     assert '"restarts":2' in nodes.run("actors", "--output", "json")
 
 
-def test_an_actor_that_ends_while_nobody_leads_gets_its_name_back(nodes: Nodes) -> None:
+def test_an_actor_that_dies_without_a_leader_gets_its_name_back(nodes: Nodes) -> None:
     nodes.start_worker("a")
     log = nodes.folder / "a.log"
     with nodes.client() as client:

@@ -1,4 +1,4 @@
-"""The addresses of workers and of the scheduler, and what a client tells by them."""
+"""Worker and scheduler addresses, and the client methods that use them."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_task_connects_by_address_without_the_secret(nodes: Nodes, tmp_path: P
         assert client.retire_workers([worker])[worker]["name"] == "first"
 
 
-def test_a_worker_without_a_port_has_the_name_of_its_machine(nodes: Nodes) -> None:
+def test_a_worker_without_a_port_uses_its_host_name(nodes: Nodes) -> None:
     options = ["--no-listen", "--threads", "3", "--resources", "gpu=2", "--python", sys.executable]
     nodes.start("hidden", ["--role", "worker", "--join", nodes.address, *options])
     with nodes.client() as client:
@@ -82,7 +82,7 @@ def test_a_worker_without_a_port_has_the_name_of_its_machine(nodes: Nodes) -> No
         assert client.run_once(own_address) == {worker.address: worker.address}
 
 
-def test_another_protocol_and_certificates_are_refused() -> None:
+def test_another_protocol_and_certificates_are_rejected() -> None:
     with pytest.raises(ValueError, match="give tcp://"):
         Client("ucx://127.0.0.1:0")
     with pytest.raises(TypeError, match="secret_file"):
@@ -98,7 +98,7 @@ def test_the_clients_of_tasks_have_keys_of_their_own(client: Client) -> None:
     assert client.submit(nested, client.scheduler.address).result(PATIENCE) == ([0, 1, 0, 1], "x")
 
 
-def test_a_name_goes_before_the_prefix_of_an_id() -> None:
+def test_a_name_takes_precedence_over_an_id_prefix() -> None:
     ids = {"a": "bc6b", "b": "9f1e"}
     workers = [{"name": name, "host": "vm", "id": it, "address": f"tcp://vm:1/{it}"} for name, it in ids.items()]
     assert address_forms.select(workers, "b") == workers[1:]

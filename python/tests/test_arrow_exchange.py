@@ -1,4 +1,4 @@
-"""Partitions between Python tasks and queries, and tables of exact files."""
+"""Arrow partitions exchanged between Python tasks and queries, and tables of explicit file lists."""
 
 from __future__ import annotations
 

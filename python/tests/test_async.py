@@ -36,7 +36,7 @@ def test_exceptions_are_awaited() -> None:
     assert isinstance(answer_of(ask), ZeroDivisionError)
 
 
-def test_the_ends_of_futures_are_awaited() -> None:
+def test_future_completion_is_awaitable() -> None:
     async def ask(client: Any) -> Any:
         futures = client.map(abs, [-1, -2, -3])
         await wait(futures)
@@ -59,7 +59,7 @@ def test_dask_shuffles_by_tasks() -> None:
     assert answer_of(ask) == "tasks"
 
 
-def test_a_result_has_a_time_limit() -> None:
+def test_result_times_out() -> None:
     async def ask(client: Any) -> Any:
         future = client.submit(time.sleep, 600)
         try:
@@ -70,24 +70,24 @@ def test_a_result_has_a_time_limit() -> None:
     assert answer_of(ask) is None
 
 
-def test_a_client_that_was_not_awaited_says_so() -> None:
+def test_using_an_unawaited_client_raises() -> None:
     with pytest.raises(RuntimeError, match="await Client"):
         Client(asynchronous=True).submit(abs, 1)
 
 
-def test_a_plain_with_is_refused() -> None:
+def test_a_plain_with_is_rejected() -> None:
     with pytest.raises(TypeError, match="async with"), Client(asynchronous=True):
         pass
 
 
-def test_nothing_is_awaited() -> None:
+def test_empty_inputs_are_awaitable() -> None:
     async def ask(client: Any) -> Any:
         return await wait([])
 
     assert answer_of(ask) == (set(), set())
 
 
-def test_a_future_still_comes_after_a_wait_for_it_was_given_up() -> None:
+def test_a_future_is_still_yielded_after_a_cancelled_wait() -> None:
     async def ask(client: Any) -> Any:
         coming = as_completed([client.submit(time.sleep, 1)])
         with contextlib.suppress(asyncio.TimeoutError):
@@ -97,7 +97,7 @@ def test_a_future_still_comes_after_a_wait_for_it_was_given_up() -> None:
     assert answer_of(ask) == 1
 
 
-def test_many_waits_hold_up_no_other_question() -> None:
+def test_many_waits_do_not_block_other_requests() -> None:
     async def ask(client: Any) -> Any:
         endless = client.submit(time.sleep, 600)
         waits = asyncio.gather(*(each([endless]) for each in [client.gather, wait] * 40), return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Job scripts, and what the commands of batch systems print. `real_slurm.py` has the tests with a real one."""
+"""Job scripts, and parsing the output of batch system commands. `real_slurm.py` tests against a real Slurm."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_job_is_renewed_before_its_wall_time(kind: Kind, options: dict[str, An
     assert script(kind, **options).renewal_age == walltime - 270
 
 
-def test_arguments_go_before_the_configuration() -> None:
+def test_arguments_take_precedence_over_the_configuration() -> None:
     site = {"name": "fit", "queue": "long", "cores": 36, "job-extra": ["--qos=high"], "project": "lab"}
     with dask.config.set({"jobqueue.slurm": site}), pytest.warns(FutureWarning):
         header = script(SLURMCluster, cores=None, queue="short").header("job")
@@ -79,7 +79,7 @@ def test_arguments_go_before_the_configuration() -> None:
         ({"job_script_prologue": "module load x"}, "give a list"),
     ],
 )
-def test_wrong_options_say_what_to_do(options: dict[str, Any], message: str) -> None:
+def test_invalid_options_have_helpful_errors(options: dict[str, Any], message: str) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         script(SLURMCluster, **options)
 

@@ -1,4 +1,4 @@
-"""The memory of large results: huge pages, pickles without copies, freed memory, and the way to disk and back."""
+"""Memory management for large results: huge pages, zero-copy pickles, malloc tuning, and spilling."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def use_temporaries(count: int) -> int:
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="glibc: only glibc has the settings")
 @pytest.mark.linux_only
-def test_freed_memory_is_used_again_and_given_back_when_idle() -> None:
+def test_freed_memory_is_reused_and_released_when_idle() -> None:
     def work() -> tuple[int, int, int]:
         use_temporaries(12)
         return use_temporaries(12), os.getpid(), figure("/proc/self/status", "RssAnon")

@@ -1,4 +1,4 @@
-"""The client against a cluster."""
+"""The core `Client` and `Future` API, against a local cluster."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_equal_calls_share_a_task(client: Client) -> None:
     assert client.submit(double, 5) == client.submit(double, 5)
 
 
-def test_impure_calls_do_not(client: Client) -> None:
+def test_impure_calls_do_not_share_a_task(client: Client) -> None:
     assert client.submit(double, 5, pure=False) != client.submit(double, 5, pure=False)
 
 
@@ -66,7 +66,7 @@ def test_a_closure_is_new_for_each_task(client: Client) -> None:
     assert [client.submit(count, pure=False).result() for _ in range(4)] == [1, 1, 1, 1]
 
 
-def test_a_large_array_comes_back_as_it_was(client: Client) -> None:
+def test_a_large_array_round_trips(client: Client) -> None:
     array = np.arange(1 << 18, dtype="f8")
     assert (client.submit(double, array).result() == 2 * array).all()
 
@@ -77,7 +77,7 @@ def test_a_result_belongs_to_the_caller(client: Client) -> None:
     assert future.result()[0] == 0
 
 
-def test_an_exception_is_raised_as_itself(client: Client) -> None:
+def test_an_exception_keeps_its_type(client: Client) -> None:
     with pytest.raises(ZeroDivisionError, match="division by zero"):
         client.submit(divide, 1, 0).result()
 
@@ -92,22 +92,22 @@ def test_a_traceback_shows_the_lines_of_a_function_that_workers_cannot_import(cl
     assert (frame.filename, "1 // 0" in str(frame.line)) == (__file__, True)
 
 
-def test_a_failure_reaches_the_tasks_that_need_it(client: Client) -> None:
+def test_a_failure_propagates_to_dependents(client: Client) -> None:
     failed = client.submit(divide, 1, 0)
     assert isinstance(client.submit(double, failed).exception(), ZeroDivisionError)
 
 
-def test_a_result_that_cannot_be_sent_says_so(client: Client) -> None:
+def test_an_unpicklable_result_raises(client: Client) -> None:
     with pytest.raises(TypeError, match=r"the result of (allocate_)?lock.*cannot be sent"):
         client.submit(threading.Lock).result()
 
 
-def test_an_argument_that_cannot_be_sent_says_so(client: Client) -> None:
+def test_an_unpicklable_argument_raises(client: Client) -> None:
     with pytest.raises(TypeError, match="cannot be sent to another process"):
         client.submit(double, (x for x in []))
 
 
-def test_a_function_that_cannot_be_sent_says_so(client: Client) -> None:
+def test_an_unpicklable_function_raises(client: Client) -> None:
     lock = threading.Lock()
     with pytest.raises(TypeError, match=r"a function cannot be sent to another process.*lock"):
         client.submit(lambda: lock.locked())
@@ -129,11 +129,11 @@ def fork_and(leave: Any, *args: Any) -> int:
 
 
 @pytest.mark.parametrize(("call", "code"), [((sys.exit, 7), 7), ((abs, -9), 0), ((divide, 1, 0), 1)])
-def test_the_child_of_a_task_does_not_answer_for_it(client: Client, call: tuple[Any, ...], code: int) -> None:
+def test_a_forked_child_does_not_report_the_tasks_result(client: Client, call: tuple[Any, ...], code: int) -> None:
     assert client.submit(fork_and, *call).result(timeout=60) == code
 
 
-def crash_beside_a_child(path: Path) -> None:
+def crash_with_a_live_child(path: Path) -> None:
     child = os.fork()
     if child == 0:
         signal.pause()
@@ -144,44 +144,44 @@ def crash_beside_a_child(path: Path) -> None:
 def test_the_child_of_a_task_does_not_hide_its_crash(client: Client, tmp_path: Path) -> None:
     try:
         with pytest.raises(starling.ProcessEnded):
-            client.submit(crash_beside_a_child, tmp_path / "child").result(timeout=60)
+            client.submit(crash_with_a_live_child, tmp_path / "child").result(timeout=60)
     finally:
         os.kill(int((tmp_path / "child").read_text()), signal.SIGKILL)
 
 
-def test_a_crash_costs_one_task(client: Client) -> None:
+def test_a_crash_fails_only_one_task(client: Client) -> None:
     with pytest.raises(starling.ProcessEnded):
         client.submit(os._exit, 3).result()
 
 
-def test_exit_in_a_task_does_not_end_the_program(client: Client) -> None:
+def test_exit_in_a_task_does_not_exit_the_client(client: Client) -> None:
     with pytest.raises(starling.TaskError, match=r"SystemExit\(4\)"):
         client.submit(exit, 4).result()
 
 
-def test_a_cancelled_task_says_so(client: Client) -> None:
+def test_a_cancelled_task_raises(client: Client) -> None:
     future = client.submit(time.sleep, 600)
     future.cancel()
     with pytest.raises(starling.FutureCancelledError):
         future.result()
 
 
-def tell_and_sleep(processes: Queue) -> None:
+def report_and_sleep(processes: Queue) -> None:
     processes.put(os.getpid())
     time.sleep(600)
 
 
-def test_a_cancelled_task_loses_its_process(client: Client) -> None:
+def test_cancelling_a_task_kills_its_process(client: Client) -> None:
     processes = Queue(client=client)
-    future = client.submit(tell_and_sleep, processes)
+    future = client.submit(report_and_sleep, processes)
     process = processes.get(timeout=60)
     future.cancel()
     until(lambda: not is_running(process))
 
 
-def test_a_released_task_loses_its_process(client: Client) -> None:
+def test_releasing_a_task_kills_its_process(client: Client) -> None:
     processes = Queue(client=client)
-    future = client.submit(tell_and_sleep, processes)
+    future = client.submit(report_and_sleep, processes)
     process = processes.get(timeout=60)
     future.release()
     until(lambda: not is_running(process))
@@ -195,24 +195,24 @@ def test_a_released_future_leaves_the_result_to_the_others(client: Client) -> No
         client.submit(double, released)
 
 
-def test_a_task_is_ended_at_its_time_limit(client: Client) -> None:
+def test_a_task_is_killed_at_its_timeout(client: Client) -> None:
     with pytest.raises(starling.TaskTimeout, match="10 ms"):
         client.submit(time.sleep, 604, task_timeout="10 ms").result()
 
 
-def test_the_start_of_a_process_does_not_count_toward_a_time_limit(tmp_path: Path) -> None:
+def test_the_start_of_a_process_does_not_count_toward_a_timeout(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import time\ntime.sleep(4)\n")
     slow = {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
     with Client(n_workers=1, threads_per_worker=1, env=slow, set_as_default=False) as client:
         assert client.submit(abs, -1, task_timeout="3s").result() == 1
 
 
-def test_a_time_limit_of_nothing_is_refused(client: Client) -> None:
+def test_a_zero_timeout_is_rejected(client: Client) -> None:
     with pytest.raises(ValueError, match="give a duration above 0"):
         client.map(double, [1], task_timeout=0)
 
 
-def test_ctrl_c_ends_the_wait_and_not_the_task(client: Client) -> None:
+def test_ctrl_c_interrupts_the_wait_but_not_the_task(client: Client) -> None:
     go, main = Event(client=client), threading.get_ident()
     future = client.submit(go.wait)
 
@@ -232,14 +232,14 @@ def test_ctrl_c_ends_the_wait_and_not_the_task(client: Client) -> None:
     assert future.result()
 
 
-def test_a_time_limit_ends_the_wait(client: Client) -> None:
+def test_waiting_times_out(client: Client) -> None:
     future = client.submit(time.sleep, 601)
     with pytest.raises(TimeoutError):
         future.result(timeout="10 ms")
     future.cancel()
 
 
-def test_a_failed_task_is_tried_again(client: Client, tmp_path: Any) -> None:
+def test_a_failed_task_is_retried(client: Client, tmp_path: Any) -> None:
     def at_second_try() -> str:
         try:
             (tmp_path / "tried").touch(exist_ok=False)
@@ -259,7 +259,7 @@ def double_on_the_cluster(x: int) -> Any:
         return client.submit(double, x).result()
 
 
-def test_a_task_has_a_client_in_a_block(client: Client) -> None:
+def test_worker_client_in_a_task(client: Client) -> None:
     assert client.submit(double_on_the_cluster, 8).result() == 16
 
 
@@ -283,7 +283,7 @@ def test_a_future_can_be_awaited(client: Client) -> None:
     assert asyncio.run(ask()) == 42
 
 
-def test_scattered_values_keep_their_form(client: Client) -> None:
+def test_scatter_preserves_the_container_type(client: Client) -> None:
     scattered = client.scatter({"a": 1, "b": [2]})
     assert client.gather(scattered) == {"a": 1, "b": [2]}
 
@@ -314,17 +314,17 @@ def test_a_callback_keeps_its_task(client: Client) -> None:
     assert called.wait(60)
 
 
-def test_maps_whose_keys_begin_alike_have_their_own_results(client: Client) -> None:
+def test_maps_with_the_same_key_prefix_have_separate_results(client: Client) -> None:
     futures = client.map(double, [1], key="twice") + client.map(double, [2], key="twice")
     assert [(future.key[:6], future.result()) for future in futures] == [("twice-", 2), ("twice-", 4)]
 
 
-def test_as_completed_can_hand_over_exceptions(client: Client) -> None:
+def test_as_completed_can_yield_exceptions(client: Client) -> None:
     ended = as_completed([client.submit(divide, 1, 0)], with_results=True, raise_errors=False)
     assert next(ended)[1][0] is ZeroDivisionError
 
 
-def test_wait_tells_the_ended_from_the_others(client: Client) -> None:
+def test_wait_separates_done_from_pending_futures(client: Client) -> None:
     quick, slow = client.submit(double, 1), client.submit(time.sleep, 602)
     ended = wait([quick, slow], return_when="FIRST_COMPLETED")
     slow.cancel()
@@ -343,7 +343,7 @@ def test_callbacks_may_wait_for_others(client: Client) -> None:
     assert results.get(timeout=60) == 16
 
 
-def test_a_fork_says_what_to_do(client: Client) -> None:
+def test_a_fork_has_a_helpful_error(client: Client) -> None:
     read, write = os.pipe()
     if os.fork() == 0:
         try:
@@ -368,19 +368,19 @@ def test_an_executor_cancels_the_task(client: Client) -> None:
     assert same.cancelled()
 
 
-def test_what_is_no_function_is_refused(client: Client) -> None:
+def test_a_non_callable_is_rejected(client: Client) -> None:
     with pytest.raises(TypeError, match="is the function to call"):
         client.submit(3)  # type: ignore[arg-type]
 
 
-def test_a_closed_client_says_so() -> None:
+def test_a_closed_client_raises() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         pass
     with pytest.raises(starling.ClusterLost, match="was closed"):
         client.submit(double, 1).result()
 
 
-def test_the_client_made_last_is_the_default() -> None:
+def test_the_newest_client_is_the_default() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         assert starling.default_client() is client
 
@@ -397,7 +397,7 @@ def test_the_process_of_a_waiting_task_runs_the_next() -> None:
     assert own == others
 
 
-def test_a_crash_does_not_cost_the_task_that_waits_beside_it() -> None:
+def test_a_crash_does_not_fail_a_blocked_task_in_the_same_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         _, outcome = client.submit(process_of, os._exit, 3).result()
     assert isinstance(outcome, starling.ProcessEnded)
@@ -416,7 +416,7 @@ def spin() -> None:
         pass
 
 
-def test_a_cancelled_task_does_not_cost_the_one_beside_it() -> None:
+def test_a_cancellation_does_not_fail_another_task_in_the_same_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_another).result() == "went on"
 
@@ -440,12 +440,12 @@ def cancel_one_that_crashes(folder: Path) -> str:
     return "went on"
 
 
-def test_a_cancelled_task_that_crashes_does_not_cost_the_one_beside_it(tmp_path: Path) -> None:
+def test_a_crash_after_cancellation_does_not_fail_another_task_in_the_same_process(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_one_that_crashes, tmp_path).result() == "went on"
 
 
-def test_a_cancelled_future_says_so_at_once(client: Client) -> None:
+def test_cancellation_updates_the_status_immediately(client: Client) -> None:
     future = client.submit(time.sleep, 603)
     future.cancel()
     assert future.cancelled()
@@ -457,7 +457,7 @@ def test_a_traceback_has_few_lines_before_the_tasks_own(client: Client) -> None:
     assert [frame.name for frame in traceback.extract_tb(raised.tb)][1:] == ["result", "divide"]
 
 
-def test_a_cancelled_chain_is_submitted_anew(client: Client, tmp_path: Path) -> None:
+def test_a_cancelled_chain_can_be_resubmitted(client: Client, tmp_path: Path) -> None:
     def chain() -> tuple[Future, Future]:
         first = client.submit(until, (tmp_path / "go").exists)
         return first, client.submit(str, first)
@@ -503,12 +503,12 @@ def test_run_need_not_be_waited_for(client: Client, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("written", ["90 seconds", "1.5min", datetime.timedelta(seconds=90)])
-def test_a_time_may_be_written_as_in_dask(written: Any) -> None:
+def test_timeouts_accept_dask_duration_strings(written: Any) -> None:
     assert seconds(written) == 90
 
 
 @pytest.mark.parametrize("options", [{"priority": 1.5}, {"workers": [0]}])
-def test_an_option_of_a_wrong_kind_says_what_to_give(client: Client, options: dict[str, Any]) -> None:
+def test_an_option_of_the_invalid_type_has_a_helpful_error(client: Client, options: dict[str, Any]) -> None:
     with pytest.raises((TypeError, ValueError), match="give "):
         client.submit(double, 1, **options)
 

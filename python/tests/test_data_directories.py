@@ -1,4 +1,4 @@
-"""Which stored state a scheduler resumes."""
+"""Data directories: which persisted state a restarted scheduler resumes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Jobs:
         return [path.parent for path in (self.nodes.folder / ".local/state/starling").rglob("quorum")]
 
 
-def test_each_scheduler_file_has_a_cluster_that_outlasts_the_others(jobs: Jobs) -> None:
+def test_each_scheduler_file_has_a_cluster_that_survives_the_others(jobs: Jobs) -> None:
     for folder in "ab":
         (jobs.nodes.folder / folder).mkdir()
     (jobs.nodes.folder / "link").symlink_to("a")

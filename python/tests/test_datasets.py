@@ -1,4 +1,4 @@
-"""Values that the cluster keeps under a name."""
+"""Published datasets."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def _none_are_left(client: Client) -> Iterator[None]:
         client.unpublish_dataset(name)
 
 
-def test_a_data_set_has_its_values_and_futures(client: Client) -> None:
+def test_a_dataset_has_its_values_and_futures(client: Client) -> None:
     client.publish_dataset({"plain": 1, "later": client.submit(abs, -2)}, name="both")
     found = client.get_dataset("both")
     assert (found["plain"], found["later"].result(), client.submit(str, found["later"]).result()) == (1, 2, "2")
@@ -28,7 +28,7 @@ def test_a_persisted_frame_is_published(client: Client) -> None:
     assert client.compute(client.datasets["frame"].a.sum()).result() == 21
 
 
-def test_data_sets_are_listed_until_they_are_withdrawn(client: Client) -> None:
+def test_datasets_are_listed_until_unpublished(client: Client) -> None:
     client.publish_dataset(c=1, b=2, a=3)
     client.unpublish_dataset("b")
     assert (client.list_datasets(), client.get_dataset("b", None)) == (("a", "c"), None)
@@ -36,7 +36,7 @@ def test_data_sets_are_listed_until_they_are_withdrawn(client: Client) -> None:
         client.get_dataset("b")
 
 
-def test_a_name_is_taken_again_only_on_request(client: Client) -> None:
+def test_a_name_is_reused_only_with_override(client: Client) -> None:
     client.publish_dataset(a=1)
     with pytest.raises(KeyError, match="override=True"):
         client.publish_dataset(a=2)

@@ -1,4 +1,5 @@
-"""Delta Lake tables that `deltalake` wrote. What it can only read is written here, and its answer is the reference."""
+"""Delta Lake tables written by `deltalake`. Features that it can only read are written by hand, and its result is the
+reference."""
 
 from __future__ import annotations
 
@@ -124,7 +125,7 @@ def test_renamed_columns_keep_their_values(sql, tmp_path, mode):
     assert sql.ids("a = 30 AND s.new = 1 AND k = 'x'") == [1]
 
 
-def test_an_unknown_feature_is_refused_by_name(sql, tmp_path):
+def test_an_unknown_feature_is_rejected_by_name(sql, tmp_path):
     write_deltalake(tmp_path, pa.table({"id": [1]}))
     with pytest.raises(StarlingError, match="read-only"):
         sql.open(tmp_path).rows("INSERT INTO t VALUES (2)")
@@ -142,7 +143,7 @@ def test_the_files_are_not_read_without_their_log(sql, tmp_path, part):
 
 
 @pytest.mark.parametrize("name", ["table", "x.parquet", "env=prod"])
-def test_a_table_with_random_folders_is_neither_globbed_nor_written(sql, tmp_path, name):
+def test_a_table_with_random_directories_is_neither_globbed_nor_written(sql, tmp_path, name):
     write_deltalake(tmp_path / name, pa.table({"id": [1]}), configuration={"delta.columnMapping.mode": "name"})
     with pytest.raises(StarlingError, match="Delta Lake table"):
         sql.open(tmp_path / name / "**/*.parquet")
@@ -155,7 +156,7 @@ def test_an_empty_partition_value_is_null(sql, tmp_path):
     assert sql.open(tmp_path).ids("k IS NULL") == [1]
 
 
-def test_a_file_with_another_size_than_in_the_log_is_refused(sql, tmp_path):
+def test_a_file_with_another_size_than_in_the_log_is_rejected(sql, tmp_path):
     write_deltalake(tmp_path, pa.table({"id": [1]}))
     [file] = tmp_path.glob("*.parquet")
     file.write_bytes(file.read_bytes()[:100])

@@ -1,4 +1,4 @@
-"""The method `disk` needs a folder that all workers share, so it runs as a shuffle by tasks."""
+"""Dask's `disk` shuffle needs a shared directory, so it is replaced by the task-based shuffle."""
 
 import dask
 import dask.bag as db

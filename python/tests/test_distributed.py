@@ -1,4 +1,4 @@
-"""Starling as Dask's scheduler and under the name of Dask's own client, in processes that have imported neither."""
+"""Starling as Dask's scheduler, and the `distributed` shim, tested in fresh processes."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ print(dask.delayed(os.getpid)().compute() == os.getpid(), dask.config.get("dataf
     assert output_of(program, tmp_path).split() == ["False", "False", "False", "True", "None"]
 
 
-def test_the_scheduler_has_a_name(tmp_path: Path) -> None:
+def test_the_scheduler_is_selectable_by_name(tmp_path: Path) -> None:
     program = """
 import os, dask, starling
 with starling.Client(n_workers=1), dask.config.set(scheduler="starling"):
@@ -70,7 +70,7 @@ with starling.Client(n_workers=1), dask.config.set(scheduler="starling"):
     assert output_of(program, tmp_path) == "False 1"
 
 
-def test_the_real_one_is_not_replaced(tmp_path: Path) -> None:
+def test_the_real_distributed_is_not_replaced(tmp_path: Path) -> None:
     program = """
 import sys, types
 sys.modules["distributed"] = types.ModuleType("distributed")
@@ -86,7 +86,7 @@ def test_each_name_is_found_and_none_is_also_refused() -> None:
     assert NAMES.keys() & REFUSED.keys() == REFUSED_METHODS.keys() & dir(Client) == set()
 
 
-def test_the_manual_lists_what_is_refused() -> None:
+def test_the_manual_lists_what_is_rejected() -> None:
     page = (Path(__file__).parents[2] / "docs" / "dask-differences.md").read_text()
     names = [name.removeprefix("distributed.").removesuffix(".*") for name in REFUSED]
     assert [name for name in (*names, *REFUSED_METHODS, *REFUSED_OF_WORKER) if f"{name}`" not in page] == []
@@ -106,7 +106,7 @@ for module in (starling, distributed, dask.distributed, distributed.nanny):
     assert output_of(program, tmp_path).splitlines() == [f"Starling has no Nanny: {REFUSED['distributed.Nanny']}"] * 4
 
 
-def test_a_missing_method_names_another() -> None:
+def test_a_missing_method_suggests_an_alternative() -> None:
     with pytest.raises(AttributeError, match=r"no Client\.profile: use `starling profile`"):
         Client(asynchronous=True).profile()
 
@@ -133,7 +133,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("start", [["job.py"], ["-m", "job"]])
-def test_a_script_runs_without_a_changed_line(tmp_path: Path, start: list[str]) -> None:
+def test_an_unmodified_script_runs(tmp_path: Path, start: list[str]) -> None:
     (tmp_path / "job.py").write_text(SCRIPT)
     (tmp_path / "distributed.py").write_text("raise RuntimeError('the real one was imported')")
     ended = run_by_starling(tmp_path, *start, "--help")
@@ -144,6 +144,6 @@ def test_a_script_runs_without_a_changed_line(tmp_path: Path, start: list[str]) 
     ("arguments", "code", "text"),
     [([], 2, "usage:"), (["status"], 2, "give a Python file"), (["-c", "1 / 0"], 1, 'last):\n  File "<string>"')],
 )
-def test_a_wrong_start_says_why(tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
+def test_invalid_arguments_are_explained(tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
     ended = run_by_starling(tmp_path, *arguments)
     assert (ended.returncode, text in ended.stderr) == (code, True)

@@ -1,4 +1,4 @@
-"""What a task finds in its process, and what the process leaves when it ends."""
+"""The environment of a worker process, and its cleanup at exit."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def one_worker(**options: Any) -> Client:
     return Client(n_workers=1, threads_per_worker=1, set_as_default=False, **options)
 
 
-def test_all_processes_hash_alike(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_processes_have_the_same_hash_seed(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     nodes.start_worker("first")
     nodes.start_worker("second")
@@ -62,7 +62,9 @@ def test_a_task_has_the_path_of_the_program_and_its_commands_do_not(
         assert b"ModuleNotFoundError" in client.submit(subprocess.run, command, capture_output=True).result().stderr
 
 
-def test_a_module_of_the_working_folder_hides_none_of_python(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_module_of_the_working_directory_hides_none_of_python(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "random.py").write_text("raise SystemExit(5)")
     monkeypatch.chdir(tmp_path)
     with one_worker() as client:
@@ -182,7 +184,7 @@ def test_a_task_takes_more_large_inputs_than_it_may_open_files(tmp_path: Path) -
     assert printed_by(script, tmp_path) == "16000000"
 
 
-def test_a_dask_that_is_too_old_gets_a_sentence_and_computes_by_itself(tmp_path: Path) -> None:
+def test_a_too_old_dask_warns_and_computes_locally(tmp_path: Path) -> None:
     script = """
         import os, warnings, dask, starling
         dask.__version__ = "2024.12.1"

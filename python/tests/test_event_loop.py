@@ -1,4 +1,4 @@
-"""The loop of a client that is not asynchronous, and the calls that are awaited on it."""
+"""`client.loop` of a blocking client, and awaiting calls on it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_timeout_cancels_the_coroutine(client: Client) -> None:
     assert ended.wait(PATIENCE)
 
 
-def test_the_loop_outlasts_an_exit_and_a_stop(client: Client) -> None:
+def test_the_loop_survives_an_exit_and_a_stop(client: Client) -> None:
     with pytest.raises(SystemExit):
         client.sync(sys.exit)
     client.sync(client.loop.asyncio_loop.stop)
@@ -82,7 +82,7 @@ def test_callbacks_run_with_and_without_tornado(client: Client) -> None:
         assert seen.get(timeout=PATIENCE) == 1
 
 
-def test_a_task_gives_way_while_its_coroutine_waits(client: Client) -> None:
+def test_a_task_yields_its_slot_while_its_coroutine_waits(client: Client) -> None:
     def outer(number: int) -> Any:
         return get_client().sync(get_client().submit, abs, number)
 

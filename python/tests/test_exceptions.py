@@ -1,4 +1,4 @@
-"""Exceptions that Python's own pickles do not bring back."""
+"""Exceptions that do not survive a plain pickle round trip."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import starling
 from starling import Client
 
 
-class OfTwo(Exception):
+class TwoArguments(Exception):
     def __init__(self, one: int, two: int) -> None:
         super().__init__(f"{one} and {two}")
 
@@ -39,25 +39,25 @@ def fail(kind: type[Exception], *args: Any) -> None:
     raise kind(*args)
 
 
-@pytest.mark.parametrize("given", [(OfTwo, 1, 2), (Formatted, 1), (Frozen, 1), (WithLock,)])
+@pytest.mark.parametrize("given", [(TwoArguments, 1, 2), (Formatted, 1), (Frozen, 1), (WithLock,)])
 def test_a_constructor_may_take_any_arguments(client: Client, given: tuple[Any, ...]) -> None:
     error = client.submit(fail, *given).exception()
     assert (type(error), str(error)) == (given[0], str(given[0](*given[1:])))
 
 
-def test_a_large_attribute_is_cut(client: Client) -> None:
+def test_a_large_attribute_is_truncated(client: Client) -> None:
     error = client.submit(json.loads, "[" + "1," * 10_000).exception()
     assert isinstance(error, json.JSONDecodeError)
     assert (error.pos > 19_000, len(error.doc)) == (True, 2048)
 
 
-def test_a_large_argument_is_cut(client: Client) -> None:
+def test_a_large_argument_is_truncated(client: Client) -> None:
     error = client.submit(bytes.decode, b"a" * 20_000 + b"\xff").exception()
     assert isinstance(error, UnicodeDecodeError)
     assert error.start == 20_000
 
 
-def test_an_exception_that_cannot_be_sent_keeps_its_text_and_its_places(client: Client) -> None:
+def test_an_unpicklable_exception_keeps_its_message_and_traceback(client: Client) -> None:
     error = client.submit(fail, ValueError, *range(20_000)).exception()
     assert isinstance(error, starling.TaskError)
     assert str(error).startswith("ValueError: (0, 1, 2")

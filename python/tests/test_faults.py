@@ -1,4 +1,5 @@
-"""Nodes and processes are killed and stopped at random, while programs compute. Every answer must come, and be right.
+"""Chaos test: nodes and processes are killed and paused at random during computations, which must all finish with the
+right result.
 
 `STARLING_FAULT_SEED` chooses other faults.
 """
@@ -48,7 +49,7 @@ def send(process: int, number: signal.Signals) -> None:
 
 
 class Faults:
-    """The accidents of a cluster, each of which is over when its method returns."""
+    """Injects faults into a cluster. Each fault is over when its method returns."""
 
     def __init__(self, nodes: Nodes, seed: int) -> None:
         self.nodes, self.random = nodes, random.Random(seed)
@@ -135,7 +136,7 @@ def answers(started: dict[str, Callable[[int], Future]], is_calm: Callable[[], b
 
 
 @pytest.mark.full_program
-def test_a_hundred_faults_cost_only_time(nodes: Nodes) -> None:
+def test_results_are_correct_after_a_hundred_faults(nodes: Nodes) -> None:
     faults = Faults(nodes, int(os.environ.get("STARLING_FAULT_SEED", "1")))
     has_failed, later = threading.Event(), Counter[str]()
     with nodes.client() as client, ThreadPoolExecutor(1) as beside:

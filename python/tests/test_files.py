@@ -49,7 +49,7 @@ def test_an_open_netcdf_file_is_read_by_tasks(tmp_path: Path) -> None:
         assert da.from_array(file["values"], (5, 100)).sum().compute() == (VALUES + 1).sum()
 
 
-def test_a_file_that_is_open_for_writing_says_what_to_do(tmp_path: Path) -> None:
+def test_a_file_that_is_open_for_writing_has_a_helpful_error(tmp_path: Path) -> None:
     with h5py.File(tmp_path / "values.h5", "w") as file:
         file["x"] = VALUES
         with pytest.raises(TypeError, match="open it with mode 'r'"):

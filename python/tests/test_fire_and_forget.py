@@ -93,7 +93,7 @@ def test_the_client_stays_until_a_worker_has_its_large_function(nodes: Nodes) ->
     assert ran(folder) == [f"large {LARGE_BYTES}"]
 
 
-def fire_and_end(folder: Path) -> None:
+def fire_and_exit(folder: Path) -> None:
     if not (folder / "fired").exists():
         (folder / "fired").touch()
         fire_and_forget(get_client().submit(export, "nested", folder))
@@ -104,7 +104,7 @@ def test_tasks_outlive_the_process_of_the_task_that_has_fired_them(nodes: Nodes)
     (nodes.folder / "gate").touch()
     nodes.start_worker("a")
     with nodes.client() as client:
-        client.submit(fire_and_end, nodes.folder).result(PATIENCE)
+        client.submit(fire_and_exit, nodes.folder).result(PATIENCE)
         until(lambda: ran(nodes.folder))
     assert ran(nodes.folder) == ["nested 0"]
 
@@ -114,7 +114,7 @@ def restart_scheduler(nodes: Nodes) -> None:
     nodes.start_scheduler()
 
 
-def test_the_next_scheduler_continues_them_without_their_client(nodes: Nodes) -> None:
+def test_a_restarted_scheduler_continues_the_tasks_without_their_client(nodes: Nodes) -> None:
     nodes.start_worker("a")
     log = nodes.folder / "data" / "quorum" / "log"
     with nodes.client() as client:
@@ -129,7 +129,7 @@ def test_the_next_scheduler_continues_them_without_their_client(nodes: Nodes) ->
     assert ran(nodes.folder) == [f"task-{number} 7" for number in range(4)]
 
 
-def test_a_client_tells_the_next_scheduler_of_them(nodes: Nodes) -> None:
+def test_a_client_resends_the_tasks_to_a_restarted_scheduler(nodes: Nodes) -> None:
     with nodes.client() as client:
         fire_and_forget(client.submit(export, "restored", nodes.folder))
         client.who_has()

@@ -1,4 +1,4 @@
-"""A function's pickle is kept only as long as the function does not change."""
+"""The cache of pickled functions, which is invalidated when a function changes."""
 
 from __future__ import annotations
 

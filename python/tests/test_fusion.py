@@ -1,4 +1,4 @@
-"""Tasks of a graph that run as the steps of one task."""
+"""Task fusion: chains of graph tasks that run as a single task."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ def test_a_chain_is_one_task(client: Client, calls: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("option", ["retries", "task_timeout"])
-def test_tries_and_time_limits_hold_for_each_step(client: Client, calls: list[bytes], option: str) -> None:
+def test_retries_and_timeouts_apply_to_each_step(client: Client, calls: list[bytes], option: str) -> None:
     assert (run_chain(client, int, increment, **{option: 100}), len(calls)) == (1, 2)
 
 
-def test_dasks_setting_turns_it_off(client: Client, calls: list[bytes]) -> None:
+def test_dasks_setting_disables_fusion(client: Client, calls: list[bytes]) -> None:
     with dask.config.set({"optimization.fuse.active": False}):
         assert (run_chain(client, int, increment), len(calls)) == (1, 2)
 
@@ -89,7 +89,7 @@ def test_a_new_block_is_not_copied(client: Client, wrap: Any) -> None:
     assert run_chain(client, make, lambda made: np.asarray(made[0]).ctypes.data == made[1])
 
 
-def test_a_step_may_return_what_has_no_pickle(client: Client) -> None:
+def test_a_step_may_return_an_unpicklable_value(client: Client) -> None:
     assert run_chain(client, threading.Lock, lambda lock: lock.acquire())
 
 

@@ -1,4 +1,4 @@
-"""A list of futures as an argument, which is sent in a form of its own."""
+"""The compact encoding of a list of futures as an argument."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_future_that_occurs_twice_is_one_object(client: Client) -> None:
     assert same.result() == (True, True)
 
 
-def test_small_arrays_in_it_can_be_written_to(client: Client) -> None:
+def test_small_arrays_in_the_list_are_writable(client: Client) -> None:
     futures = client.map(np.zeros, [1, 2, 3])
     assert client.submit(lambda arrays: all(array.flags.writeable for array in arrays), futures).result()
 
@@ -36,12 +36,12 @@ def test_only_equal_lists_share_a_task(client: Client) -> None:
     assert len({client.submit(tuple, futures).key for futures in lists}) == 3
 
 
-def test_it_goes_with_a_function_that_is_sent_as_code(client: Client) -> None:
+def test_the_list_works_with_a_function_pickled_by_value(client: Client) -> None:
     total = client.submit(lambda values, each: sum(map(each, values)), client.map(abs, [-1, -2]), lambda x: 10 * x)
     assert total.result() == 30
 
 
-def test_a_released_future_in_it_is_refused(client: Client) -> None:
+def test_a_released_future_in_the_list_is_rejected(client: Client) -> None:
     futures = client.map(abs, [-5, -6])
     futures[1].release()
     with pytest.raises(FutureCancelledError, match="released"):

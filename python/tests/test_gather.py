@@ -1,4 +1,4 @@
-"""`gather`, and the forms in which it and `scatter` take values."""
+"""`gather`, and the containers that it and `scatter` accept."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Pair(NamedTuple):
     right: Any
 
 
-def test_values_beside_futures_stay_as_they_are(client: Client) -> None:
+def test_non_future_values_are_unchanged(client: Client) -> None:
     values = [pd.DataFrame({"x": [1]}), np.arange(3), np.array(1), bytearray(2), Pair(1, 2), Counter("ab"), range(2)]
     gathered = client.gather([client.submit(abs, -1), *values])
     assert [one is other for one, other in zip(values, gathered[1:], strict=True)] == [True] * len(values)
@@ -35,7 +35,7 @@ def test_ranges_and_iterators_are_scattered_item_by_item(client: Client) -> None
     assert [len(client.scatter(items)) for items in (range(3), iter("ab"))] == [3, 2]
 
 
-def test_skipped_futures_leave_their_places_in_a_dict_or_tuple(client: Client) -> None:
+def test_skipped_futures_become_none_in_a_dict_or_tuple(client: Client) -> None:
     good, bad = client.submit(abs, -1), client.submit(divmod, 1, 0)
     assert client.gather([bad, {"bad": bad}, (bad, good)], errors="skip") == [{"bad": None}, (None, 1)]
 

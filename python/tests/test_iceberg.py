@@ -119,7 +119,7 @@ def test_deleted_and_replaced_rows_are_gone(sql, create, version, transforms):
     check_random_filters(sql, rows, str(transforms))
 
 
-def test_columns_go_by_their_ids(sql, create):
+def test_columns_are_matched_by_field_id(sql, create):
     inner, value = pa.struct({"x": pa.int64(), "y": pa.int64()}), {"x": 1, "y": 2}
     columns = {"id": pa.array([1], pa.int32()), "a": [10], "b": [20], "gone": ["old"], "s": [value], "l": [[value]]}
     rows = pa.table({**columns, "m": pa.array([{"k": value}], pa.map_(pa.string(), inner))})
@@ -205,7 +205,7 @@ def test_keys_delete_the_earlier_rows_of_their_partition(sql, create):
     assert sql.files_read() == 5
 
 
-def test_what_cannot_be_read_is_refused_by_name(sql, create):
+def test_unsupported_features_are_named_in_the_error(sql, create):
     table = create(pa.schema({"id": pa.int64()}), id="identity")
     table.append(pa.table({"id": [1]}))
     for part in "data", "data/id=1", "data/*/*.parquet", "..":
@@ -232,7 +232,7 @@ def test_partition_columns_and_all_fields_of_a_struct_can_be_dropped(sql, create
     assert sql.ids("id = 1") == [1]
 
 
-def test_deletes_in_a_promoted_partition_are_refused(sql, create):
+def test_deletes_in_a_promoted_partition_are_rejected(sql, create):
     rows = pa.table({"id": [1], "k": pa.array([2], pa.int32())})
     table = create(rows.schema, k="identity")
     table.append(rows)

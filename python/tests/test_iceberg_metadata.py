@@ -77,7 +77,7 @@ def age(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("place", ["elsewhere", "db/t/log"])
-def test_metadata_in_another_folder_must_be_named(
+def test_metadata_in_another_directory_must_be_named(
     sql: Session, catalog: SqlCatalog, tmp_path: Path, place: str
 ) -> None:
     table = create(catalog, **{"write.metadata.path": f"{tmp_path}/{place}"})
@@ -113,7 +113,9 @@ def test_metadata_that_has_moved_must_be_named(
     assert read(sql, table, version=first) == [1]
 
 
-def test_moved_metadata_is_noticed_by_data_in_another_folder(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
+def test_moved_metadata_is_noticed_by_data_in_another_directory(
+    sql: Session, catalog: SqlCatalog, tmp_path: Path
+) -> None:
     table = create(catalog, 1, **{"write.data.path": f"{tmp_path}/rows"})
     assert read(sql, table) == [1]
     age(tmp_path)
@@ -122,7 +124,7 @@ def test_moved_metadata_is_noticed_by_data_in_another_folder(sql: Session, catal
     check_needs_metadata_file(sql, table, "is newer than all", [1, 2])
 
 
-def test_data_in_another_folder_is_read_only_through_its_table(
+def test_data_in_another_directory_is_read_only_through_its_table(
     sql: Session, catalog: SqlCatalog, tmp_path: Path
 ) -> None:
     table = create(catalog, 1, 2, **{"write.data.path": f"{tmp_path}/rows", "write.object-storage.enabled": "true"})
@@ -133,14 +135,14 @@ def test_data_in_another_folder_is_read_only_through_its_table(
 
 
 @pytest.mark.parametrize("new_commits", range(5))
-def test_two_tables_in_one_folder_are_refused(sql: Session, catalog: SqlCatalog, new_commits: int) -> None:
+def test_two_tables_in_one_directory_are_rejected(sql: Session, catalog: SqlCatalog, new_commits: int) -> None:
     create(catalog, *range(5), **PRUNED_LOG)
     catalog.drop_table("db.t")
     table = create(catalog, *range(10, 10 + new_commits), **PRUNED_LOG)
     check_needs_metadata_file(sql, table, "different tables", list(range(10, 10 + new_commits)))
 
 
-def test_a_renamed_table_shares_its_folder_with_its_successor(sql: Session, catalog: SqlCatalog) -> None:
+def test_a_renamed_table_shares_its_directory_with_its_successor(sql: Session, catalog: SqlCatalog) -> None:
     create(catalog, 1, 2, 3)
     renamed = catalog.rename_table("db.t", "db.old")
     assert read(sql, renamed) == [1, 2, 3]
@@ -148,7 +150,7 @@ def test_a_renamed_table_shares_its_folder_with_its_successor(sql: Session, cata
     check_needs_metadata_file(sql, renamed, "different tables", [1, 2, 3])
 
 
-def test_a_table_that_continues_from_an_older_file_is_refused(sql: Session, catalog: SqlCatalog) -> None:
+def test_a_table_that_continues_from_an_older_file_is_rejected(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1)
     older = table.metadata_location
     table.append(rows(2))
@@ -171,9 +173,7 @@ def test_the_remains_of_failed_writes_are_ignored(sql: Session, catalog: SqlCata
     assert read(sql, table) == [1, 2, 3, 4, 5, 6]
 
 
-def test_the_order_in_which_a_table_was_copied_does_not_count(
-    sql: Session, catalog: SqlCatalog, tmp_path: Path
-) -> None:
+def test_the_copy_order_of_a_tables_files_does_not_matter(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
     table = create(catalog, 1, 2, 3, **SHORT_LOG)
     copy = shutil.copytree(local(table.location()), tmp_path / "copy", copy_function=shutil.copy)
     age(copy / "metadata")
@@ -206,7 +206,7 @@ def test_a_file_after_the_hinted_one_may_be_a_failed_commit(sql: Session, catalo
     assert read(sql, table) == [1, 2, 3]
 
 
-def test_a_later_file_without_a_version_is_refused(sql: Session, catalog: SqlCatalog) -> None:
+def test_a_later_file_without_a_version_is_rejected(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, 1, 2)
     file = local(table.metadata_location)
     file.rename(file.with_name("last.metadata.json"))
@@ -246,7 +246,7 @@ def test_timestamps_follow_rollbacks_and_do_not_skip_expired_snapshots(sql: Sess
     assert (at(first.timestamp_ms), at(third.timestamp_ms)) == ([1], [1, 2, 3])
 
 
-def test_metadata_that_cannot_be_read_is_refused_by_its_cause(sql: Session, catalog: SqlCatalog) -> None:
+def test_metadata_that_cannot_be_read_is_rejected_by_its_cause(sql: Session, catalog: SqlCatalog) -> None:
     table = create(catalog, **{"format-version": "2"})
     file = local(table.metadata_location)
     metadata = json.loads(file.read_text())
@@ -263,7 +263,9 @@ def test_metadata_that_cannot_be_read_is_refused_by_its_cause(sql: Session, cata
     assert read(sql, table) == []
 
 
-def test_a_delta_table_that_iceberg_has_continued_is_refused(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
+def test_a_delta_table_that_iceberg_has_continued_is_rejected(
+    sql: Session, catalog: SqlCatalog, tmp_path: Path
+) -> None:
     folder = tmp_path / "db/t"
     write_deltalake(folder, rows(1))
     age(folder)
@@ -285,6 +287,6 @@ def test_a_copy_of_a_table_that_delta_has_continued_is_read(sql: Session, catalo
     assert read(sql, folder) == [9]
 
 
-def test_a_metadata_file_needs_nothing_in_the_folder(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
+def test_a_metadata_file_needs_nothing_in_the_directory(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
     table = create(catalog, 1, **{"write.data.path": f"{tmp_path}/rows", "write.metadata.path": f"{tmp_path}/log"})
     assert read(sql, table, metadata_file=table.metadata_location) == [1]

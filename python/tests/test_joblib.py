@@ -19,7 +19,7 @@ def test_calls_run_on_the_cluster(client: Client) -> None:
     assert results == [x * x for x in range(20)]
 
 
-def test_an_exception_is_raised_as_itself(client: Client) -> None:
+def test_an_exception_keeps_its_type(client: Client) -> None:
     import starling.joblib  # noqa: F401 - registers the backend
 
     with joblib.parallel_config(backend="starling", client=client), pytest.raises(ZeroDivisionError):

@@ -1,4 +1,4 @@
-"""Keys that a program gives to different values, one after the other."""
+"""User-chosen keys that are reused for different values."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_date_in_a_key_is_no_token(client: Client) -> None:
     assert dask.compute(*runs, scheduler=client) == (1, 2)
 
 
-def test_data_sets_with_one_name_inside_keep_their_own_values(client: Client) -> None:
+def test_datasets_with_one_name_inside_keep_their_own_values(client: Client) -> None:
     for name, value in (("first", 1), ("second", 2)):
         client.datasets[name] = client.persist(da.from_array(np.full(4, value), 2, name="published"))
     first, second = client.datasets["first"], client.datasets["second"]

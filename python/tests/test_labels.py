@@ -1,4 +1,4 @@
-"""The labels by which the cluster counts tasks."""
+"""The labels by which the cluster groups task statistics."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ def count_words(text: str) -> int:
     return len(text.split())
 
 
-def test_a_call_goes_by_its_function(client: Client, labels: list[str]) -> None:
+def test_a_call_is_labeled_by_its_function(client: Client, labels: list[str]) -> None:
     client.submit(count_words, "one").result()
     assert labels == ["count_words"]
 
 
-def test_a_call_with_options_goes_by_its_function(client: Client, labels: list[str]) -> None:
+def test_a_call_with_options_is_labeled_by_its_function(client: Client, labels: list[str]) -> None:
     client.submit(count_words, "two", retries=3).result()
     assert labels == ["count_words"]
 
 
-def test_calls_with_a_common_key_go_by_it(client: Client, labels: list[str]) -> None:
+def test_calls_with_a_key_prefix_are_labeled_by_it(client: Client, labels: list[str]) -> None:
     client.gather(client.map(count_words, ["one", "one two"], key="load"))
     assert labels == ["load", "load"]
 
 
-def test_the_tasks_of_dask_go_by_the_prefix_of_their_keys(client: Client, labels: list[str]) -> None:
+def test_dask_tasks_are_labeled_by_their_key_prefix(client: Client, labels: list[str]) -> None:
     pytest.importorskip("dask")
     client.get({"load-text-1": (count_words, "one two three")}, "load-text-1")
     assert labels == ["load-text"]

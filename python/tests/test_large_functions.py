@@ -32,17 +32,17 @@ def test_the_function_is_sent_once(client: Client, monkeypatch: pytest.MonkeyPat
     assert 50_000 < sum(sent) < 60_000
 
 
-def test_its_calls_take_futures(client: Client) -> None:
+def test_calls_of_a_shared_function_accept_futures(client: Client) -> None:
     futures = client.map(adding(2_000), client.map(abs, CALLS), [client.submit(abs, -100)] * len(CALLS))
     assert client.gather(futures) == [number + 2_100 for number in CALLS]
 
 
-def test_its_calls_may_be_large_themselves(client: Client) -> None:
+def test_calls_of_a_shared_function_may_be_large(client: Client) -> None:
     count = functools.partial(lambda ballast, text: len(ballast) + len(text), bytes(2_000))
     assert client.gather(client.map(count, ["a" * 2_000_000, *"a" * 39]))[:2] == [2_002_000, 2_001]
 
 
-def test_its_calls_have_the_keys_of_single_ones(client: Client) -> None:
+def test_calls_of_a_shared_function_have_the_same_keys_as_submit(client: Client) -> None:
     function = adding(2_000)
     assert client.map(function, CALLS)[3].key == client.submit(function, 3).key
 

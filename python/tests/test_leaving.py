@@ -1,4 +1,4 @@
-"""Workers at the end of their lifetime, and under the signals of batch systems and terminals."""
+"""Graceful retirement of workers: at the end of their lifetime, and on signals from batch systems and terminals."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.full_program
 
 PYTHON = ("--python", sys.executable)
 BEYOND_TIME_LIMIT = 70
-"""More seconds than a leaving worker waits without a running task."""
+"""Longer than a retiring worker waits without a running task."""
 
 
 def wait_at_gate(folder: Path, nbytes: int = 1) -> bytes:
@@ -35,7 +35,7 @@ def wait_in_program(folder: Path) -> int:
     return subprocess.run(["sh", "-c", script], cwd=folder, check=True).returncode
 
 
-def has_said(nodes: Nodes, name: str, text: str, times: int = 1) -> None:
+def has_logged(nodes: Nodes, name: str, text: str, times: int = 1) -> None:
     until(lambda: (nodes.folder / f"{name}.log").read_text().count(text) >= times)
 
 
@@ -70,7 +70,7 @@ def test_the_only_worker_finishes_its_task_after_its_lifetime_and_begins_no_othe
         until(lambda: (tmp_path / "runs").exists() or nodes.processes["old"].poll() is not None)
         if (tmp_path / "runs").exists():
             break
-    has_said(nodes, "old", "the lifetime of this node is over")
+    has_logged(nodes, "old", "the lifetime of this node is over")
     with pytest.raises(subprocess.TimeoutExpired):
         nodes.processes["old"].wait(3)
     (tmp_path / "gate").touch()
@@ -90,12 +90,12 @@ def test_a_warned_worker_waits_for_its_task_until_sigterm(
     until((tmp_path / "runs").exists)
     for name in ("scheduler", "old"):
         nodes.processes[name].send_signal(signal.SIGUSR2)
-    has_said(nodes, "old", "leaving")
+    has_logged(nodes, "old", "leaving")
     if is_terminated:
         nodes.processes["old"].terminate()
         nodes.processes["old"].wait(PATIENCE)
     nodes.start_worker("new")
-    has_said(nodes, "new", "is ready")
+    has_logged(nodes, "new", "is ready")
     (tmp_path / "gate").touch()
     assert nodes.processes["old"].wait(PATIENCE) == 0
     assert joined.submit(len, running).result() == 1_000_000
@@ -123,7 +123,7 @@ def test_a_signal_to_all_processes_of_a_job_loses_nothing(
     nodes.start_worker("new")
     joined.wait_for_workers(workers + 1)
     signal_job(nodes.processes["old"].pid, signal.Signals[f"SIG{name}"])
-    has_said(nodes, "old", "leaving, once", workers)
+    has_logged(nodes, "old", "leaving, once", workers)
     (tmp_path / "gate").touch()
     assert nodes.processes["old"].wait(PATIENCE) == 0
     assert (joined.gather(running), joined.gather(scattered)) == ([b"\0"] * workers, values)
@@ -151,11 +151,11 @@ def test_a_second_ctrl_c_stops_several_workers_at_once(nodes: Nodes, joined: Cli
     nodes.start_worker("new")
     joined.wait_for_workers(3)
     nodes.processes["old"].send_signal(signal.SIGINT)
-    has_said(nodes, "old", "press Ctrl-C again")
-    has_said(nodes, "old", "leaving, once", 2)
+    has_logged(nodes, "old", "press Ctrl-C again")
+    has_logged(nodes, "old", "leaving, once", 2)
     nodes.processes["old"].send_signal(signal.SIGINT)
     assert nodes.processes["old"].wait(PATIENCE) == 0
-    has_said(nodes, "old", "stopping at once")
+    has_logged(nodes, "old", "stopping at once")
     assert not running.done()
 
 
@@ -171,7 +171,7 @@ def test_a_worker_under_nohup_stays(nodes: Nodes, joined: Client) -> None:
     assert "leaving" not in (nodes.folder / "kept.log").read_text()
 
 
-def test_a_local_cluster_outlasts_a_warning_to_its_job() -> None:
+def test_a_local_cluster_survives_a_warning_to_its_job() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         wait(kept := client.scatter(7))
         for number in (signal.SIGUSR1, signal.SIGINT):
@@ -194,7 +194,7 @@ def wait_for_child(folder: Path, child_folder: Path, is_seceded: bool = False) -
 
 def warn(nodes: Nodes, name: str) -> None:
     nodes.processes[name].send_signal(signal.SIGUSR1)
-    has_said(nodes, name, "leaving, once")
+    has_logged(nodes, name, "leaving, once")
 
 
 @pytest.mark.parametrize("seconds", [4, BEYOND_TIME_LIMIT])
@@ -211,7 +211,7 @@ def test_the_only_worker_finishes_a_seceded_task(nodes: Nodes, joined: Client, t
 
 
 @pytest.mark.parametrize("is_seceded", [False, True])
-def test_the_only_worker_gives_up_a_task_whose_child_nobody_runs(
+def test_the_only_worker_abandons_a_task_whose_subtask_cannot_run(
     nodes: Nodes, joined: Client, tmp_path: Path, is_seceded: bool
 ) -> None:
     nodes.start_worker("old")
@@ -229,7 +229,7 @@ def test_the_only_worker_gives_up_a_task_whose_child_nobody_runs(
 
 
 @pytest.mark.parametrize("leaving", [["old"], ["old", "other"]], ids="+".join)
-def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_time_limit(
+def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_timeout(
     nodes: Nodes, joined: Client, tmp_path: Path, leaving: list[str]
 ) -> None:
     (child := tmp_path / "child").mkdir()
@@ -238,7 +238,7 @@ def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_time_limit(
     until((tmp_path / "runs").exists)
     warn(nodes, "old")
     nodes.start_worker("other")
-    has_said(nodes, "other", "is ready")
+    has_logged(nodes, "other", "is ready")
     (tmp_path / "gate").touch()
     until((child / "runs").exists)
     for name in leaving[1:]:

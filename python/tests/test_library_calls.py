@@ -1,4 +1,4 @@
-"""What libraries call on clients and futures, beyond the needs of most programs."""
+"""The less common parts of the `Client` and `Future` API that libraries rely on."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from starling import Client, Event, Future, Lock, Semaphore, as_completed, defau
 from starling._distributed import utils
 
 
-def test_a_client_is_current_in_its_block_and_thread(client: Client) -> None:
+def test_as_current_is_scoped_to_its_block_and_thread(client: Client) -> None:
     with Client(client.cluster) as default, concurrent.futures.ThreadPoolExecutor() as threads:
         with client.as_current():
             assert get_client() is Client.current(allow_global=False) is client
@@ -41,7 +41,7 @@ def test_a_future_has_attributes_a_type_and_a_key(client: Client) -> None:
         Future("unknown", client)
 
 
-def test_futures_that_were_taken_out_do_not_come(client: Client) -> None:
+def test_as_completed_does_not_yield_removed_futures(client: Client) -> None:
     go = Event(client=client)
     dropped, twice = client.submit(go.wait), client.submit(go.wait, None)
     coming = as_completed([dropped, twice, twice])
@@ -84,7 +84,7 @@ def test_p2p_gives_the_right_answers(client: Client, method: str | None, setting
         assert list(array.rechunk(4, method=method).blocks[1].compute()) == [4, 5, 6, 7]
 
 
-def test_thread_state_tells_tasks_and_the_loop(client: Client) -> None:
+def test_thread_state_identifies_task_and_loop_threads(client: Client) -> None:
     def state() -> Any:
         return hasattr(utils.thread_state, "execution_state"), utils.thread_state.on_event_loop_thread
 

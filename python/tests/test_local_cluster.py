@@ -17,7 +17,7 @@ import starling
 from starling import Client, LocalCluster, get_worker, wait
 
 
-def test_a_cluster_has_its_options_and_outlasts_a_client() -> None:
+def test_a_cluster_has_its_options_and_survives_a_client() -> None:
     with LocalCluster(1, 3, "200 MB", {"gpu": 2}, env={"COLOUR": "red"}, dashboard_address=None) as cluster:
         cluster.get_client().close()
         with Client(cluster) as client:
@@ -55,12 +55,12 @@ def test_a_cluster_gets_huge_pages_once_it_has_much_data() -> None:
         until(lambda: has_huge_pages(pid))
 
 
-def test_an_unknown_option_is_named() -> None:
+def test_an_unknown_option_is_reported() -> None:
     with pytest.raises(TypeError, match="no option n_wrokers"):
         Client(n_wrokers=2)
 
 
-def test_each_worker_has_a_folder_until_the_cluster_ends(tmp_path: Path) -> None:
+def test_each_worker_has_a_directory_until_the_cluster_ends(tmp_path: Path) -> None:
     with Client(n_workers=2, threads_per_worker=1, local_directory=tmp_path) as client:
         folders = {Path(folder) for folder in client.run(lambda: get_worker().local_directory).values()}
         assert [folder.is_dir() and tmp_path in folder.parents for folder in folders] == [True, True]
@@ -119,7 +119,7 @@ def test_the_task_of_the_higher_priority_runs_first(tmp_path: Path) -> None:
         assert high.result() < low.result()
 
 
-def test_a_killed_companion_says_what_to_do() -> None:
+def test_a_killed_companion_has_a_helpful_error() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         future = client.submit(time.sleep, 600)
         assert client.cluster is not None
@@ -135,7 +135,7 @@ def test_a_result_above_the_memory_limit_is_used() -> None:
         assert (client.submit(np.sum, large).result(), len(large.result())) == (4 << 20, 4 << 20)
 
 
-def test_a_task_that_gets_no_memory_says_what_to_do(client: Client) -> None:
+def test_a_task_that_gets_no_memory_has_a_helpful_error(client: Client) -> None:
     with pytest.raises(MemoryError, match=r"Unable to allocate.*smaller parts"):
         client.submit(np.ones, 1 << 55).result()
 
@@ -147,7 +147,7 @@ def map_file(path: Path) -> Any:
         return np.frombuffer(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ), "u1")
 
 
-def test_a_result_larger_than_memory_says_what_to_do(tmp_path: Path) -> None:
+def test_a_result_larger_than_memory_has_a_helpful_error(tmp_path: Path) -> None:
     with (tmp_path / "holes").open("wb") as file:
         file.truncate(1 << 43)
     with Client(n_workers=1, threads_per_worker=1) as client:

@@ -1,4 +1,4 @@
-"""Locks of the whole cluster."""
+"""Distributed locks."""
 
 from __future__ import annotations
 
@@ -57,11 +57,11 @@ def test_an_interrupted_wait_does_not_take_the_lock(
     assert Lock(name, client).acquire(timeout=10)
 
 
-def test_a_lock_that_comes_too_late_is_given_back(client: Client, name: str) -> None:
+def test_a_lock_granted_too_late_is_released(client: Client, name: str) -> None:
     late = Lock(name, client)
     question = Question(client._session, "acquire", {"name": name, "wait": 0.0})
     question.answer()
-    question.withdraw(late._give_back)
+    question.withdraw(late._release_late_lease)
     assert late.acquire(timeout=10)
 
 

@@ -101,7 +101,7 @@ def test_a_subscriber_gets_more_than_a_topic_keeps(client: Client) -> None:
     assert got == list(range(1200))
 
 
-def test_a_slow_subscriber_is_told_that_it_missed_events(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_slow_subscriber_is_warned_of_missed_events(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     goes_on = threading.Event()
     client.subscribe_topic("flood", lambda _: goes_on.wait(PATIENCE))
     client.submit(lambda: list(map(get_worker().log_event, ["flood"] * 30, [bytes(47_000)] * 30))).result()
@@ -109,7 +109,7 @@ def test_a_slow_subscriber_is_told_that_it_missed_events(client: Client, caplog:
     until(lambda: "'flood' are missing" in caplog.text)
 
 
-def test_bad_events_are_refused(client: Client) -> None:
+def test_bad_events_are_rejected(client: Client) -> None:
     with pytest.raises(TypeError, match="cannot hold"):
         client.log_event("bad", [object()])
     with pytest.raises(ValueError, match="in parts"):
@@ -120,7 +120,7 @@ def test_bad_events_are_refused(client: Client) -> None:
         client.unsubscribe_topic("bad")
 
 
-def test_a_task_goes_on_while_the_cluster_takes_no_events(client: Client, remote: Nodes) -> None:
+def test_a_task_continues_while_the_cluster_accepts_no_events(client: Client, remote: Nodes) -> None:
     def flood(scheduler: int) -> None:
         with mock.patch.object(events, "_TIMEOUT_MS", 10):
             os.kill(scheduler, signal.SIGSTOP)

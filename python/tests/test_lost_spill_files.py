@@ -55,7 +55,7 @@ def small(tmp_path: Path) -> Iterator[Client]:
     ("damage", "reader"),
     [*((damage, "task") for damage in DAMAGES), ("folder removed", "peer"), ("truncated", "client")],
 )
-def test_lost_results_are_computed_again_and_later_ones_spill(
+def test_lost_results_are_recomputed_and_later_ones_spill(
     small: Client, tmp_path: Path, damage: str, reader: str
 ) -> None:
     blocks = small.map(block, range(BLOCKS), workers=["worker-0"])

@@ -1,4 +1,4 @@
-"""`map`, which sends calls with plain arguments in lists, and all others one by one."""
+"""`map`, which submits calls with plain arguments in batches, and all others individually."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_small_results_large_ones_and_exceptions_reach_their_own_futures(client:
     assert [-1 if future.exception() else len(future.result()) for future in futures] == sizes
 
 
-def test_calls_of_functions_by_turns_have_their_own_functions(client: Client) -> None:
+def test_interleaved_calls_of_different_functions_are_not_mixed_up(client: Client) -> None:
     maps = [client.map(function, range(40), pure=False) for function in [lambda x: x + 1, lambda x: x + 2] * 5]
     assert client.gather(maps) == [list(range(1, 41)), list(range(2, 42))] * 5
 
@@ -36,7 +36,7 @@ def test_a_small_function_is_sent_compressed(client: Client, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("is_enabled", [True, False])
-def test_the_collector_of_cycles_is_left_as_it_was(client: Client, is_enabled: bool) -> None:
+def test_the_garbage_collector_state_is_restored(client: Client, is_enabled: bool) -> None:
     try:
         if not is_enabled:
             gc.disable()

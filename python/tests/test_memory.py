@@ -1,4 +1,4 @@
-"""The memory limit of a worker with its processes, and the order that keeps few results alive."""
+"""A worker's memory limit across its processes, and task ordering that minimizes live results."""
 
 from __future__ import annotations
 
@@ -48,18 +48,18 @@ def test_a_task_above_the_limit_fails_with_its_size_and_the_worker_goes_on(limit
     assert limited.submit(abs, -1).result() == 1
 
 
-def test_tasks_that_fit_only_one_by_one_all_end(limited: Client) -> None:
+def test_tasks_that_fit_only_one_at_a_time_all_finish(limited: Client) -> None:
     assert limited.gather(limited.map(fill, [220 * MIB] * 4, [0.3] * 4, pure=False)) == [220 * MIB] * 4
 
 
-def test_a_large_task_ends_beside_a_stream_of_smaller_ones(limited: Client) -> None:
+def test_a_large_task_is_not_starved_by_smaller_ones(limited: Client) -> None:
     large = limited.submit(fill, 260 * MIB, 1.0)
     smaller = limited.map(fill, [130 * MIB] * 200, [0.2] * 200, pure=False)
     assert large.result() == 260 * MIB
     assert not all(future.done() for future in smaller)
 
 
-def test_a_call_that_does_not_end_holds_up_no_task(limited: Client, tmp_path: Path) -> None:
+def test_a_hanging_call_blocks_no_task(limited: Client, tmp_path: Path) -> None:
     limited.submit(leak, 0, 150).result()
     limited.run(lambda: ((tmp_path / "begun").touch(), time.sleep(10 * PATIENCE)), wait=False)
     until((tmp_path / "begun").exists)

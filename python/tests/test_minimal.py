@@ -1,4 +1,4 @@
-"""The program that `./demo` builds, and the report that it runs."""
+"""The minimal build that `./demo` uses, and the demo's report script."""
 
 import collections
 import csv
@@ -39,13 +39,13 @@ def rows_of(ended):
 
 
 @pytest.mark.minimal_program
-def test_a_program_is_told_once_what_the_build_lacks():
+def test_missing_features_of_the_build_are_reported_once():
     ended = run_python("-c", "import starling\nfor _ in range(2): starling.Client(n_workers=2).close()")
     assert (ended.returncode, ended.stderr.count(ADVICE)) == (0, 1), ended.stderr
 
 
 @pytest.mark.minimal_program
-def test_a_query_fails_with_the_way_to_the_full_program(client):
+def test_a_query_error_points_to_the_full_build(client):
     with pytest.raises(starling.StarlingError, match=re.escape(ADVICE)):
         client.sql("SELECT 1").to_arrow()
 
@@ -86,7 +86,7 @@ def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(t
     ("content", "problem"),
     [("a,b\n1,2\n", "has no header with"), (HEADER, "no posts"), (HEADER + "1,1,,,many,\n", "not an integer")],
 )
-def test_the_report_names_what_is_wrong_with_a_file(tmp_path, content, problem):
+def test_the_report_names_what_is_invalid_with_a_file(tmp_path, content, problem):
     (tmp_path / "posts.csv").write_text(content)
     ended = report_on(tmp_path / "posts.csv")
     assert ended.returncode == 1

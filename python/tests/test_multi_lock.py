@@ -1,4 +1,4 @@
-"""Several locks that are taken together."""
+"""`MultiLock`: several locks acquired together."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_holders_with_a_common_name_exclude_each_other(client: Client, tmp_path:
     client.gather(client.map(hold, map(MultiLock, list(itertools.permutations("abc", 2)) * 3), pure=False))
 
 
-def test_who_gives_up_holds_nothing(client: Client) -> None:
+def test_a_timed_out_acquire_holds_no_locks(client: Client) -> None:
     both, first = MultiLock(["d", "e"], client), MultiLock(["d"], client)
     with MultiLock(["e"], client):
         assert not both.acquire(timeout="50 ms")
@@ -34,7 +34,7 @@ def test_who_gives_up_holds_nothing(client: Client) -> None:
         both.release()
 
 
-def test_some_of_the_locks_are_taken(client: Client) -> None:
+def test_num_locks_acquires_a_subset(client: Client) -> None:
     locks = [MultiLock(["x", "y", "z"], client) for _ in range(3)]
     taken = [lock.acquire(blocking=False, num_locks=count) for lock, count in zip(locks, (2, 2, 1), strict=True)]
     assert taken == [True, False, True]

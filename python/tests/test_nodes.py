@@ -1,4 +1,4 @@
-"""Clients of nodes that run in processes of their own, and the loss of these."""
+"""Clients of multi-process clusters, and recovery from the loss of nodes."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ da = pytest.importorskip("dask.array")
 
 
 def hold(block: Any, folder: Path) -> Any:
-    """Tells on which worker it runs, and returns the block once the test lets it."""
+    """Records which worker it runs on, and returns the block once the test releases it."""
     (folder / f"runs-on-{get_worker().name}").touch()
     until((folder / "go").exists)
     return block
 
 
 def held_sum(folder: Path) -> Any:
-    """A sum of 2016, in the middle of which the tasks wait: behind a rechunk, whose outputs are on all workers."""
+    """A sum of 2016 whose tasks block midway, after a rechunk whose outputs are spread over all workers."""
     rows = da.arange(64, chunks=16).reshape(4, 16).rechunk((4, 4))
     return rows.map_blocks(hold, folder, meta=rows._meta).rechunk((1, 16)).sum()
 
 
-def test_a_killed_worker_costs_a_computation_a_pause(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_computation_survives_a_killed_worker(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
         total = client.compute(held_sum(tmp_path))
@@ -42,7 +42,7 @@ def test_a_killed_worker_costs_a_computation_a_pause(nodes: Nodes, tmp_path: Pat
         assert total.result(PATIENCE) == 2016
 
 
-def test_a_killed_scheduler_costs_a_computation_a_pause(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_computation_survives_a_killed_scheduler(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
         total = client.compute(held_sum(tmp_path))
@@ -80,7 +80,7 @@ def test_a_cluster_is_found_by_its_scheduler_file(nodes: Nodes, tmp_path: Path) 
         assert client.submit(lambda: get_worker().name).result(PATIENCE) == "first"
 
 
-def test_a_data_set_outlasts_its_client(nodes: Nodes) -> None:
+def test_a_dataset_survives_its_client(nodes: Nodes) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
         client.wait_for_workers(1, PATIENCE)
@@ -95,7 +95,9 @@ def warning(caught: pytest.WarningsRecorder) -> str:
     return str(caught.pop(starling.VersionMismatchWarning).message)
 
 
-def test_a_worker_with_other_packages_is_named(nodes: Nodes, tmp_path: Path, recwarn: pytest.WarningsRecorder) -> None:
+def test_a_worker_with_mismatched_packages_is_reported(
+    nodes: Nodes, tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
     described = tmp_path / "packages" / "numpy-1.0.dist-info" / "METADATA"
     described.parent.mkdir(parents=True)
     described.write_text("Name: numpy\nVersion: 1.0\n")
@@ -121,7 +123,7 @@ def test_a_worker_with_another_python_gets_no_tasks(
 
 @pytest.mark.parametrize("is_kept", [False, True])
 @pytest.mark.parametrize("is_graph", [False, True])
-def test_the_data_of_a_call_or_graph_outlasts_a_worker(
+def test_the_data_of_a_call_or_graph_survives_a_worker(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_graph: bool, is_kept: bool
 ) -> None:
     nodes.start_worker("first")
@@ -167,7 +169,7 @@ def test_run_does_not_wait_for_a_worker_that_is_not_there(nodes: Nodes) -> None:
         client.run(os.getpid, workers=["nobody"])
 
 
-def test_a_persisted_collection_whose_data_is_lost_is_computed_again(nodes: Nodes) -> None:
+def test_a_persisted_collection_whose_data_is_lost_is_recomputed(nodes: Nodes) -> None:
     nodes.start_worker("first")
     array = da.from_array(np.ones(10_000), chunks=5_000) + 1
     with nodes.client() as client:

@@ -1,4 +1,4 @@
-"""The client and the progress of tasks for people."""
+"""HTML reprs, progress bars and performance reports."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_client_shows_its_workers_and_dashboard(client: Client) -> None:
     assert [link.get("href") for link in shown.iter("a")] == [client.dashboard_link]
 
 
-def test_the_name_of_a_cluster_stays_text() -> None:
+def test_the_cluster_name_is_escaped() -> None:
     with LocalCluster(n_workers=0, name="<b>&") as cluster:
         assert ElementTree.fromstring(cluster._repr_html_()).findtext("strong") == "LocalCluster <b>&"
     assert ElementTree.fromstring(cluster._repr_html_()).text == "LocalCluster <b>&: closed"

@@ -1,4 +1,4 @@
-"""What differs between systems. These tests run with and without `STARLING_PORTABLE=1`."""
+"""Platform-specific code. These tests run with and without `STARLING_PORTABLE=1`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_the_switch_decides_whether_node_and_task_use_memfd(client: Client) -> N
     assert client.submit(has_memfd, client.submit(bytes, 1 << 20)).result(PATIENCE) == [expected, expected]
 
 
-def test_a_portable_cluster_needs_no_name_that_only_linux_has(tmp_path: Path) -> None:
+def test_a_portable_cluster_uses_no_linux_only_api(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
     script = """
 import os, dask.array, starling
@@ -61,7 +61,7 @@ with starling.Client(n_workers=2, threads_per_worker=1) as client:
     assert (ended.returncode, b"Traceback" in ended.stderr) == (0, False), ended.stderr.decode()
 
 
-def test_workers_of_both_forms_exchange_large_values(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_portable_and_linux_workers_exchange_large_values(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     with nodes.client() as client:
         for name, switch in (("linux", "0"), ("portable", "1")):
             monkeypatch.setenv("STARLING_PORTABLE", switch)
@@ -117,7 +117,7 @@ def test_a_received_descriptor_is_not_inherited() -> None:
     os.close(frame.descriptor)
 
 
-def test_a_value_too_large_for_one_system_call_goes_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_value_too_large_for_one_system_call_is_written_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_os, "IS_PORTABLE", True)
     monkeypatch.setattr(_os, "IO_BYTES_MAX", 100_000)
     monkeypatch.setattr(wire, "_MAPPINGS_MAX", 0)

@@ -54,7 +54,7 @@ def test_the_object_stays_until_its_future_is_released(client: Client, tmp_path:
     until((tmp_path / "dropped").exists)
 
 
-def test_it_is_computed_again_after_its_process_has_ended(client: Client) -> None:
+def test_a_pinned_result_is_recomputed_after_its_process_dies(client: Client) -> None:
     resource = client.submit(Resource, pure=False)
     process, _ = client.submit(use, resource, pure=False).result()
     os.kill(process, signal.SIGKILL)
@@ -63,12 +63,12 @@ def test_it_is_computed_again_after_its_process_has_ended(client: Client) -> Non
     assert uses == 1
 
 
-def test_a_dependent_that_always_crashes_is_given_up(client: Client) -> None:
+def test_a_dependent_that_always_crashes_fails(client: Client) -> None:
     with pytest.raises(ProcessEnded):
         client.submit(lambda _: os._exit(1), client.submit(Resource, pure=False)).result(PATIENCE)
 
 
-def test_it_cannot_be_used_elsewhere(client: Client) -> None:
+def test_a_pinned_result_cannot_be_used_in_another_process(client: Client) -> None:
     one, other = client.nthreads()
     here, there = (client.submit(Resource, workers=[worker], pure=False) for worker in (one, other))
     wait([here, there])
@@ -77,5 +77,5 @@ def test_it_cannot_be_used_elsewhere(client: Client) -> None:
             future.result(PATIENCE)
 
 
-def test_run_counts_it_as_an_error(client: Client) -> None:
+def test_run_treats_an_unpicklable_result_as_an_error(client: Client) -> None:
     assert {isinstance(error, TypeError) for error in client.run(Resource, on_error="return").values()} == {True}

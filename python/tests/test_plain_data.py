@@ -1,4 +1,4 @@
-"""A worker cannot run code in a client by what the user has not asked for."""
+"""Restricted unpickling: a worker cannot run code in a client through data that the user did not request."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Refusal(Exception):
 
 @pytest.fixture
 def marker(tmp_path: Path) -> Iterator[Path]:
-    """The file of a payload, which must not come into being."""
+    """The file that a payload creates, which must never exist."""
     yield tmp_path / "marker"
     assert not (tmp_path / "marker").exists()
 
@@ -160,7 +160,7 @@ def test_every_kind_of_plain_data_is_loaded() -> None:
     "pickled",
     [b"", b"\x80\x05", pickle.dumps(len, 5), pickle.dumps(len, 0), b"\x82\x01.", b"Nr\xff\xff\xff\xff.", b"}]Ns."],
 )
-def test_anything_else_is_refused(pickled: bytes) -> None:
+def test_anything_else_is_rejected(pickled: bytes) -> None:
     with pytest.raises(plain_pickles.NotPlainError):
         plain_pickles.loads(pickled)
 

@@ -74,7 +74,7 @@ def append(path: Path, word: str) -> None:
         file.write(f"{word} ")
 
 
-class Noting(WorkerPlugin):
+class RecordingPlugin(WorkerPlugin):
     """Notes its calls in a file for each process."""
 
     name = "noting"
@@ -103,9 +103,9 @@ class Observer(WorkerPlugin):
 
 
 def test_each_process_sets_up_and_tears_down(client: Client, tmp_path: Path) -> None:
-    assert list(client.register_plugin(Noting(tmp_path, "a")).values()) == [{"status": "OK"}]
-    client.register_plugin(Noting(tmp_path, "b"))
-    client.register_plugin(Noting(tmp_path, "c"), idempotent=True)
+    assert list(client.register_plugin(RecordingPlugin(tmp_path, "a")).values()) == [{"status": "OK"}]
+    client.register_plugin(RecordingPlugin(tmp_path, "b"))
+    client.register_plugin(RecordingPlugin(tmp_path, "c"), idempotent=True)
     assert in_both(client, lambda: get_worker().plugins["noting"].mark) == ["b", "b"]
     client.restart()
     assert notes(tmp_path) == ["+a -a +b -b"] * 2
@@ -125,7 +125,7 @@ def test_a_plugin_that_fails_is_not_kept(client: Client, setup: Any, error: type
     assert call(client, plugin_names) == []
 
 
-def test_bad_arguments_say_what_to_give(client: Client) -> None:
+def test_invalid_arguments_have_helpful_errors(client: Client) -> None:
     with pytest.raises(TypeError, match="give an instance"):
         client.register_plugin(WorkerPlugin)
     with pytest.raises(TypeError, match="derive it from WorkerPlugin"):
@@ -236,18 +236,18 @@ def test_workers_that_join_later_get_all_uploads(nodes: Nodes, tmp_path: Path) -
             nodes.start_scheduler()
 
 
-def test_a_worker_that_was_cut_off_catches_up(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_partitioned_worker_catches_up(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("away")
     with nodes.client() as client:
         client.wait_for_workers(1, PATIENCE)
-        client.register_plugin(Noting(tmp_path, "a"))
+        client.register_plugin(RecordingPlugin(tmp_path, "a"))
         process = call(client, os.getpid)
     nodes.processes["away"].send_signal(signal.SIGSTOP)
     # The new scheduler does not know the worker, which spares the wait for a timeout.
     nodes.kill("scheduler")
     nodes.start_scheduler()
     with nodes.client() as client:
-        assert client.register_plugin(Noting(tmp_path, "b")) == {}
+        assert client.register_plugin(RecordingPlugin(tmp_path, "b")) == {}
         nodes.processes["away"].send_signal(signal.SIGCONT)
         assert call(client, lambda: get_worker().plugins["noting"].mark) == "b"
         until(lambda: (tmp_path / f"{process}.notes").read_text().startswith("+a -a"))
@@ -264,7 +264,7 @@ def test_a_plugin_may_have_several_installers(client: Client, tmp_path: Path) ->
     assert notes(tmp_path) == ["+ +"]
 
 
-def test_a_plugin_that_a_worker_cannot_fetch_is_refused(
+def test_a_plugin_that_a_worker_cannot_fetch_is_rejected(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check = client._check_plugin
@@ -275,7 +275,7 @@ def test_a_plugin_that_a_worker_cannot_fetch_is_refused(
 
     monkeypatch.setattr(client, "_check_plugin", lose_and_check)
     with pytest.raises(starling.StarlingError, match="cannot fetch the plugin 'noting'"):
-        client.register_plugin(Noting(tmp_path, "a"))
+        client.register_plugin(RecordingPlugin(tmp_path, "a"))
 
 
 def test_pip_installs_into_the_environment_of_the_worker(nodes: Nodes, tmp_path: Path) -> None:

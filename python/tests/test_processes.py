@@ -1,4 +1,4 @@
-"""The ends of the processes that run tasks."""
+"""Termination of worker processes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import starling
 from starling import Client, Lock, get_client
 
 
-def never_let_go(told: Path | None = None) -> None:
+def hold_the_gil(told: Path | None = None) -> None:
     """Keeps the GIL for years."""
     if told is not None:
         told.write_text(str(os.getpid()))
@@ -35,21 +35,21 @@ def process_in(told: Path) -> int:
     return int(told.read_text())
 
 
-def has_ended(process: int) -> bool:
-    """True also for a process whose end no parent has noticed."""
+def has_exited(process: int) -> bool:
+    """True also for a zombie process."""
     try:
         return ") Z " in Path(f"/proc/{process}/stat").read_text()
     except OSError:
         return True
 
 
-def test_a_task_that_keeps_the_interpreters_lock_ends_with_its_killed_node(tmp_path: Path) -> None:
+def test_a_task_that_holds_the_gil_dies_with_its_killed_node(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         node = client.submit(os.getppid).result()
-        _running = client.submit(never_let_go, tmp_path / "process")
+        _running = client.submit(hold_the_gil, tmp_path / "process")
         process = process_in(tmp_path / "process")
         os.kill(node, signal.SIGKILL)
-        until(lambda: has_ended(process))
+        until(lambda: has_exited(process))
 
 
 @pytest.mark.parametrize("crashes", [False, True])
@@ -57,19 +57,19 @@ def test_a_command_ends_with_the_process_of_its_task(client: Client, tmp_path: P
     future = client.submit(start_a_command, tmp_path / "process", crashes)
     command = process_in(tmp_path / "process")
     future.cancel()
-    until(lambda: has_ended(command))
+    until(lambda: has_exited(command))
 
 
-def wait_for_one_that_never_lets_go() -> str:
-    return type(get_client().submit(never_let_go, task_timeout=1, pure=False).exception()).__name__
+def wait_for_a_gil_holder() -> str:
+    return type(get_client().submit(hold_the_gil, task_timeout=1, pure=False).exception()).__name__
 
 
-def test_a_timeout_ends_a_task_that_holds_up_the_one_beside_it() -> None:
+def test_a_timeout_kills_a_task_that_blocks_another_in_its_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        assert client.submit(wait_for_one_that_never_lets_go).result(PATIENCE) == starling.TaskTimeout.__name__
+        assert client.submit(wait_for_a_gil_holder).result(PATIENCE) == starling.TaskTimeout.__name__
 
 
-def go_on_after_a_cancellation(runs: Path) -> None:
+def continue_after_cancellation(runs: Path) -> None:
     with runs.open("a") as file:
         file.write("x")
     get_client().submit(time.sleep, 600, task_timeout=0.1, pure=False).exception()
@@ -77,9 +77,9 @@ def go_on_after_a_cancellation(runs: Path) -> None:
     time.sleep(4)
 
 
-def test_a_process_that_answers_a_cancellation_goes_on(tmp_path: Path) -> None:
+def test_a_process_that_acknowledges_a_cancellation_survives(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        client.submit(go_on_after_a_cancellation, tmp_path / "runs").result(PATIENCE)
+        client.submit(continue_after_cancellation, tmp_path / "runs").result(PATIENCE)
     assert (tmp_path / "runs").read_text() == "x"
 
 
@@ -89,7 +89,7 @@ def pass_the_lock(number: int, folder: Path) -> int:
         return number
 
 
-def test_more_tasks_wait_for_a_lock_than_a_node_has_room_for(tmp_path: Path) -> None:
+def test_more_tasks_wait_for_a_lock_than_a_node_has_slots(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         with Lock("passed", client):
             futures = client.map(pass_the_lock, range(300), folder=tmp_path)

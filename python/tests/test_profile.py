@@ -1,4 +1,4 @@
-"""Samples of threads that run tasks."""
+"""The sampling profiler for task threads."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_samples_have_the_name_of_the_called_function() -> None:
     assert {function for function, _ in sampled(turn_the_crank)} == {"turn_the_crank"}
 
 
-def test_a_frame_has_the_function_and_its_place() -> None:
+def test_a_frame_has_the_function_file_and_line() -> None:
     frames = {frame for _, names in sampled(turn_the_crank) for frame in names}
     line = turn_the_crank.__code__.co_firstlineno + 1
     assert f"turn_the_crank (test_profile.py:{line})" in frames

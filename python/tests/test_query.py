@@ -45,12 +45,12 @@ def test_many_rows_come_through_shared_memory(client: Client, tmp_path: Path) ->
     assert sorted(rows["n"].to_pylist()) == list(range(100_000))
 
 
-def test_a_wrong_query_says_so(client: Client) -> None:
+def test_an_invalid_query_raises(client: Client) -> None:
     with pytest.raises(StarlingError, match="SELEC"):
         client.sql("SELEC 1").to_arrow()
 
 
-def test_a_table_that_is_no_path_is_refused(client: Client) -> None:
+def test_a_table_that_is_not_a_path_is_rejected(client: Client) -> None:
     with pytest.raises(TypeError, match="table posts is a int"):
         client.sql(MEANS, posts=3)
 
@@ -113,7 +113,7 @@ def test_a_view_keeps_its_parameters(client: Client) -> None:
         ("SELECT ?", [10**80], "up to 76 digits"),
     ],
 )
-def test_wrong_parameters_are_refused(client: Client, query: str, parameters: Any, message: str) -> None:
+def test_invalid_parameters_are_rejected(client: Client, query: str, parameters: Any, message: str) -> None:
     with pytest.raises((StarlingError, TypeError, ValueError), match=message):
         first_column(client, query, parameters)
 

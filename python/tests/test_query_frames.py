@@ -45,7 +45,7 @@ def with_meta(values: dict[str, Any], dtype: str) -> Any:
     return dd.from_map(lambda _: pd.DataFrame(values), [0], meta={"n": dtype}, enforce_metadata=False)
 
 
-def test_integers_with_gaps_stay_integers(client: Client) -> None:
+def test_integers_with_nulls_stay_integers(client: Client) -> None:
     rows = client.sql("SELECT n FROM t", t=with_meta({"n": [1, None]}, "int64")).to_arrow()
     assert rows.equals(pa.table({"n": [1, None]}))
 
@@ -79,12 +79,12 @@ def test_a_result_is_the_same_in_dask_and_pandas(client: Client, rows: int) -> N
     assert client.compute(frame.partitions[-1].gap).result().dtype == expected.gap.dtype
 
 
-def test_fetched_rows_are_not_computed_again(client: Client) -> None:
+def test_fetched_rows_are_not_recomputed(client: Client) -> None:
     query = client.sql("SELECT value, random() FROM range(200000)")
     assert query.to_pandas().equals(client.compute(query.to_dask()).result())
 
 
-def test_a_finished_query_over_files_outlasts_its_client() -> None:
+def test_a_finished_query_over_files_survives_its_client() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         query = client.sql("SELECT * FROM range(200000)")
         until(lambda: "finished" in repr(query))

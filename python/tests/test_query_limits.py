@@ -1,4 +1,4 @@
-"""Queries at and past the limits get an answer or an error, and the worker and the client go on."""
+"""Queries at and beyond the limits return a result or an error, and the worker and client survive."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def answer(client: Client, query: str) -> Any:
         ("CASE WHEN a % 100 > 0 THEN repeat('x', 300000) END", "a constant"),
     ],
 )
-def test_a_value_beyond_the_memory_of_a_worker_is_refused(client: Client, value: str, subject: str) -> None:
+def test_a_value_beyond_the_memory_of_a_worker_is_rejected(client: Client, value: str, subject: str) -> None:
     with pytest.raises(StarlingError, match=f"{subject} needs .* this worker allows 204"):
         answer(client, f"SELECT {value} FROM t")
 
 
 @pytest.mark.parametrize("value", ["repeat('ab', $1)", "lpad('', $1)", "array_repeat(1, $1)", "range($1)"])
-def test_a_constant_beyond_the_memory_of_the_client_is_refused(client: Client, value: str) -> None:
+def test_a_constant_beyond_the_memory_of_the_client_is_rejected(client: Client, value: str) -> None:
     with pytest.raises(StarlingError, match="this client allows"):
         client.sql(f"SELECT {value}", [10**13]).to_arrow(PATIENCE)
 

@@ -1,4 +1,4 @@
-"""Calls of released programs that Dask's further names and behaviours must not change."""
+"""Backward compatibility: behavior of released versions that the added Dask features must not change."""
 
 import socket
 import threading
@@ -29,7 +29,7 @@ def test_a_cancellation_need_not_be_awaited(client):
     assert future.cancelled()
 
 
-def test_a_local_cluster_outlasts_the_shutdown_of_another_client(client):
+def test_a_local_cluster_survives_the_shutdown_of_another_client(client):
     Client(client.cluster, set_as_default=False).shutdown(timeout=1)
     assert client.submit(abs, -3).result() == 3
 

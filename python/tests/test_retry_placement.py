@@ -33,7 +33,7 @@ def load(number: int, fault: str = "raise") -> int:
     return number
 
 
-def test_one_retry_is_enough_and_the_worker_is_named(cluster: Client, nodes: Nodes) -> None:
+def test_one_retry_is_enough_and_the_worker_is_reported(cluster: Client, nodes: Nodes) -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("ignore")
         warnings.simplefilter("always", RuntimeWarning)
@@ -49,7 +49,7 @@ def test_one_retry_is_enough_and_the_worker_is_named(cluster: Client, nodes: Nod
 
 
 @pytest.mark.filterwarnings("ignore:worker broken")
-def test_every_kind_of_retry_leaves_the_worker(cluster: Client) -> None:
+def test_every_kind_of_retry_avoids_the_broken_worker(cluster: Client) -> None:
     preferred = {"workers": "broken", "allow_other_workers": True}
     assert cluster.submit(load, 1, retries=1, **preferred).result(PATIENCE) == 1
     assert cluster.submit(load, 2, "exit", **preferred).result(PATIENCE) == 2

@@ -1,4 +1,4 @@
-"""Clusters that grow and shrink, and the addresses of a local one."""
+"""Manual and adaptive scaling, and the addresses of a local cluster."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_worker_that_was_retired_by_hand_is_replaced_by_scale() -> None:
         until(lambda: sorted(cluster.workers) == [1, 2])
 
 
-def test_wrong_sizes_are_refused(cluster: LocalCluster) -> None:
+def test_invalid_sizes_are_rejected(cluster: LocalCluster) -> None:
     with pytest.raises(ValueError, match="at least 0"):
         cluster.scale(-1)
     with pytest.raises(ValueError, match="raise the maximum"):
@@ -152,7 +152,7 @@ class QueuedCluster(Cluster):
         self.queue.remove(name)
 
 
-def test_jobs_are_tried_again_and_cancelled(caplog: pytest.LogCaptureFixture) -> None:
+def test_jobs_are_retried_and_cancelled(caplog: pytest.LogCaptureFixture) -> None:
     with QueuedCluster() as cluster:
         cluster.scale(5)
         until(lambda: cluster.queue == {"job-2", "job-3"})
@@ -165,7 +165,7 @@ def test_jobs_are_tried_again_and_cancelled(caplog: pytest.LogCaptureFixture) ->
     assert not cluster.queue
 
 
-def test_the_end_of_adapting_does_not_replace_jobs_that_are_leaving(nodes: Nodes, tmp_path: Path) -> None:
+def test_stopping_adapt_does_not_replace_retiring_jobs(nodes: Nodes, tmp_path: Path) -> None:
     class OfNodes(Cluster):
         def _start_job(self, name: str) -> None:
             nodes.start_worker(name)

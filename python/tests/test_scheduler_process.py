@@ -61,7 +61,7 @@ def test_handlers_keep_their_state_for_tasks_and_across_a_restart(client: Client
     assert client.sync(client.scheduler.total) == 45
 
 
-def test_a_plugin_observes_and_outlasts_its_process(nodes: Nodes) -> None:
+def test_a_plugin_observes_and_survives_its_process(nodes: Nodes) -> None:
     nodes.start_worker("a")
     with nodes.client() as client:
         client.register_plugin(Recorder())
@@ -86,7 +86,7 @@ def test_a_plugin_observes_and_outlasts_its_process(nodes: Nodes) -> None:
             client.unregister_scheduler_plugin("recorder")
 
 
-def test_a_hook_that_is_never_called_is_named(client: Client) -> None:
+def test_an_unsupported_hook_is_reported(client: Client) -> None:
     plugin = type("Graphs", (SchedulerPlugin,), {"update_graph": print})()
     with pytest.warns(UserWarning, match="update_graph will not be called"):
         client.register_scheduler_plugin(plugin)

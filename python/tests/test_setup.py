@@ -1,4 +1,4 @@
-"""Calls that set up the processes of workers, and the restart that forgets them."""
+"""`Client.run` and worker callbacks, which set up worker processes, and `restart`, which resets them."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def meet(folder: Path) -> str | None:
     return os.environ.get("NOTES")
 
 
-def test_every_process_makes_each_call_once_and_in_order(client: Client, tmp_path: Path) -> None:
+def test_every_process_replays_each_call_once_and_in_order(client: Client, tmp_path: Path) -> None:
     for text in "abc":
         client.run(note, text)
     assert client.gather(client.map(meet, [tmp_path] * 2, pure=False)) == ["abc", "abc"]
 
 
-def test_a_new_process_makes_the_calls_again(client: Client) -> None:
+def test_a_new_process_replays_the_calls(client: Client) -> None:
     client.run(note, "a")
     process = client.submit(os.getpid).result()
     os.kill(process, signal.SIGKILL)
@@ -84,7 +84,7 @@ def test_a_restart_forgets_all_but_the_callbacks(client: Client, tmp_path: Path)
     assert client.submit(lambda: (os.getenv("NOTES"), os.getcwd())).result() == ("a", os.getcwd())
 
 
-def test_a_restart_imports_modules_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restart_reimports_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
     with Client(n_workers=1, threads_per_worker=2, set_as_default=False) as client:
         for value in (1, 222):
@@ -105,7 +105,7 @@ def test_a_restart_ends_calls_that_still_run(client: Client, tmp_path: Path) -> 
     assert not is_running(int(os.listdir(tmp_path)[0]))
 
 
-def test_the_repetitions_of_a_call_are_over_when_it_returns(client: Client, tmp_path: Path) -> None:
+def test_replays_are_finished_when_run_returns(client: Client, tmp_path: Path) -> None:
     client.run(lambda: (tmp_path / str(os.getpid())).touch())
     assert len(os.listdir(tmp_path)) == 2
 

@@ -1,4 +1,4 @@
-"""Events, queues, semaphores and variables of the whole cluster."""
+"""Distributed events, queues, semaphores and variables."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_a_task_sets_the_event_that_the_program_waits_for(client: Client, name: 
     assert event.wait(timeout=60), task
 
 
-def test_an_event_that_is_not_set_ends_the_wait_in_time(client: Client, name: str) -> None:
+def test_waiting_for_an_unset_event_times_out(client: Client, name: str) -> None:
     assert not Event(name, client).wait(timeout="1 ms")
 
 
@@ -37,17 +37,17 @@ def test_a_queue_gives_values_in_their_order(client: Client, name: str) -> None:
     assert [queue.get(), queue.get()] == [[1], "two"]
 
 
-def test_a_full_queue_ends_the_wait_in_time(client: Client, name: str) -> None:
+def test_put_on_a_full_queue_times_out(client: Client, name: str) -> None:
     queue = Queue(name, client, maxsize=1)
     queue.put(1)
     with pytest.raises(TimeoutError, match="has been full"):
         queue.put(2, timeout=0.001)
 
 
-def test_a_value_that_comes_too_late_goes_back(client: Client, name: str) -> None:
+def test_a_value_received_too_late_is_requeued(client: Client, name: str) -> None:
     queue = Queue(name, client)
     queue.put("late")
-    queue._give_back(queue._ask("get", str, wait_ms=None))
+    queue._requeue(queue._ask("get", str, wait_ms=None))
     assert queue.get(timeout=60) == "late"
 
 
@@ -57,17 +57,17 @@ def test_a_variable_keeps_its_value(client: Client, name: str) -> None:
     assert [variable.get(), variable.get()] == [{"a": 1}] * 2
 
 
-def test_a_variable_without_a_value_ends_the_wait_in_time(client: Client, name: str) -> None:
+def test_get_on_an_unset_variable_times_out(client: Client, name: str) -> None:
     with pytest.raises(TimeoutError, match="has had no value"):
         Variable(name, client).get(timeout=0.001)
 
 
-def test_a_semaphore_has_as_many_holders_as_it_says(client: Client, name: str) -> None:
+def test_a_semaphore_limits_its_leases(client: Client, name: str) -> None:
     semaphore = Semaphore(2, name, client)
     assert [semaphore.acquire(timeout=wait) for wait in (60, 60, 0.001)] == [True, True, False]
 
 
-def test_a_task_runs_to_its_end_without_a_future(client: Client, name: str) -> None:
+def test_fire_and_forget_runs_a_task_without_a_future(client: Client, name: str) -> None:
     event = Event(name, client)
     fire_and_forget(client.submit(event.set))
     assert event.wait(timeout=60)
@@ -87,7 +87,7 @@ def test_a_task_that_has_seceded_lets_the_next_one_run(name: str) -> None:
         assert seceded.result(), others
 
 
-def test_a_value_that_cannot_be_loaded_costs_a_batch_no_other(client: Client) -> None:
+def test_a_value_that_cannot_be_loaded_does_not_lose_the_rest_of_its_batch(client: Client) -> None:
     class Broken:
         def __reduce__(self):
             return int, ("x",)

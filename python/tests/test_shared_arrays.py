@@ -1,4 +1,4 @@
-"""Results that are computed in shared memory, which is used again."""
+"""Zero-copy results in reusable shared memory segments."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def single(cluster: Client) -> Client:
     return cluster
 
 
-def test_a_result_is_read_where_it_was_computed_and_its_memory_is_used_again(single: Client) -> None:
+def test_a_result_is_read_where_it_was_computed_and_its_memory_is_reused(single: Client) -> None:
     def step(before: tuple[Any, list[int]]) -> tuple[Any, list[int]]:
         array, segments = before
         assert not segments or segments[-1] == segment_of(array) != 0
@@ -147,7 +147,7 @@ def test_borrowed_segments_count_toward_the_limit() -> None:
             client.submit(hoard).result()
 
 
-def test_the_environment_turns_it_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_environment_variable_disables_shared_arrays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STARLING_SHARED_ARRAYS", "0")
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(lambda array: segment_of(array + 1), client.submit(make, 1)).result() == 0
@@ -179,6 +179,6 @@ def run_random_program(client: Client, seed: int, steps: int, folder: Path) -> N
     assert all((future.result() == number).all() for future, number in live)
 
 
-def test_a_random_program_with_accidents_and_little_memory(tmp_path: Path) -> None:
+def test_a_random_program_with_faults_and_little_memory(tmp_path: Path) -> None:
     with Client(n_workers=2, threads_per_worker=1, memory_limit="200MiB", set_as_default=False) as client:
         run_random_program(client, 1, 120, tmp_path)

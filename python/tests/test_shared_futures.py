@@ -55,7 +55,7 @@ def test_a_failed_future_brings_its_error_and_a_full_queue_keeps_nothing(client:
     until(lambda: shares(client) == 0)
 
 
-def test_a_batch_has_so_many_values_or_all(client: Client) -> None:
+def test_a_batch_returns_n_values_or_all(client: Client) -> None:
     queue = Queue(client=client)
     for value in (1, None, client.submit(abs, -3)):
         queue.put(value)

@@ -1,4 +1,4 @@
-"""The figures of workers that share a process add up to those of the process."""
+"""The metrics of workers that share a process add up to the process's totals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several clients on the same workers."""
+"""Fair sharing of workers between clients."""
 
 import json
 import time
@@ -11,7 +11,7 @@ from waiting import PATIENCE
 from starling import Client
 
 
-def test_a_backlog_holds_up_no_other_client_and_anybody_cancels_it(nodes: Nodes) -> None:
+def test_a_backlog_blocks_no_other_client_and_any_client_can_cancel_it(nodes: Nodes) -> None:
     nodes.start_worker("only")
     with nodes.client() as busy, nodes.client() as other:
         busy.set_weight(10)

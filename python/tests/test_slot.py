@@ -1,4 +1,4 @@
-"""A slot's process, with this test in the place of the node."""
+"""The worker process protocol, with the test acting as the node."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def call(function: Callable[..., Any], *args: Any) -> bytes:
 
 @pytest.fixture
 def node() -> Iterator[Node]:
-    """The node of a process that has greeted."""
+    """The node's side of a process that has completed the handshake."""
     (own, its), (profiles, its_profiles) = socket.socketpair(), socket.socketpair()
     profiles.settimeout(PATIENCE)
     memory, (its_tickets, tickets) = memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -94,7 +94,7 @@ def node() -> Iterator[Node]:
         os.close(descriptor)
 
 
-def test_tasks_that_came_ahead_run_in_order(node: Node) -> None:
+def test_prefetched_tasks_run_in_order(node: Node) -> None:
     for number in (2, 3, 4):
         node.run_ahead(number, abs, -number)
     frames = [frame for _, frame in zip(range(3), node.frames(), strict=False)]
@@ -105,7 +105,7 @@ def test_tasks_that_came_ahead_run_in_order(node: Node) -> None:
     ]
 
 
-def test_a_task_that_comes_ahead_runs_after_the_one_that_was_sent_before(node: Node, tmp_path: Path) -> None:
+def test_a_prefetched_task_runs_after_one_sent_earlier_over_the_socket(node: Node, tmp_path: Path) -> None:
     begun, go = tmp_path / "begun", tmp_path / "go"
     node.run(1, pause, begun, go)
     until(begun.exists)
@@ -128,7 +128,7 @@ class FirstInput:
         return call_format._input, (0,)
 
 
-def test_a_task_that_comes_ahead_does_not_get_the_inputs_of_another(node: Node) -> None:
+def test_a_prefetched_task_does_not_get_the_inputs_of_another(node: Node) -> None:
     frames = node.frames()
     node.connection.put(wire.RUN, 1, call(abs, -1))
     node.connection.put(wire.INPUT, 2, *wire.encode(serialization.dumps(-20)))
@@ -150,7 +150,7 @@ class AllInputs:
         return call_format._input_list, ([0, 1, 2],)
 
 
-def test_a_task_that_comes_ahead_has_its_inputs_in_order(node: Node) -> None:
+def test_a_prefetched_task_has_its_inputs_in_order(node: Node) -> None:
     first, second, third = (serialization.dumps(value) for value in (b"a", 2, bytearray(b"c")))
     together = frame_of(wire.INPUTS, 1, wire.encode(first + second)[0])
     alone = frame_of(wire.INPUT, 1, wire.encode(third)[0])
@@ -172,7 +172,7 @@ def use_the_cluster() -> None:
 
 
 @pytest.mark.parametrize("run", [Node.run, Node.run_ahead])
-def test_a_process_with_a_client_leaves_what_comes_ahead(node: Node, run: Callable[..., None]) -> None:
+def test_a_process_with_a_client_ignores_prefetched_tasks(node: Node, run: Callable[..., None]) -> None:
     run(node, 1, use_the_cluster)
     node.run_ahead(2, abs, -2)
     frames = node.frames()
@@ -181,13 +181,13 @@ def test_a_process_with_a_client_leaves_what_comes_ahead(node: Node, run: Callab
     assert next(frames).number == 3
 
 
-def leave_and_return() -> None:
+def secede_and_rejoin() -> None:
     secede()
     rejoin()
 
 
-def test_a_task_that_rejoins_takes_its_place_again(node: Node) -> None:
-    node.run(1, leave_and_return)
+def test_a_task_that_rejoins_reacquires_its_slot(node: Node) -> None:
+    node.run(1, secede_and_rejoin)
     frames = node.frames()
     assert [next(frames).kind for _ in range(4)] == [wire.RELEASE, wire.WAITS, wire.GOES_ON, wire.RETURN]
 

@@ -1,4 +1,4 @@
-"""Many small tasks, which their processes get ahead, with others among them."""
+"""Many small prefetched tasks, mixed with slow, crashing and nested ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import starling
 from starling import Client, get_client
 
 
-def test_a_crash_among_many_small_tasks_costs_only_its_own() -> None:
+def test_a_crash_among_many_small_tasks_fails_only_that_task() -> None:
     def crash_at(number: int) -> int:
         if number == 2_000:
             os._exit(3)
@@ -22,7 +22,7 @@ def test_a_crash_among_many_small_tasks_costs_only_its_own() -> None:
         assert client.gather(futures) == [*range(2_000), *range(2_001, 3_000)]
 
 
-def test_small_tasks_that_are_taken_back_from_behind_slow_ones_run_once(tmp_path: Path) -> None:
+def test_small_tasks_revoked_from_behind_slow_ones_run_once(tmp_path: Path) -> None:
     def note(number: int, text: str) -> int:
         if number % 500 == 499:
             time.sleep(0.02)
@@ -31,7 +31,7 @@ def test_small_tasks_that_are_taken_back_from_behind_slow_ones_run_once(tmp_path
         return text.count(str(number % 10))
 
     numbers = range(5_000)
-    # Together they fill the memory for the tasks ahead many times.
+    # Together they fill the prefetch buffer many times.
     sizes = [number * 37 % 4_000 for number in numbers]
     texts = [str(number % 10) * size for number, size in enumerate(sizes)]
     with Client(n_workers=1, threads_per_worker=3) as client:
@@ -39,7 +39,7 @@ def test_small_tasks_that_are_taken_back_from_behind_slow_ones_run_once(tmp_path
     assert sorted(map(int, (tmp_path / "runs").read_text().split())) == list(numbers)
 
 
-def test_a_long_task_holds_up_no_result_before_it_and_can_be_cancelled() -> None:
+def test_a_long_task_delays_no_earlier_result_and_can_be_cancelled() -> None:
     def stop_at(number: int) -> int:
         if number == 2_000:
             time.sleep(3_600)
@@ -52,7 +52,7 @@ def test_a_long_task_holds_up_no_result_before_it_and_can_be_cancelled() -> None
         assert client.gather(futures) == [*range(2_000), *range(2_001, 3_000)]
 
 
-def test_one_among_them_may_use_the_cluster() -> None:
+def test_a_small_task_may_use_the_cluster() -> None:
     def nest_at(number: int) -> int:
         return int(get_client().submit(abs, -number).result()) if number == 2_000 else number
 
@@ -60,7 +60,7 @@ def test_one_among_them_may_use_the_cluster() -> None:
         assert client.gather(client.map(nest_at, range(3_000))) == list(range(3_000))
 
 
-def test_one_among_them_outlasts_a_crash_of_the_task_that_it_waits_for() -> None:
+def test_a_small_task_survives_a_crash_of_its_subtask() -> None:
     def nest_at(number: int) -> int | str:
         return type(get_client().submit(os._exit, 3).exception()).__name__ if number == 2_000 else number
 

@@ -113,9 +113,7 @@ def plan(client: Client, query: str) -> str:
         "SELECT count(DISTINCT x) AS v, count(DISTINCT id) AS w FROM floats",
     ],
 )
-def test_rows_and_their_order_are_those_of_duckdb(
-    client: Client, oracle: duckdb.DuckDBPyConnection, query: str
-) -> None:
+def test_rows_and_their_order_match_duckdb(client: Client, oracle: duckdb.DuckDBPyConnection, query: str) -> None:
     expected = oracle.sql(query).to_arrow_table()
     assert count_rows(client.sql(query).to_arrow(), is_ordered=True) == count_rows(expected, is_ordered=True)
 

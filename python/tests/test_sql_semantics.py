@@ -113,7 +113,7 @@ def value(client: Client, query: str) -> Any:
         "SELECT g, max(x) AS most FROM f GROUP BY g ORDER BY most DESC NULLS LAST LIMIT 1",
     ],
 )
-def test_the_answer_is_that_of_duckdb(client: Client, oracle: duckdb.DuckDBPyConnection, query: str) -> None:
+def test_the_answer_matches_duckdb(client: Client, oracle: duckdb.DuckDBPyConnection, query: str) -> None:
     got, expected = client.sql(query).to_arrow(), oracle.sql(query).to_arrow_table()
     assert got.column_names == expected.column_names
     assert count_rows(got) == count_rows(expected)

@@ -78,7 +78,7 @@ def oracle(client: Client, tmp_path_factory: pytest.TempPathFactory) -> Iterator
         "SELECT id, k = ANY([1, NULL]) AS v FROM a",
     ],
 )
-def test_the_rows_are_those_of_duckdb(client: Client, oracle: duckdb.DuckDBPyConnection, query: str) -> None:
+def test_the_rows_match_duckdb(client: Client, oracle: duckdb.DuckDBPyConnection, query: str) -> None:
     assert count_rows(client.sql(query).to_arrow()) == count_rows(oracle.sql(query).to_arrow_table())
 
 
@@ -89,7 +89,7 @@ def test_the_rows_are_those_of_duckdb(client: Client, oracle: duckdb.DuckDBPyCon
         "SELECT a.id, d.n FROM a, LATERAL (SELECT DISTINCT n FROM b WHERE b.k > a.k) d",
     ],
 )
-def test_a_subquery_without_an_equivalent_join_is_refused(client: Client, query: str) -> None:
+def test_a_subquery_without_an_equivalent_join_is_rejected(client: Client, query: str) -> None:
     with pytest.raises(StarlingError, match="write it as a join"):
         client.sql(query).to_arrow()
 

@@ -106,7 +106,7 @@ def test_a_worker_that_does_not_start_ends_the_cluster(options: Options) -> None
     until(lambda: not remote_commands(options))
 
 
-def test_an_unknown_host_key_is_refused(options: Options) -> None:
+def test_an_unknown_host_key_is_rejected(options: Options) -> None:
     with pytest.raises(RuntimeError, match="Host key verification failed"):
         SSHCluster([HOST], options["connect_options"] | {"known_hosts": os.devnull}, None, options["scheduler_options"])
 
@@ -120,6 +120,6 @@ def test_an_unknown_host_key_is_refused(options: Options) -> None:
         ({"connect_options": [{}, {}]}, "one for each host"),
     ],
 )
-def test_wrong_arguments_say_what_to_do(options: Options, arguments: Options, message: str) -> None:
+def test_invalid_arguments_have_helpful_errors(options: Options, arguments: Options, message: str) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         SSHCluster(**{"hosts": [HOST], **options, **arguments})

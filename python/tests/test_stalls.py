@@ -1,4 +1,4 @@
-"""A wait that cannot end says why."""
+"""Stall warnings: a wait that cannot finish explains why."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_work_that_is_only_slow_does_not_warn(client: Client, warned: Warned) ->
 
 
 @pytest.mark.parametrize("way", ["secede", "worker_client"])
-def test_a_task_that_works_without_a_slot_warns_late_and_says_may(
+def test_a_seceded_task_gives_a_late_and_tentative_warning(
     client: Client, warned: Warned, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, way: str
 ) -> None:
     def work() -> None:
@@ -154,7 +154,7 @@ def test_a_cluster_that_starts_no_workers(warned: Warned) -> None:
         warned.wait_for("wait_for_workers(3)")
 
 
-def test_a_data_set_of_another_version_of_python(nodes: Nodes, tmp_path: Path, warned: Warned) -> None:
+def test_a_dataset_of_another_version_of_python(nodes: Nodes, tmp_path: Path, warned: Warned) -> None:
     (old := tmp_path / "old").mkdir()
     (old / "sitecustomize.py").write_text("import platform; platform.python_version = lambda: '3.9.0'")
     nodes.start_worker("old", old)

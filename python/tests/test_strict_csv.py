@@ -37,7 +37,7 @@ def read(client: Client, folder: Path, schema: Any, *contents: bytes, nulls: lis
         b"time\n2024-01-02T03:04:05+09:00\n",
     ],
 )
-def test_values_are_those_of_pandas(client: Client, tmp_path: Path, content: bytes) -> None:
+def test_values_match_pandas(client: Client, tmp_path: Path, content: bytes) -> None:
     (path := tmp_path / "file.csv").write_bytes(content)
     dates = ["time"] if content.startswith(b"time") else []
     expected = pa.table(pd.read_csv(path, na_values=NULLS, keep_default_na=False, parse_dates=dates))
@@ -49,7 +49,7 @@ def test_an_empty_field_is_missing_only_if_it_is_listed(client: Client, tmp_path
     assert rows.to_pylist() == [{"x": "", "y": None}]
 
 
-def test_numbers_are_refused_as_nulls() -> None:
+def test_numbers_are_rejected_as_nulls() -> None:
     with pytest.raises(ValueError, match="are numbers"):
         CsvFiles([], pa.schema([]), ",", ["-1"])
 
@@ -69,12 +69,12 @@ def test_a_large_file_is_strict_in_all_its_ranges(client: Client, tmp_path: Path
         *(("timestamp[ms]", b"x,2024-01-02 03:04:" + end) for end in [b"05Z", b"05.1234", b"60", b"05\nx,2024-01-02"]),
     ],
 )
-def test_odd_rows_are_errors(client: Client, tmp_path: Path, kind: str, lines: bytes) -> None:
+def test_malformed_rows_are_errors(client: Client, tmp_path: Path, kind: str, lines: bytes) -> None:
     with pytest.raises(StarlingError, match=r"0\]\.csv"):
         read(client, tmp_path, {"a": "string", "b": kind}, b"a,b\n" + lines + b"\n")
 
 
 @pytest.mark.parametrize("content", [b"", b"b,a\n1,2\n", b"a\n1\n", b"title\na,b\n1,2\n", "a,b\n".encode("utf-16")])
-def test_odd_headers_are_errors(client: Client, tmp_path: Path, content: bytes) -> None:
+def test_malformed_headers_are_errors(client: Client, tmp_path: Path, content: bytes) -> None:
     with pytest.raises(StarlingError, match=r"1\]\.csv"):
         read(client, tmp_path, {"a": "int64", "b": "int64"}, b"a,b\n1,2\n", content)

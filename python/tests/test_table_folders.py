@@ -1,4 +1,5 @@
-"""Folders as pyarrow, pandas, Polars and DuckDB write them, and ours as they read them."""
+"""Hive-partitioned directories: reading those of pyarrow, pandas, Polars and DuckDB, and writing ones that they
+read."""
 
 from __future__ import annotations
 
@@ -52,7 +53,7 @@ WRITERS = {
 
 
 @pytest.mark.parametrize("writer", WRITERS)
-def test_partition_folders_give_the_written_rows(sql, tmp_path, writer):
+def test_partition_directories_give_the_written_rows(sql, tmp_path, writer):
     WRITERS[writer](tmp_path)
     assert sql.open(tmp_path).rows() == by_id(ROWS)
     assert sql.row("SELECT count(month), min(month), max(month), count(town) FROM t") == (4, 9, 10, 4)
@@ -82,7 +83,7 @@ def write_id(path, number):
         pq.write_table(pa.table({"id": [number]}), path)
 
 
-def test_a_filter_finds_folders_with_leading_zeros(sql, tmp_path):
+def test_a_filter_finds_directories_with_leading_zeros(sql, tmp_path):
     write_id(tmp_path / "month=01/000000_0", 1)
     sql.create(tmp_path, columns="(id BIGINT, month INT)", rest="PARTITIONED BY (month)")
     assert sql.ids("month = 1") == [1]
@@ -90,7 +91,7 @@ def test_a_filter_finds_folders_with_leading_zeros(sql, tmp_path):
 
 @pytest.mark.parametrize("kind", ["csv", "json", "parquet"])
 @pytest.mark.parametrize("location", ["{}", "{}/", "file://{}", "{}/**/*.KIND"])
-def test_subfolders_count_and_hidden_ones_do_not(sql, tmp_path, kind, location):
+def test_subdirectories_count_and_hidden_ones_do_not(sql, tmp_path, kind, location):
     for number, name in enumerate(["a", "2026/b", "2026/_temporary/0/c", "2026/.staging/d", "2026/_e", "_tmp/f"]):
         write_id(tmp_path / f"{name}.{kind}", number)
     location = location.format(tmp_path).replace("KIND", kind)
@@ -130,7 +131,7 @@ def test_a_path_in_quotes_is_a_table(sql, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["parquet", "csv", "json", "arrow"])
-def test_others_read_our_partition_folders(sql, tmp_path, kind):
+def test_other_tools_read_our_partition_directories(sql, tmp_path, kind):
     pq.write_table(ROWS, tmp_path / "rows.parquet")
     out = tmp_path / "out"
     copy = f"COPY t TO '{out}/' STORED AS {kind} PARTITIONED BY (month, town)"
@@ -145,7 +146,7 @@ def test_others_read_our_partition_folders(sql, tmp_path, kind):
     assert sql.ids("month IS NULL") == [3, 6]
 
 
-def test_values_of_all_types_name_folders(sql, tmp_path):
+def test_values_of_all_types_name_directories(sql, tmp_path):
     columns = "(id INT, day DATE, at TIMESTAMP, price DECIMAL(5, 2), share DOUBLE, is_new BOOLEAN)"
     sql.create(tmp_path, columns=columns, rest="PARTITIONED BY (day, at, price, share, is_new)")
     sql.rows("INSERT INTO t VALUES (1, '2024-03-01', '2024-03-01 12:30:00', 1.50, 0.1, true)")
@@ -155,7 +156,7 @@ def test_values_of_all_types_name_folders(sql, tmp_path):
     assert sql.row("SELECT * FROM t WHERE id = 2") == (2, None, None, None, None, None)
 
 
-def test_each_folder_keeps_the_order_of_the_rows(sql, tmp_path):
+def test_each_directory_keeps_the_order_of_the_rows(sql, tmp_path):
     rows = "SELECT value AS id, value % 3 AS k FROM range(30000) ORDER BY 0 - value"
     sql.rows(f"COPY ({rows}) TO '{tmp_path}/' STORED AS PARQUET PARTITIONED BY (k)")
     for k in range(3):

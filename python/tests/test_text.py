@@ -1,4 +1,4 @@
-"""Text from data, errors and names stays text in terminals, logs and spreadsheets."""
+"""Escaping of untrusted text from data, errors and names, for terminals, logs and spreadsheets."""
 
 from __future__ import annotations
 

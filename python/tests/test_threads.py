@@ -63,7 +63,7 @@ def fibonacci(n: int) -> int:
         return sum(client.gather(client.map(fibonacci, [n - 1, n - 2], pure=False)))
 
 
-class Noting(WorkerPlugin):
+class RecordingPlugin(WorkerPlugin):
     def setup(self, worker: Any) -> None:
         time.sleep(0.1)
         worker.is_set_up = True
@@ -183,7 +183,7 @@ def test_run_calls_once_on_each_worker(client: Client) -> None:
 
 def test_a_plugin_is_set_up_once_on_each_worker_and_torn_down_with_it() -> None:
     with LocalCluster(2, 3, processes=False, dashboard_address=None) as cluster, Client(cluster) as client:
-        client.register_plugin(Noting())
+        client.register_plugin(RecordingPlugin())
         cluster.scale(3)
         client.wait_for_workers(3)
         futures = client.map(lambda _: get_worker().is_set_up, range(9), workers=["worker-2"])
@@ -227,7 +227,7 @@ def test_values_that_cannot_be_pickled_are_shared(client: Client) -> None:
     assert {type(it) for it in client.run(threading.Lock).values()} == {type(lock)}
 
 
-def test_such_a_value_goes_with_its_future(client: Client) -> None:
+def test_an_unpicklable_value_is_released_with_its_future(client: Client) -> None:
     future = client.submit(threading.Event, pure=False)
     reference = weakref.ref(future.result())
     del future

@@ -38,7 +38,7 @@ def hold(value: int, folder: Path) -> int:
     return value
 
 
-def test_a_job_outlasts_a_rotation_and_ends_with_its_ticket(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_job_survives_a_rotation_and_ends_with_its_ticket(nodes: Nodes, tmp_path: Path) -> None:
     start_worker(nodes)
     ticket = issue(nodes, "client")
     with Client(ticket, timeout=PATIENCE) as client:
@@ -59,7 +59,7 @@ def test_a_job_outlasts_a_rotation_and_ends_with_its_ticket(nodes: Nodes, tmp_pa
             pending.result(PATIENCE)
 
 
-def test_a_viewer_only_looks(nodes: Nodes) -> None:
+def test_a_viewer_ticket_is_read_only(nodes: Nodes) -> None:
     start_worker(nodes)
     ticket = issue(nodes, "viewer")
     with Client(ticket, timeout=PATIENCE) as viewer:
@@ -94,7 +94,7 @@ def test_a_ticket_reaches_neither_errors_nor_tasks() -> None:
     assert "confidential" not in str(inherited)
 
 
-def test_a_local_cluster_goes_on_after_a_rotation(program: str, tmp_path: Path) -> None:
+def test_a_local_cluster_survives_a_secret_rotation(program: str, tmp_path: Path) -> None:
     with LocalCluster(n_workers=1, dashboard_address=None) as cluster:
         command = [program, "secret", "rotate", "--join", cluster.scheduler_address.removeprefix("tcp://")]
         subprocess.run(command, env={"HOME": str(tmp_path)}, check=True, capture_output=True, timeout=PATIENCE)

@@ -57,7 +57,7 @@ def test_values_larger_than_the_file_size_limit_spill(tmp_path: Path) -> None:
     run(tmp_path, "FSIZE", 2**20, code)
 
 
-def test_a_log_at_the_file_size_limit_stops_nothing(tmp_path: Path) -> None:
+def test_a_log_at_the_file_size_limit_is_harmless(tmp_path: Path) -> None:
     (log := tmp_path / "full").write_text("x" * 2**20)
     code = """
     os.environ["STARLING_LOG"] = "info"

@@ -1,4 +1,4 @@
-"""Waiting for what other processes do."""
+"""Polling helpers for conditions that other processes bring about."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PATIENCE = 120
 
 
 def until(holds: Callable[[], object]) -> None:
-    """Waits for a condition. The test fails if it does not come about."""
+    """Waits for a condition, and fails the test on timeout."""
     deadline = time.monotonic() + PATIENCE
     while not holds():
         assert time.monotonic() < deadline, f"the condition does not hold after {PATIENCE} s"
@@ -18,7 +18,7 @@ def until(holds: Callable[[], object]) -> None:
 
 
 def is_running(process: int) -> bool:
-    """True until the process has ended, and its parent has noticed that."""
+    """True until the process has exited and been reaped."""
     try:
         os.kill(process, 0)
     except ProcessLookupError:

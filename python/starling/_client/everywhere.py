@@ -40,11 +40,11 @@ def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
     """Starts a call on the given workers (names, hosts or addresses), or on all with a compatible Python. Returns the
     tasks keyed by the given names, or else by address."""
-    present = session.ask("workers")
-    able = [worker["address"] for worker in present if versions.runs_here(worker)]
+    all_workers = session.ask("workers")
+    compatible = [worker["address"] for worker in all_workers if versions.runs_here(worker)]
     tasks: dict[str, Task] = {}
-    for name in able if workers is None else [workers] if isinstance(workers, str) else workers:
-        named = addresses.select(present, [name])
+    for name in compatible if workers is None else [workers] if isinstance(workers, str) else workers:
+        named = addresses.select(all_workers, [name])
         if address := next((it["address"] for it in named if versions.runs_here(it)), None):
             tasks[name] = session.run_on("run", call, {"workers": [address], **options})
         elif named:

@@ -24,7 +24,7 @@ def tasks_of(futures: Any) -> list[Task]:
     return list(dict.fromkeys([future._task for future in found]))
 
 
-def gather(futures: Any, skips: bool) -> Any:
+def gather(futures: Any, skip_errors: bool) -> Any:
     """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
     results: dict[Task, Any] = {}
@@ -33,48 +33,52 @@ def gather(futures: Any, skips: bool) -> Any:
     failures = 0
     for task in tasks:
         while task.status == PENDING:
-            has_news = failures != (failures := task._session.failures)
-            if has_news and not skips and (failure := next((it.failure for it in tasks if it.failure), None)):
+            has_new_failures = failures != (failures := task._session.failures)
+            if (
+                has_new_failures
+                and not skip_errors
+                and (failure := next((it.failure for it in tasks if it.failure), None))
+            ):
                 return failure
             task.wait_or_fail(failures)
         if task.failure is None:
             fetches.append((task, task.fetch()))
-        elif not skips:
+        elif not skip_errors:
             return task.failure
         if len(fetches) > _FETCHES_MAX:
-            _load(*fetches.popleft(), results, skips)
+            _load(*fetches.popleft(), results, skip_errors)
     for task, fetch in fetches:
-        _load(task, fetch, results, skips)
+        _load(task, fetch, results, skip_errors)
     if isinstance(futures, list) and len(results) < len(tasks):
         futures = [each for each in futures if not isinstance(each, Future) or each._task in results]
-    return _replace(futures, results)
+    return _substitute_results(futures, results)
 
 
-def _load(task: Task, fetch: Fetch, results: dict[Task, Any], skips: bool) -> None:
+def _load(task: Task, fetch: Fetch, results: dict[Task, Any], skip_errors: bool) -> None:
     try:
         results[task] = fetch.load(task._session)
     except UnpicklableResultError:
-        if not skips:
+        if not skip_errors:
             raise
 
 
-async def gather_async(futures: Any, skips: bool) -> Any:
+async def gather_async(futures: Any, skip_errors: bool) -> Any:
     """Awaits the results, and raises the first failure. Waiting for the tasks does not occupy a thread."""
-    await _until_ended(futures, skips)
-    gathered = await in_thread(gather, futures, skips)
+    await _wait_until_done(futures, skip_errors)
+    gathered = await in_thread(gather, futures, skip_errors)
     if isinstance(gathered, Failure):
         raise gathered.exception()
     return gathered
 
 
-async def _until_ended(futures: Any, skips: bool) -> None:
+async def _wait_until_done(futures: Any, skip_errors: bool) -> None:
     """Waits until :func:`gather` would not block on any task."""
     tasks = {task.number: task for task in tasks_of(futures)}
 
     def register(wake: Callable[[], None]) -> None:
         def count(number: int) -> None:
             task = tasks.pop(number, None)
-            if task is not None and (not tasks or (task.failure is not None and not skips)):
+            if task is not None and (not tasks or (task.failure is not None and not skip_errors)):
                 wake()
 
         for number, task in list(tasks.items()):
@@ -88,21 +92,21 @@ async def _until_ended(futures: Any, skips: bool) -> None:
         tasks.clear()
 
 
-def _replace(value: Any, results: Mapping[Task, Any]) -> Any:
+def _substitute_results(value: Any, results: Mapping[Task, Any]) -> Any:
     """Substitutes results for the futures in a nested value, and `None` for futures without a result."""
     if isinstance(value, Future):
         return results.get(value._task)
     kind = type(value)
     if kind in (list, tuple, set, frozenset):
-        return kind([_replace(each, results) for each in value])
+        return kind([_substitute_results(each, results) for each in value])
     if kind is not dict and not tasks_of(value):
         return value
     if isinstance(value, dict):
-        return {key: _replace(each, results) for key, each in value.items()}
-    return like(value, [_replace(each, results) for each in value])
+        return {key: _substitute_results(each, results) for key, each in value.items()}
+    return same_container(value, [_substitute_results(each, results) for each in value])
 
 
-def like(container: Any, items: list[Any]) -> Any:
+def same_container(container: Any, items: list[Any]) -> Any:
     """Packs the items into the same type of tuple, set or named tuple as `container`. Any other type gives a list."""
     if isinstance(container, tuple) and hasattr(container, "_make"):
         return container._make(items)

@@ -24,9 +24,9 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
     """Starts an actor, and waits for its constructor. `None` if the name is taken."""
     if _task_of(client, name):
         return None
-    task = submit_actor(client, make, args, kwargs, options, name=name, kept_as=_data_set(name))._task
+    task = submit_actor(client, make, args, kwargs, options, name=name, kept_as=_dataset_name(name))._task
     try:
-        client._session.ask("publish", name=_data_set(name), tasks=[task.number])
+        client._session.ask("publish", name=_dataset_name(name), tasks=[task.number])
     except errors.StarlingError:
         if task.failure is not None:
             raise _exception(name, task.failure) from None
@@ -34,7 +34,7 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
             return None
         raise
     try:
-        return _handle(client, name, task)
+        return _wait_for_handle(client, name, task)
     except BaseException:
         stop(client, name)
         raise
@@ -44,22 +44,22 @@ def find(client: Client, name: str) -> Actor | None:
     """Waits until the actor is running. Returns `None` if it does not exist, and raises the error of a failed
     restart."""
     task = _task_of(client, name)
-    return _handle(client, name, task) if task else None
+    return _wait_for_handle(client, name, task) if task else None
 
 
 def stop(client: Client, name: str) -> bool:
     """Stops the actor. Returns false if it does not exist."""
-    return bool(client._session.ask("unpublish", name=_data_set(name)))
+    return bool(client._session.ask("unpublish", name=_dataset_name(name)))
 
 
-def _data_set(name: str) -> str:
+def _dataset_name(name: str) -> str:
     if not isinstance(name, str) or not 0 < len(name.encode()) <= _NAME_BYTES_MAX:
         raise ValueError(f"the name of an actor is {name!r}: give a string of 1 to {_NAME_BYTES_MAX} bytes")
     return ACTOR_PREFIX + name
 
 
 def _task_of(client: Client, name: str) -> Task | None:
-    data_set, task = _data_set(name), client._session.new_task(name)
+    data_set, task = _dataset_name(name), client._session.new_task(name)
     return task if client._session.ask("data_set", name=data_set, tasks=[task.number]) == 1 else None
 
 
@@ -68,7 +68,7 @@ def _exception(name: str, failure: Failure) -> BaseException:
     return plain_results.exception(failure) if name == SCHEDULER else failure.exception()
 
 
-def _handle(client: Client, name: str, task: Task) -> Actor:
+def _wait_for_handle(client: Client, name: str, task: Task) -> Actor:
     task.wait()
     if task.failure is not None:
         raise _exception(name, task.failure)

@@ -13,7 +13,7 @@ from starling.future import Future
 if TYPE_CHECKING:
     from starling.client import Client
 
-_OF_CLIENT: Final = {
+_CLIENT_METHODS: Final = {
     "get_metadata": "get_metadata",
     "has_what": "has_what",
     "identity": "scheduler_info",
@@ -50,8 +50,8 @@ class SchedulerProxy:
         await in_thread(self._client.set_metadata, keys, value)
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        if name in _OF_CLIENT:
-            return functools.partial(in_thread, getattr(self._client, _OF_CLIENT[name]))
+        if name in _CLIENT_METHODS:
+            return functools.partial(in_thread, getattr(self._client, _CLIENT_METHODS[name]))
         if name.startswith("_"):
             raise AttributeError(name)
         return functools.partial(self._call_handler, name)

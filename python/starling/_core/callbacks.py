@@ -18,21 +18,21 @@ async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
     loop = asyncio.get_running_loop()
     called = loop.create_future()
 
-    def tell() -> None:
+    def resolve() -> None:
         if not called.done():
             called.set_result(None)
 
     def call() -> None:
         # The loop may be closed, in which case nobody is waiting.
         with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(tell)
+            loop.call_soon_threadsafe(resolve)
 
     register(call)
     await called
 
 
 _Callback = Callable[[], Any]
-_followed: set[Task] = set()
+_tasks_with_callbacks: set[Task] = set()
 """Strong references to the tasks that have callbacks. The session holds only weak ones."""
 _callback_queue: queue.SimpleQueue[_Callback] | None = None
 _callback_lock = threading.Lock()
@@ -41,12 +41,12 @@ _callback_lock = threading.Lock()
 def call_when_done(task: Task, function: _Callback) -> None:
     """Keeps the task alive until it completes, and then calls `function` on the callback thread."""
 
-    def ended() -> None:
-        _followed.discard(task)
+    def on_done() -> None:
+        _tasks_with_callbacks.discard(task)
         _callbacks().put(function)
 
-    _followed.add(task)
-    task.when_done(ended)
+    _tasks_with_callbacks.add(task)
+    task.when_done(on_done)
 
 
 def _callbacks() -> queue.SimpleQueue[_Callback]:
@@ -55,11 +55,13 @@ def _callbacks() -> queue.SimpleQueue[_Callback]:
     with _callback_lock:
         if _callback_queue is None:
             _callback_queue = queue.SimpleQueue()
-            threading.Thread(target=_call_back, args=(_callback_queue,), name="starling-callbacks", daemon=True).start()
+            threading.Thread(
+                target=_run_callbacks, args=(_callback_queue,), name="starling-callbacks", daemon=True
+            ).start()
         return _callback_queue
 
 
-def _call_back(called: queue.SimpleQueue[_Callback]) -> None:
+def _run_callbacks(called: queue.SimpleQueue[_Callback]) -> None:
     while True:
         function = called.get()
         try:

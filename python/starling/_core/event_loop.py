@@ -32,7 +32,7 @@ class _ThisThread(threading.local):
     """True on the thread of :func:`shared_loop`."""
     is_blocking = False
     """True inside :func:`blocking`."""
-    turns: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
+    thread_limit: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
     """The loop that last called :func:`in_thread` on this thread, and the semaphore that limits its threads."""
 
 
@@ -99,9 +99,9 @@ async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any)
                 outcome.set_result((None, error))
 
     loop = asyncio.get_running_loop()
-    if this_thread.turns is None or this_thread.turns[0] is not loop:
-        this_thread.turns = loop, asyncio.Semaphore(_THREADS_MAX)
-    async with this_thread.turns[1]:
+    if this_thread.thread_limit is None or this_thread.thread_limit[0] is not loop:
+        this_thread.thread_limit = loop, asyncio.Semaphore(_THREADS_MAX)
+    async with this_thread.thread_limit[1]:
         threading.Thread(target=contextvars.copy_context().run, args=(run,), name="starling-call", daemon=True).start()
         return _unpack(*await asyncio.wrap_future(outcome))
 
@@ -135,7 +135,7 @@ def run_on(
     import asyncio
 
     if running_asyncio_loop() is loop.asyncio_loop:
-        raise RuntimeError("the event loop would wait for itself: await the call")
+        raise RuntimeError("a blocking call on the event loop's own thread would deadlock: await the call")
 
     async def run() -> tuple[Any, BaseException | None]:
         try:

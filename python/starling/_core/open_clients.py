@@ -41,7 +41,7 @@ def add(client: Client, is_default: bool) -> None:
         _clients.add(client)
         if is_default:
             _defaults.append(client)
-    _tell_dask()
+    _notify_listeners()
 
 
 def remove(client: Client) -> None:
@@ -52,7 +52,7 @@ def remove(client: Client) -> None:
         _clients.discard(client)
         if client in _defaults:
             _defaults.remove(client)
-    _tell_dask()
+    _notify_listeners()
 
 
 def is_open(client: Client) -> bool:
@@ -112,7 +112,7 @@ def _count_blocks(count: int) -> None:
     global _current_blocks
     with _lock:
         _current_blocks += count
-    _tell_dask()
+    _notify_listeners()
 
 
 def serve_tasks(has_distributed: bool) -> None:
@@ -123,7 +123,7 @@ def serve_tasks(has_distributed: bool) -> None:
         listener(_fallback, True)
 
 
-def _tell_dask() -> None:
+def _notify_listeners() -> None:
     """Sets the newest blocking default client as Dask's scheduler."""
     with _lock:
         scheduler = next((client for client in reversed(_defaults) if not client._is_async), _fallback)

@@ -14,7 +14,7 @@ from starling._core.session import Failure, Task
 from starling._protocol import error_format, exception_pickles, plain_pickles, wire
 
 _ASSEMBLE: Final = ("starling._exceptions", "_assemble")
-_TEXT: Final = re.compile(r"^(?:([\w.]+)\.)?(\w+)(?:: (.*)|$)", re.MULTILINE | re.DOTALL)
+_FORMATTED_EXCEPTION: Final = re.compile(r"^(?:([\w.]+)\.)?(\w+)(?:: (.*)|$)", re.MULTILINE | re.DOTALL)
 """Matches the module, class and message of a formatted exception. A `SyntaxError` has indented lines before them."""
 
 
@@ -43,7 +43,7 @@ def exception(failure: Failure) -> BaseException:
 
 
 @dataclasses.dataclass
-class _Parts:
+class _ExceptionParts:
     """The inert placeholder that is unpickled instead of an exception."""
 
     kind: type[Exception]
@@ -63,22 +63,22 @@ class _Parts:
 
 def _load_exception(pickled: bytes, text: str) -> BaseException:
     with contextlib.suppress(Exception):
-        if isinstance(parts := plain_pickles.loads(pickled, _resolve), _Parts):
+        if isinstance(parts := plain_pickles.loads(pickled, _resolve), _ExceptionParts):
             return parts.assemble()
     # Classes from the user's script are pickled by value, and tblib installs its own reducer for all exceptions.
-    if found := _TEXT.search(text):
+    if found := _FORMATTED_EXCEPTION.search(text):
         module, name, message = found.groups()
         with contextlib.suppress(Exception):
             kind = _find_class(module or "__main__", name, "" if module else "builtins")
-            return _Parts(kind, (message,) if message else (), {}).assemble()
+            return _ExceptionParts(kind, (message,) if message else (), {}).assemble()
     return errors.TaskError(text)
 
 
-def _resolve(module: str, name: str) -> Callable[..., _Parts]:
+def _resolve(module: str, name: str) -> Callable[..., _ExceptionParts]:
     if (module, name) == _ASSEMBLE:
-        return lambda make, args, attributes: _Parts(make().kind, args, attributes)
+        return lambda make, args, attributes: _ExceptionParts(make().kind, args, attributes)
     kind = _find_class(module, name)
-    return lambda *args: _Parts(kind, args, {})
+    return lambda *args: _ExceptionParts(kind, args, {})
 
 
 def _find_class(module: str, name: str, fallback: str = "") -> type[Exception]:

@@ -29,22 +29,22 @@ def ask(
     client: ClientBase,
     question: Question,
     then: Callable[[Any], _T],
-    give_back: Callable[[Any], None] = lambda _: None,
+    on_late_answer: Callable[[Any], None] = lambda _: None,
     wait: Callable[[Question], Any] = Question.answer,
 ) -> _T:
     """Sends a request, and returns `then(answer)`, or an awaitable of it if :func:`is_awaited`. If Ctrl-C or a
     cancellation interrupts the wait, the answer is passed to `on_late_answer`. Blocking callers wait through `wait`."""
     if is_awaited(client):
-        return cast(_T, _ask_async(question, then, give_back))
+        return cast(_T, _ask_async(question, then, on_late_answer))
     try:
         answer = wait(question)
     except BaseException:
-        question.withdraw(give_back)
+        question.withdraw(on_late_answer)
         raise
     return then(answer)
 
 
-async def _ask_async(question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None]) -> _T:
+async def _ask_async(question: Question, then: Callable[[Any], _T], on_late_answer: Callable[[Any], None]) -> _T:
     def register(callback: Callable[[], None]) -> None:
         question.on_arrival = callback
         question.ask()
@@ -52,6 +52,6 @@ async def _ask_async(question: Question, then: Callable[[Any], _T], give_back: C
     try:
         await called_back(register)
     except BaseException:
-        question.withdraw(give_back)
+        question.withdraw(on_late_answer)
         raise
-    return then(question.told())
+    return then(question.result())

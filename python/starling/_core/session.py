@@ -36,11 +36,11 @@ LOST: Final = "lost"
 
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
-_ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
+_COMPLETION_KINDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _TOKEN: Final = re.compile("(?![0-9]{12})[0-9a-f]{12}|[0-9]{15}")
 """Matches part of a hash, UUID or object id, but not a timestamp."""
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
-_FIRED_MAX: Final = 100_000
+_FIRE_AND_FORGET_BATCH_MAX: Final = 100_000
 """The maximum number of tasks per fire-and-forget request."""
 _SCATTERED_MIN: Final = 1024 * 1024
 """The size from which a call's arguments are scattered to a worker, instead of passing through the scheduler."""
@@ -118,7 +118,7 @@ class Task:
         "__weakref__",
         "_callbacks",
         "_fetches",
-        "_has_stale_end",
+        "_has_stale_completion",
         "_session",
         "_successor",
         "_value",
@@ -148,13 +148,13 @@ class Task:
         self._callbacks: list[Callable[[], None]] | None = None
         self._fetches: deque[Fetch] | None = None
         # True from a cancellation until the cluster's completion message arrives, which is then ignored.
-        self._has_stale_end = False
+        self._has_stale_completion = False
 
     def __del__(self) -> None:
         # This can run at any time on any thread, so it must not take a lock.
         session = self._session
         session._by_number.pop(self.number, None)
-        session._gone.append(self.key)
+        session._collected_keys.append(self.key)
         if not session._is_forked and session._over is None:
             session._connection.release(self.number)
 
@@ -175,21 +175,21 @@ class Task:
         ended = _Latch()
         self.when_done(ended.set)
         if not self._session.wait_for(ended, timeout, flags):
-            raise TimeoutError(f"{self.key} has not ended in time: it continues, and you can wait again")
+            raise TimeoutError(f"{self.key} has not finished in time: it is still running, and you can wait again")
 
     def wait_or_fail(self, failures: int) -> None:
         """Waits until the task is done, or the session's failure count exceeds `failures`."""
-        session, news = self._session, threading.Event()
+        session, wakeup = self._session, threading.Event()
         with session._lock:
             if session.failures != failures:
                 return
-            session._wait_for_failure.add(news)
+            session._failure_waiters.add(wakeup)
         try:
-            self.when_done(news.set)
-            session.wait_for(news)
+            self.when_done(wakeup.set)
+            session.wait_for(wakeup)
         finally:
             with session._lock:
-                session._wait_for_failure.discard(news)
+                session._failure_waiters.discard(wakeup)
 
     def fetch(self) -> Fetch:
         """Requests the result of a task that is done."""
@@ -206,24 +206,24 @@ class Task:
         self._session._connection.wake()
         return fetch
 
-    def _take(self, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
-        """Handles a completion message or a fetch response. Locking and return value are as for :meth:`_end`."""
+    def _handle_completion(self, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
+        """Handles a completion message or a fetch response. Locking and return value are as for :meth:`_set_done`."""
         if self._fetches and (value is not None or failure is not None):
             self._fetches.popleft().arrive(value, failure)
             return ()
-        if self._has_stale_end:
-            self._has_stale_end = False
+        if self._has_stale_completion:
+            self._has_stale_completion = False
             return ()
-        return self._end(failure.status if failure else FINISHED, value, failure)
+        return self._set_done(failure.status if failure else FINISHED, value, failure)
 
-    def _end(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
+    def _set_done(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Records the final state, with the session's lock held. Returns the callbacks to run after unlocking."""
         callbacks, self._callbacks = self._callbacks or (), None
         self.status, self._value, self.failure = status, value, failure
         if failure is not None:
             self._session.failures += 1
-            while self._session._wait_for_failure:
-                self._session._wait_for_failure.pop().set()
+            while self._session._failure_waiters:
+                self._session._failure_waiters.pop().set()
         return callbacks
 
 
@@ -263,7 +263,7 @@ class Fetch:
     def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
         """Waits for the serialized value: the pickle and its out-of-band buffers."""
         if self.arrived is not None and not session.wait_for(self.arrived, timeout):
-            raise TimeoutError("the result has not arrived in time: ask for it again")
+            raise TimeoutError("the result has not arrived in time: request it again")
         if self.failure is not None:
             raise self.failure.exception()
         assert self.value is not None
@@ -277,10 +277,10 @@ class Question:
         "_body",
         "_details",
         "_failure",
-        "_give_back",
         "_is_too_large",
         "_name",
         "_number",
+        "_on_late_answer",
         "_session",
         "_undo",
         "arrived",
@@ -294,7 +294,7 @@ class Question:
         self.arrived = threading.Event()
         self._body: bytes | None = None
         self._failure: Failure | None = None
-        self._give_back: Callable[[Any], None] | None = None
+        self._on_late_answer: Callable[[Any], None] | None = None
         self._undo: Callable[[], None] | None = None
         self._is_too_large = False
         self.runs_to_end = False
@@ -320,25 +320,25 @@ class Question:
         self.ask()
         if not self._session.wait_for(self.arrived, timeout, flags):
             raise TimeoutError(f"the cluster has not answered {self._name!r} after {timeout} s")
-        return self.told()
+        return self.result()
 
-    def told(self) -> Any:
+    def result(self) -> Any:
         """Returns the response, which must have arrived, or raises its error."""
         if self._failure is not None:
             raise self._failure.exception()
-        told = json.loads(self._body or b"{}")
-        if "error" in told:
-            raise errors.StarlingError(told["error"])
-        return told.get("ok")
+        result = json.loads(self._body or b"{}")
+        if "error" in result:
+            raise errors.StarlingError(result["error"])
+        return result.get("ok")
 
-    def withdraw(self, give_back: Callable[[Any], None] = lambda answer: None) -> None:
+    def withdraw(self, on_late_answer: Callable[[Any], None] = lambda answer: None) -> None:
         """Cancels the request after the caller was interrupted. A response that arrived, or still arrives, is passed to
         `on_late_answer`, which may run on the reader thread and must not block."""
         with self._session._lock:
-            self._give_back = give_back
+            self._on_late_answer = on_late_answer
             is_open = self._number in self._session._asked
         if not is_open:
-            self._return()
+            self._settle_abandoned()
         elif not self.runs_to_end:
             # The response will be empty, even if the request took effect.
             self._undo = None
@@ -358,14 +358,14 @@ class Question:
         if self.on_arrival is not None:
             self.on_arrival()
 
-    def _return(self) -> None:
+    def _settle_abandoned(self) -> None:
         """Hands over a response that arrived after :meth:`withdraw`, and rolls back a refused request."""
         if self._undo is not None and (self._is_too_large or json.loads(self._body or b"{}") == {"ok": None}):
             self._undo()
-        if self._give_back is not None and self._body is not None:
+        if self._on_late_answer is not None and self._body is not None:
             answer = json.loads(self._body).get("ok")
             if answer is not None:
-                self._give_back(answer)
+                self._on_late_answer(answer)
 
 
 class Session:
@@ -376,9 +376,9 @@ class Session:
         self._lock = threading.Lock()
         self._numbers = itertools.count(1)
         self._by_number: dict[int, weakref.ref[Task]] = {}
-        # Modified only under the lock. Finalizers cannot take it, so they queue their keys for removal in `_gone`.
+        # Modified only under the lock. Finalizers cannot take it, so they queue keys for removal in `_collected_keys`.
         self._by_key: dict[Any, weakref.ref[Task]] = {}
-        self._gone: deque[Any] = deque()
+        self._collected_keys: deque[Any] = deque()
         self._asked: dict[int, Question] = {}
         # The event that each blocked thread is waiting for, by thread id.
         self._awaited: dict[int, threading.Event | _Latch] = {}
@@ -386,7 +386,7 @@ class Session:
         self._last_cancellation = 0
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
-        self._wait_for_failure: set[threading.Event] = set()
+        self._failure_waiters: set[threading.Event] = set()
         self._over: Failure | None = None
         self._is_forked = False
         self.before_waiting: Callable[[int], Callable[[], None] | None] | None = None
@@ -448,28 +448,28 @@ class Session:
             self._by_number.update(zip(numbers, references, strict=True))
             if self._over is not None:
                 for task in tasks:
-                    task._end(self._over.status, None, self._over)
+                    task._set_done(self._over.status, None, self._over)
         self.keys.recent.extend(zip(numbers, keys, strict=True))
         if self.keys.are_sent:
             tails = list(map(with_key, tails, keys))
         pieces = [wire.pack_numbers(numbers), head, *tails]
         self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, before))
         with self._lock:
-            self._forget_gone()
+            self._prune_keys()
             self._by_key.update(zip(keys, references, strict=True))
         return tasks
 
     def _numbers_of(self, inputs: Sequence[Input]) -> bytes:
         self.check_inputs(inputs)
-        return wire.pack_numbers([place.number for place in inputs])
+        return wire.pack_numbers([dependency.number for dependency in inputs])
 
     def check_inputs(self, inputs: Sequence[Input]) -> None:
         """Raises an error unless all the tasks belong to this session and are not released."""
-        for place in inputs:
-            if place._session is not self:
-                raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
-            if type(place) is Released:
-                raise errors.FutureCancelledError(f"{place.key} was released: submit it again")
+        for dependency in inputs:
+            if dependency._session is not self:
+                raise ValueError(f"{dependency.key} is a future of another client: get its result and pass that")
+            if type(dependency) is Released:
+                raise errors.FutureCancelledError(f"{dependency.key} was released: submit it again")
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
@@ -515,16 +515,16 @@ class Session:
         with self._lock:
             self._by_number[task.number] = weakref.ref(task)
             if self._over is not None:
-                task._end(self._over.status, None, self._over)
-            if self._gone:
-                self._forget_gone()
+                task._set_done(self._over.status, None, self._over)
+            if self._collected_keys:
+                self._prune_keys()
         return task
 
     def failed(self, key: Any, failure: Failure) -> Task:
         """Creates a task that has already failed locally."""
         task = self.new_task(key)
         with self._lock:
-            task._end(ERROR, None, failure)
+            task._set_done(ERROR, None, failure)
         return task
 
     def name(self, key: Any, task: Task) -> None:
@@ -538,11 +538,11 @@ class Session:
         """True if another task uses this key. Dask graphs refer to futures by key, so it must not be reassigned."""
         return self.find(key) not in (None, task)
 
-    def _forget_gone(self) -> None:
+    def _prune_keys(self) -> None:
         """Removes the keys of garbage-collected tasks, with the lock held."""
-        by_key, gone = self._by_key, self._gone
-        while gone:
-            reference = by_key.get(key := gone.popleft())
+        by_key, collected = self._by_key, self._collected_keys
+        while collected:
+            reference = by_key.get(key := collected.popleft())
             if reference is not None and reference() is None:
                 del by_key[key]
 
@@ -582,9 +582,9 @@ class Session:
             self._last_cancellation = next(self._numbers)
             for task in tasks:
                 self._connection.put(wire.CANCEL, task.number)
-                task._has_stale_end |= task.status == PENDING
+                task._has_stale_completion |= task.status == PENDING
                 if task.status != LOST:
-                    callbacks += task._end(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was cancelled"))
+                    callbacks += task._set_done(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was cancelled"))
         self._connection.wake()
         for callback in callbacks:
             callback()
@@ -604,9 +604,9 @@ class Session:
             self._fired.add(task)
             task.when_done(functools.partial(self._fired.discard, task))
         numbers = [task.number for task in tasks]
-        for start in range(0, len(numbers), _FIRED_MAX):
+        for start in range(0, len(numbers), _FIRE_AND_FORGET_BATCH_MAX):
             self.has_fired = True
-            Question(self, "fire_and_forget", {"tasks": numbers[start : start + _FIRED_MAX]}).ask()
+            Question(self, "fire_and_forget", {"tasks": numbers[start : start + _FIRE_AND_FORGET_BATCH_MAX]}).ask()
         if numbers:
             self._connection.wait_until_written()
 
@@ -617,7 +617,7 @@ class Session:
         self.ask("restart", timeout)
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
         with self._lock:
-            callbacks = [callback for task in tasks for callback in task._end(CANCELLED, None, failure)]
+            callbacks = [callback for task in tasks for callback in task._set_done(CANCELLED, None, failure)]
         for callback in callbacks:
             callback()
 
@@ -655,18 +655,18 @@ class Session:
     def waiting(self, flags: int | None = 0) -> Iterator[None]:
         """Reports to the node that the calling task is blocked for the duration of the `with` block."""
         self.check()
-        goes_on = self.before_waiting(flags) if self.before_waiting and flags is not None else None
+        resume = self.before_waiting(flags) if self.before_waiting and flags is not None else None
         try:
             yield
         finally:
-            if goes_on:
-                goes_on()
+            if resume:
+                resume()
 
     # Reading.
 
     def read(self) -> None:
         """Reads until the connection ends."""
-        text = "the process that connects to the cluster has ended: create a new Client"
+        text = "the `starling client` subprocess has exited: create a new Client"
         # A thread that blocks in `recv` is also woken whenever the other side reads.
         readable = select.poll()
         try:
@@ -685,13 +685,13 @@ class Session:
                 reference = self._by_number.get(number)
                 task = None if reference is None else reference()
                 if kind == wire.VALUES:
-                    self._take_values(body, callbacks)
-                elif task is not None and kind in _ENDS:
+                    self._handle_values(body, callbacks)
+                elif task is not None and kind in _COMPLETION_KINDS:
                     value = Value(body, descriptor) if kind == wire.VALUE else None
-                    callbacks += task._take(value, Failure.of(body) if kind == wire.FAILED else None)
+                    callbacks += task._handle_completion(value, Failure.of(body) if kind == wire.FAILED else None)
                 elif kind == wire.ANSWER and (question := self._asked.pop(number, None)):
                     question._arrive(body)
-                    callbacks.append(question._return)
+                    callbacks.append(question._settle_abandoned)
                 elif kind == wire.WARNING:
                     callbacks.append(functools.partial(_show_warning, body.decode(errors="replace")))
                 elif descriptor >= 0:
@@ -699,12 +699,12 @@ class Session:
         for callback in callbacks:
             callback()
 
-    def _take_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
+    def _handle_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
         """Handles a VALUES frame, with the lock held. Appends the callbacks to run."""
         numbers, *values = wire.split(body)
         for reference, value in zip(map(self._by_number.get, wire.numbers_of(numbers)), values, strict=True):
             if reference is not None and (task := reference()) is not None:
-                callbacks += task._take(value, None)
+                callbacks += task._handle_completion(value, None)
 
     def lose(self, text: str) -> None:
         """Closes the session, and fails all outstanding tasks and requests with this message."""
@@ -721,7 +721,7 @@ class Session:
                 fetches += task._fetches or ()
                 task._fetches = None
                 if task.status == PENDING or (task.status == FINISHED and task._value is None):
-                    callbacks += task._end(LOST, None, failure)
+                    callbacks += task._set_done(LOST, None, failure)
         for fetch in fetches:
             fetch.arrive(None, failure)
         for callback in callbacks:

@@ -19,7 +19,7 @@ is_forked = False
 
 
 def current_slot() -> Slot | None:
-    """The slot of this thread, or else that of this process."""
+    """This thread's slot, or else this process's."""
     return thread_context.slot.get() or process_slot
 
 

@@ -21,7 +21,7 @@ from starling._core.session import Session
 from starling._protocol import wire
 from starling._protocol.wire import Connection
 
-_END_SECONDS = 10.0
+_EXIT_SECONDS = 10.0
 _HAND_OVER_SECONDS = 60.0
 """How long the companion may take to hand fire-and-forget tasks over to the cluster."""
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
@@ -31,20 +31,20 @@ _has_started = False
 """True once a companion has started. Only the first one reports the features missing from a minimal build."""
 
 
-def _folders() -> list[str]:
+def _install_directories() -> list[str]:
     """The directories where pip may have installed the `starling` binary."""
     packages = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     # First relative to lib/python3.N/site-packages (also in ~/.local), then `pip install --target`, then editable
     # installs.
-    beside = os.path.normpath(os.path.join(packages, "..", "..", "..", "bin"))
-    return [beside, os.path.join(packages, "bin"), sysconfig.get_path("scripts")]
+    prefix_bin = os.path.normpath(os.path.join(packages, "..", "..", "..", "bin"))
+    return [prefix_bin, os.path.join(packages, "bin"), sysconfig.get_path("scripts")]
 
 
 def program() -> str:
     """The path of the `starling` binary: `STARLING_PROGRAM` if set, or else the one installed with this package."""
     if given := os.environ.get("STARLING_PROGRAM"):
         return given
-    folders = _folders()
+    folders = _install_directories()
     found = shutil.which("starling", path=os.pathsep.join(folders)) or shutil.which("starling")
     if found is None:
         raise errors.StarlingError(
@@ -71,8 +71,8 @@ class Companion:
         descriptors: Sequence[int] = (),
     ) -> None:
         global _has_started
-        own, its = _os.stream_pair()
-        command = [program(), "client", "--fd", str(its.fileno()), *arguments]
+        parent_socket, child_socket = _os.stream_pair()
+        command = [program(), "client", "--fd", str(child_socket.fileno()), *arguments]
         # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
         command += ["--join-from-stdin"] if ticket else []
         inherited = {name: value for name, value in os.environ.items() if not _is_stray_ticket(name, value)}
@@ -82,23 +82,23 @@ class Companion:
             # A new session shields it from Ctrl-C in the terminal.
             self._process = subprocess.Popen(
                 command,
-                pass_fds=[its.fileno(), *descriptors],
+                pass_fds=[child_socket.fileno(), *descriptors],
                 stdin=subprocess.PIPE if ticket else subprocess.DEVNULL,
                 start_new_session=True,
                 env={"STARLING_LOG": _LOG, **inherited, **environment},
             )
         except OSError as error:
-            own.close()
+            parent_socket.close()
             raise errors.StarlingError(f"{command[0]} cannot be started: {error}") from error
         finally:
-            its.close()
-        self.connection = Connection(own)
+            child_socket.close()
+        self.connection = Connection(parent_socket)
         try:
             if ticket and self._process.stdin:
                 # If the process has exited, the handshake reports why.
                 with contextlib.suppress(BrokenPipeError), self._process.stdin as pipe:
                     pipe.write(ticket.encode(errors="replace"))
-            self.hello = self._greet(own, timeout)
+            self.hello = self._handshake(parent_socket, timeout)
         except BaseException:
             self.connection.close()
             self._process.kill()
@@ -111,18 +111,18 @@ class Companion:
         """True if the companion has only a viewer ticket."""
         threading.Thread(target=self.session.read, name="starling-reader", daemon=True).start()
 
-    def _greet(self, own: socket.socket, timeout: float | None) -> dict[str, Any]:
+    def _handshake(self, parent_socket: socket.socket, timeout: float | None) -> dict[str, Any]:
         hello = {"protocol": wire.PROTOCOL, "python": platform.python_version(), "executable": sys.executable}
         self.connection.put(wire.HELLO, 0, json.dumps(hello).encode())
         self.connection.flush()
-        own.settimeout(timeout)
+        parent_socket.settimeout(timeout)
         try:
             frames = self.connection.receive()
         except TimeoutError:
             raise TimeoutError(f"the cluster has not answered after {timeout} s") from None
-        own.settimeout(None)
+        parent_socket.settimeout(None)
         if not frames:
-            code = self._process.wait(_END_SECONDS)
+            code = self._process.wait(_EXIT_SECONDS)
             raise errors.ClusterLost(f"{program()} has ended with exit code {code}")
         answer: dict[str, Any] = json.loads(frames[0].body)
         if "error" in answer:
@@ -139,7 +139,7 @@ class Companion:
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         try:
-            self._process.wait(_END_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
+            self._process.wait(_EXIT_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

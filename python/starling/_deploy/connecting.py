@@ -13,22 +13,24 @@ from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
 
-_OF_CLIENT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
+_IGNORED_CLIENT_OPTIONS: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
 """Options of Dask's client that have no effect. Connections are always encrypted."""
-_LIKE_PICKLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
+_PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
 """Dask's own serializers, which give the same values as pickle."""
 
 
 def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
     """Filters a client's keyword arguments down to the options for its cluster."""
     if options.get("security") not in (None, False, True):
-        raise TypeError("Starling takes no certificates: leave out security, and give the cluster's secret_file")
+        raise TypeError(
+            "Starling does not use TLS certificates: leave out security, and give the cluster's secret_file"
+        )
     for name in ("serializers", "deserializers"):
-        if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _LIKE_PICKLE:
+        if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _PICKLE_COMPATIBLE:
             warnings.warn(f"{name}={given!r} has no effect: all values are sent and loaded as pickles", stacklevel=3)
     if options.get("extensions"):
         warnings.warn("extensions has no effect: the client does not create them", stacklevel=3)
-    return {name: value for name, value in options.items() if name not in _OF_CLIENT}
+    return {name: value for name, value in options.items() if name not in _IGNORED_CLIENT_OPTIONS}
 
 
 def configured_address() -> str | None:

@@ -50,7 +50,7 @@ class Program(NamedTuple):
         main = sys.modules.get("__main__")
         script, module = getattr(main, "__file__", None), getattr(getattr(main, "__spec__", None), "name", None)
         # The `__main__.py` of a package is a command, and not a library for tasks.
-        if not script or os.path.basename(script) == "__main__.py" or not _is_below_guard(script):
+        if not script or os.path.basename(script) == "__main__.py" or not _is_in_main_guard(script):
             script = module = None
         elif main is not None:
             # Tasks may return objects of the script's classes.
@@ -61,7 +61,7 @@ class Program(NamedTuple):
         """The environment variables that pass this description to worker processes."""
         text = json.dumps(self)
         parts = enumerate(text[at : at + _PART_BYTES] for at in range(0, len(text), _PART_BYTES))
-        packages = [_above(os.path.dirname(__file__)), _above(cloudpickle.__file__)]
+        packages = [_package_parent(os.path.dirname(__file__)), _package_parent(cloudpickle.__file__)]
         return {_PACKAGES: "\n".join(packages), **{f"{_DESCRIPTION}{number}": part for number, part in parts}}
 
     @classmethod
@@ -73,12 +73,12 @@ class Program(NamedTuple):
         return cls(*json.loads("".join(parts))) if parts else None
 
 
-def _above(member: str) -> str:
+def _package_parent(member: str) -> str:
     """The directory that contains the package of this file or subpackage."""
     return os.path.dirname(os.path.dirname(os.path.abspath(member)))
 
 
-def _is_below_guard(script: str) -> bool:
+def _is_in_main_guard(script: str) -> bool:
     """True if the main thread is currently inside the script's `if __name__ == "__main__":` block."""
     import ast
 

@@ -41,4 +41,6 @@ def write_secret(folder: str | None) -> str:
 def refuse_certificates(security: object) -> None:
     """Raises `TypeError` for Dask's `security` with certificates, which would not be checked."""
     if security not in (None, False, True):
-        raise TypeError("a cluster takes no certificates: leave out `security`, since its secret protects every link")
+        raise TypeError(
+            "clusters do not use TLS certificates: omit `security`, since a secret protects all connections"
+        )

@@ -45,10 +45,10 @@ class Scaler:
         self._is_closed = False
         self._changed = threading.Event()
         # Held during each call of the cluster's job methods.
-        self._calling = threading.RLock()
+        self._jobs_lock = threading.RLock()
         self._has_thread = threading.Lock()
 
-    def follow(self, policy: Policy) -> None:
+    def set_policy(self, policy: Policy) -> None:
         """Replaces the policy. Does not wait."""
         if self._is_closed:
             raise RuntimeError("this cluster is closed: create a new one")
@@ -61,7 +61,7 @@ class Scaler:
         """Stops all jobs at once."""
         self._is_closed = True
         self._changed.set()
-        with self._calling:
+        with self._jobs_lock:
             self._stop(list(self.jobs))
 
     def _run(self) -> None:
@@ -90,13 +90,13 @@ class Scaler:
         }
         plan = self._cluster._companion.session.ask("scale", request=request)
         self.size = plan["size"]
-        with self._calling:
+        with self._jobs_lock:
             self._stop(plan["stop"])
             self._start(plan["start"])
 
     def _take_ended(self) -> list[str]:
         ended, self._failed = self._failed, []
-        with self._calling:
+        with self._jobs_lock:
             try:
                 ended += self._cluster._ended_jobs(list(self.jobs)) if self.jobs else ()
             except Exception as error:
@@ -104,14 +104,14 @@ class Scaler:
         return ended
 
     def _start(self, names: list[str]) -> None:
-        for at, name in enumerate(names):
+        for index, name in enumerate(names):
             if self._is_closed:
                 return
             try:
                 self._cluster._start_job(name)
             except Exception as error:
                 # The remaining jobs would fail in the same way. The autoscaler retries after a backoff.
-                self.start_error, self._failed = error, names[at:]
+                self.start_error, self._failed = error, names[index:]
                 return self._warn(f"{name} could not be started", error)
             self.start_error = None
             self.jobs.append(name)

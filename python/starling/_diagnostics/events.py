@@ -38,8 +38,8 @@ def topics(session: Session) -> list[str]:
 def read(session: Session, topic: str) -> tuple[Event, ...]:
     """The last events of a topic, oldest first."""
     events: list[Event] = []
-    after, last = 0, _last(session, topic)
-    while after < last and (page := _page(session, topic, after, waits=False).answer()):
+    after, last = 0, _last_event_number(session, topic)
+    while after < last and (page := _page_request(session, topic, after, waits=False).answer()):
         events += _events_in(page)
         after = page[-1][0]
     return tuple(events[-_EVENTS_MAX:])
@@ -50,27 +50,27 @@ class EventReader:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._after = {topic: _last(session, topic) for topic in topics(session)}
+        self._after = {topic: _last_event_number(session, topic) for topic in topics(session)}
 
     def read(self) -> list[tuple[str, Any]]:
         """The topics and messages since the last call, in order within each topic."""
         session, found = self._session, []
         for topic in topics(session):
-            after, last = self._after.get(topic, 0), _last(session, topic)
+            after, last = self._after.get(topic, 0), _last_event_number(session, topic)
             # A new scheduler restarts its count.
             after = after if after <= last else 0
-            while after < last and (page := _page(session, topic, after, waits=False).answer()):
+            while after < last and (page := _page_request(session, topic, after, waits=False).answer()):
                 found += [(topic, message) for _, message in _events_in(page)]
                 after = page[-1][0]
             self._after[topic] = after
         return found
 
 
-def _last(session: Session, topic: str) -> int:
+def _last_event_number(session: Session, topic: str) -> int:
     return int(session.ask("topic", request={"last": {"topic": topic}}))
 
 
-def _page(session: Session, topic: str, after: int, waits: bool) -> Question:
+def _page_request(session: Session, topic: str, after: int, waits: bool) -> Question:
     return Question(session, "topic", {"request": {"read": {"topic": topic, "after": after, "waits": waits}}})
 
 
@@ -116,7 +116,7 @@ class Subscriptions:
 
     def add(self, topic: str, handler: Handler) -> None:
         """Sets the handler for the topic's future events."""
-        new = _Subscription(topic, handler, _last(self._session, topic))
+        new = _Subscription(topic, handler, _last_event_number(self._session, topic))
         with self._lock:
             if topic in self._by_topic:
                 self._by_topic[topic].handler = handler
@@ -141,7 +141,7 @@ class Subscriptions:
             self._thread.join(_CLOSE_SECONDS)
 
     def _ask(self, subscription: _Subscription) -> None:
-        subscription.question = _page(self._session, subscription.topic, subscription.after, waits=True)
+        subscription.question = _page_request(self._session, subscription.topic, subscription.after, waits=True)
         subscription.question.on_arrival = functools.partial(self._answered.put, subscription)
         subscription.question.ask()
 
@@ -149,14 +149,14 @@ class Subscriptions:
         # A lost cluster is reported by the program's own calls.
         with contextlib.suppress(errors.StarlingError):
             while subscription := self._answered.get():
-                self._take_answer(subscription)
+                self._handle_response(subscription)
             for subscription in list(self._by_topic.values()):
                 self._drain(subscription)
 
-    def _take_answer(self, subscription: _Subscription) -> None:
+    def _handle_response(self, subscription: _Subscription) -> None:
         try:
             if self._by_topic.get(subscription.topic) is subscription:
-                _handle(subscription, subscription.question.told() or [])
+                _handle(subscription, subscription.question.result() or [])
         except errors.StarlingError:
             if not self._session.is_over:
                 self._closed.wait(_RETRY_SECONDS)
@@ -167,8 +167,10 @@ class Subscriptions:
     def _drain(self, subscription: _Subscription) -> None:
         session, topic = self._session, subscription.topic
         self.remove(topic)
-        last = _last(session, topic)
-        while subscription.after < last and (page := _page(session, topic, subscription.after, waits=False).answer()):
+        last = _last_event_number(session, topic)
+        while subscription.after < last and (
+            page := _page_request(session, topic, subscription.after, waits=False).answer()
+        ):
             _handle(subscription, page)
 
 

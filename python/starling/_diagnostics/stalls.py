@@ -113,11 +113,11 @@ class _Watcher:
             time.sleep(pause)
             if self._session.is_over:
                 return
-            began = time.thread_time()
+            cpu_start = time.thread_time()
             # A leader election may be in progress. If the cluster is lost, the waits fail by themselves.
             with contextlib.suppress(errors.StarlingError):
                 self._report([*self._stalled_tasks(), *self._stalled_questions()])
-            pause = max(_POLL_SECONDS, _IDLE_FACTOR * (time.thread_time() - began))
+            pause = max(_POLL_SECONDS, _IDLE_FACTOR * (time.thread_time() - cpu_start))
 
     def _report(self, stalls: list[_Stall]) -> None:
         now = time.monotonic()

@@ -48,7 +48,7 @@ def as_distributed() -> None:
         _install()
 
 
-_set_aside: dict[str, types.ModuleType] = {}
+_inactive_modules: dict[str, types.ModuleType] = {}
 """In a slot: the modules of the inactive `distributed` package, either the real one or the shim."""
 
 
@@ -56,9 +56,9 @@ def switch(is_wanted: bool) -> None:
     """In a slot, which may serve several clients: switches `distributed` between the shim and the real package."""
     names = [name for name in list(sys.modules) if name.partition(".")[0] in _PACKAGES or name == "dask.distributed"]
     present = {name: sys.modules.pop(name) for name in names}
-    sys.modules.update(_set_aside)
-    _set_aside.clear()
-    _set_aside.update(present)
+    sys.modules.update(_inactive_modules)
+    _inactive_modules.clear()
+    _inactive_modules.update(present)
     if (dask := sys.modules.get("dask")) is not None:
         dask.__dict__.pop("distributed", None)
         if "dask.distributed" in sys.modules:

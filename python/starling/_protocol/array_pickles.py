@@ -52,8 +52,8 @@ def is_exclusive(buffer: object) -> bool:
         return False
     # Reference counts vary between Python versions, so compare with an array that has exactly one holder.
     holder = memoryview(numpy.empty(1))
-    measure = holder.obj
-    while type(owner) is numpy.ndarray and sys.getrefcount(owner) == sys.getrefcount(measure):
+    baseline = holder.obj
+    while type(owner) is numpy.ndarray and sys.getrefcount(owner) == sys.getrefcount(baseline):
         array: Any = owner
         if array.flags.owndata and array.nbytes == len(buffer):
             return True

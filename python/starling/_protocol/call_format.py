@@ -25,24 +25,24 @@ from starling.errors import VersionMismatch
 _HEAD: Final = struct.Struct("<BBBBI")
 """Python's major and minor version, the flags below, whether the function's pickle is compressed, and the length of
 that pickle, which is 0 if the function is an input."""
-_MAY_BE_KEPT: Final = 1
+_CACHEABLE: Final = 1
 _AS_DISTRIBUTED: Final = 2
 """The flag of a client that has called `as_distributed`."""
 _PYTHON: Final = sys.version_info[:2]
-_HEAD_ALONE: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
-_KEPT_MAX: Final = 512
-_KEPT_BYTES_MAX: Final = 64 * 1024
+_HEAD_WITHOUT_FUNCTION: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
+_CACHE_ENTRIES_MAX: Final = 512
+_CACHEABLE_BYTES_MAX: Final = 64 * 1024
 _key_numbers: Iterator[int]
 
 
-def _count_keys_anew() -> None:
+def _seed_key_counter() -> None:
     """Seeds this process's key counter randomly. Counting is several times faster than `uuid.uuid4`."""
     global _key_numbers
     _key_numbers = itertools.count(int.from_bytes(os.urandom(16), "little") >> 1)
 
 
-_count_keys_anew()
-os.register_at_fork(after_in_child=_count_keys_anew)
+_seed_key_counter()
+os.register_at_fork(after_in_child=_seed_key_counter)
 
 
 class Input(Protocol):
@@ -69,9 +69,9 @@ class PickledFunction:
 
     __slots__ = ("_digest", "head", "holder", "name")
 
-    def __init__(self, name: str, pickled: bytes, may_be_kept: bool) -> None:
+    def __init__(self, name: str, pickled: bytes, is_cacheable: bool) -> None:
         self.name = name
-        flags = may_be_kept * _MAY_BE_KEPT | StandIn.is_used * _AS_DISTRIBUTED
+        flags = is_cacheable * _CACHEABLE | StandIn.is_used * _AS_DISTRIBUTED
         self.head = _HEAD.pack(*_PYTHON, flags, 0, len(pickled)) + pickled
         """The header and the pickled function: the prefix of the first buffer of each call."""
         self.holder: Input | None = None
@@ -81,7 +81,7 @@ class PickledFunction:
     def compress(self) -> None:
         """Compresses `head`, if workers can cache the function. This pays off only for many calls."""
         _, _, flags, is_compressed, length = _HEAD.unpack_from(self.head)
-        if flags & _MAY_BE_KEPT and not is_compressed:
+        if flags & _CACHEABLE and not is_compressed:
             compressed = function_pickles.compress(self.head[_HEAD.size :])
             if len(compressed) < length:
                 self.head = _HEAD.pack(*_PYTHON, flags, True, len(compressed)) + compressed
@@ -92,7 +92,7 @@ class PickledFunction:
         if self.holder is None:
             pieces[0] = self.head + pieces[0]
         else:
-            pieces[0] = _HEAD_ALONE + pieces[0]
+            pieces[0] = _HEAD_WITHOUT_FUNCTION + pieces[0]
             inputs.append(self.holder)
         return arguments
 
@@ -146,11 +146,11 @@ def result_pieces(result: Any) -> tuple[list[Buffer], int]:
 
 
 def pickle_result(result: Any) -> list[Buffer]:
-    """The pieces of a task's result, or of a part of it."""
-    return serialization.dumps_result(_dense(result))
+    """Serializes a task's result, or one part of it."""
+    return serialization.dumps_result(_make_contiguous(result))
 
 
-def _dense(result: Any) -> Any:
+def _make_contiguous(result: Any) -> Any:
     """Makes a non-contiguous array contiguous, so that other tasks can read it without a copy."""
     numpy = sys.modules.get("numpy")
     is_array = numpy is not None and type(result) is getattr(numpy, "ndarray", None)
@@ -181,7 +181,7 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     if not callable(function):
         raise TypeError(f"a {type(function).__qualname__} is not callable: the first argument is the function to call")
     pickled, is_constant = function_pickles.dumps(function)
-    return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _KEPT_BYTES_MAX)
+    return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _CACHEABLE_BYTES_MAX)
 
 
 class FutureList:
@@ -239,20 +239,20 @@ def _input_list(numbers: Sequence[int]) -> list[Any]:
     return list(map(loaded.__getitem__, numbers))
 
 
-_kept: dict[bytes, Callable[..., Any]] = {}
+_function_cache: dict[bytes, Callable[..., Any]] = {}
 """Unpickled functions, keyed by the `head` of their calls."""
-_last: tuple[bytes, Callable[..., Any]] | None = None
+_last_function: tuple[bytes, Callable[..., Any]] | None = None
 """The most recently used cache entry."""
 
 
 def forget_functions() -> None:
     """Clears the function cache, after modules have changed."""
-    global _last
-    _kept.clear()
-    _last = None
+    global _last_function
+    _function_cache.clear()
+    _last_function = None
 
 
-def _function(head: bytes) -> Callable[..., Any]:
+def _load_function(head: bytes) -> Callable[..., Any]:
     """Unpickles the function in a call's `head`, and caches it if allowed."""
     major, minor, flags, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
@@ -266,17 +266,17 @@ def _function(head: bytes) -> Callable[..., Any]:
         forget_functions()
     pickled = memoryview(head)[_HEAD.size :]
     function: Callable[..., Any] = pickle.loads(function_pickles.decompress(pickled) if is_compressed else pickled)
-    if flags & _MAY_BE_KEPT:
-        if len(_kept) >= _KEPT_MAX:
-            _kept.clear()
-        _kept[head] = function
+    if flags & _CACHEABLE:
+        if len(_function_cache) >= _CACHE_ENTRIES_MAX:
+            _function_cache.clear()
+        _function_cache[head] = function
     return function
 
 
 def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any], tuple[Any, Any]]:
     """Deserializes a call into `(function, (args, kwargs))`. Inputs are deserialized on first use."""
-    global _last
-    last = _last
+    global _last_function
+    last = _last_function
     if last and not inputs and isinstance(call, bytes) and call.startswith(last[0]):
         return last[1], pickle.loads(call[len(last[0]) :])
     # A large call comes as the last input.
@@ -284,11 +284,11 @@ def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any
     length = _HEAD.unpack_from(pieces[0])[-1]
     at = _HEAD.size + length
     head = bytes(pieces[0][:at]) if length else serialization.loads(wire.pieces_of(inputs.pop()))
-    function = _kept.get(head)
+    function = _function_cache.get(head)
     if function is None:
-        function = _function(head)
+        function = _load_function(head)
     else:
-        _last = head, function
+        _last_function = head, function
     pieces[0] = pieces[0][at:]
     outer, _loading.inputs = _loading.inputs, (inputs, {})
     try:

@@ -17,7 +17,7 @@ _PICKLE_MAX: Final = 16 * 1024
 _FRAMING_BYTES: Final = 64
 """The pickle overhead of the tuple that holds an exception, its traceback entries and its cause."""
 _FRAMES_MAX: Final = 64
-_OURS: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_PACKAGE_DIRECTORY: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
 """This package's directory. Its frames are omitted from tracebacks."""
 CONTROL_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
@@ -42,15 +42,15 @@ def pack(error: BaseException) -> tuple[str, bytes]:
     return text, _pack(error, _PICKLE_MAX)
 
 
-def _pack(error: BaseException, room: int) -> bytes:
-    places = [(place.filename, place.lineno or 0, place.name) for place in traceback.extract_tb(error.__traceback__)]
-    places = [place for place in places if not place[0].startswith(_OURS)][-_FRAMES_MAX:]
-    room -= len(pickle.dumps(places, 5)) + _FRAMING_BYTES
-    if room < 0:
+def _pack(error: BaseException, max_bytes: int) -> bytes:
+    entries = [(entry.filename, entry.lineno or 0, entry.name) for entry in traceback.extract_tb(error.__traceback__)]
+    entries = [entry for entry in entries if not entry[0].startswith(_PACKAGE_DIRECTORY)][-_FRAMES_MAX:]
+    max_bytes -= len(pickle.dumps(entries, 5)) + _FRAMING_BYTES
+    if max_bytes < 0:
         return b""
-    pickled = exception_pickles.dumps(error, room)
+    pickled = exception_pickles.dumps(error, max_bytes)
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-    return pickle.dumps((pickled, places, _pack(cause, room - len(pickled)) if cause is not None else b""), 5)
+    return pickle.dumps((pickled, entries, _pack(cause, max_bytes - len(pickled)) if cause is not None else b""), 5)
 
 
 def _unpickle(pickled: bytes, text: str) -> BaseException:
@@ -68,18 +68,18 @@ def unpack(
     text = text.translate(CONTROL_ESCAPES)
     if not pickled:
         return _BY_REASON.get(reason, errors.StarlingError)(text)
-    own, places, cause = plain_pickles.loads(pickled)
-    error = load(own, text) if own else errors.TaskError(text)
+    pickled_error, entries, cause = plain_pickles.loads(pickled)
+    error = load(pickled_error, text) if pickled_error else errors.TaskError(text)
     if cause:
         # The class may be frozen.
         object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause, load))
-    return error.with_traceback(_traceback(places))
+    return error.with_traceback(_traceback(entries))
 
 
-def _traceback(places: list[tuple[str, int, str]]) -> types.TracebackType | None:
+def _traceback(entries: list[tuple[str, int, str]]) -> types.TracebackType | None:
     """Builds a traceback from `(filename, line, function)` entries."""
     following = None
-    for filename, line, name in reversed(places):
+    for filename, line, name in reversed(entries):
         code = compile("frame = _getframe()", filename, "exec").replace(co_name=name)
         if sys.version_info >= (3, 11):
             code = code.replace(co_qualname=name)

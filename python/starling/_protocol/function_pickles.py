@@ -17,12 +17,12 @@ from typing import Any, Final, NamedTuple
 
 from starling._protocol import serialization
 
-_KEPT_MAX: Final = 256
-_KEPT_BYTES_MAX: Final = 64 * 1024
-_PARTS_MAX: Final = 250
+_CACHE_ENTRIES_MAX: Final = 256
+_CACHEABLE_BYTES_MAX: Final = 64 * 1024
+_COMPONENTS_MAX: Final = 250
 """The number of components from which a function is treated as mutable. Smaller integers are interned, so indices
 compare by identity."""
-_OF_MODULE: Final = ("__name__", "__package__", "__path__", "__file__")
+_MODULE_GLOBALS: Final = ("__name__", "__package__", "__path__", "__file__")
 """The globals that cloudpickle includes with every function."""
 _IMPORTED: Final = (type, types.FunctionType, types.BuiltinFunctionType)
 _MISSING: Final = object()
@@ -36,35 +36,39 @@ _USUAL: Final = b"\x94\x8c".join(
 part of the protocol, and stored calls were compressed with it, so no byte may change."""
 
 
-class _Kept(NamedTuple):
-    parts: list[Any]
+class _CacheEntry(NamedTuple):
+    components: list[Any]
     modules: int
     """The size of `sys.modules`. A pickle lists the imported submodules that the function may use."""
     pickled: bytes
 
 
-_kept: dict[types.CodeType, _Kept] = {}
+_cache: dict[types.CodeType, _CacheEntry] = {}
 
 
 def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
     """Returns a function's pickle, and whether the function is constant, meaning that no call can mutate its state."""
-    parts = _Parts()
+    components = _Components()
     if serialization.has_modules_by_value():
         return _dumps(function), False
     if type(function) is not types.FunctionType:
         return _dumps(function), _is_imported(function)
-    if not parts.add(function):
+    if not components.add(function):
         return _dumps(function), False
-    kept = _kept.get(function.__code__)
-    if kept is None or kept.modules != len(sys.modules) or not parts.are(kept.parts):
-        kept = _Kept(parts.found, len(sys.modules), _dumps(function))
+    entry = _cache.get(function.__code__)
+    if entry is None or entry.modules != len(sys.modules) or not components.are_identical_to(entry.components):
+        entry = _CacheEntry(components.found, len(sys.modules), _dumps(function))
         # Another thread may have changed a variable meanwhile.
-        after = _Parts()
-        if len(kept.pickled) <= _KEPT_BYTES_MAX and after.add(function) and after.are(kept.parts):
-            if len(_kept) >= _KEPT_MAX:
-                _kept.clear()
-            _kept[function.__code__] = kept
-    return kept.pickled, True
+        after = _Components()
+        if (
+            len(entry.pickled) <= _CACHEABLE_BYTES_MAX
+            and after.add(function)
+            and after.are_identical_to(entry.components)
+        ):
+            if len(_cache) >= _CACHE_ENTRIES_MAX:
+                _cache.clear()
+            _cache[function.__code__] = entry
+    return entry.pickled, True
 
 
 def _dumps(function: Callable[..., Any]) -> bytes:
@@ -84,23 +88,23 @@ def decompress(compressed: memoryview) -> bytes:
     return zlib.decompressobj(zdict=_USUAL).decompress(compressed)
 
 
-class _Parts:
+class _Components:
     """The immutable objects from which a function's pickle is built. Identical components imply an identical pickle."""
 
-    __slots__ = ("_places", "found")
+    __slots__ = ("_first_indices", "found")
 
     def __init__(self) -> None:
         self.found: list[Any] = []
         # The index at which each function and namespace was first seen, by `id`.
-        self._places: dict[int, int] = {}
+        self._first_indices: dict[int, int] = {}
 
-    def are(self, others: list[Any]) -> bool:
+    def are_identical_to(self, others: list[Any]) -> bool:
         return len(self.found) == len(others) and all(map(operator.is_, self.found, others))
 
     def add(self, value: Any) -> bool:
         """Adds the components of a value. Returns false if it is mutable."""
         kind = type(value)
-        if len(self.found) >= _PARTS_MAX:
+        if len(self.found) >= _COMPONENTS_MAX:
             return False
         if kind in serialization.PLAIN or value is _MISSING or _is_imported(value):
             self.found.append(value)
@@ -114,19 +118,19 @@ class _Parts:
         return False
 
     def _add_function(self, function: types.FunctionType) -> bool:
-        if function.__closure__ or function.__dict__ or _may_change_itself(function.__code__):
+        if function.__closure__ or function.__dict__ or _may_mutate_state(function.__code__):
             return False
         found, variables = self.found, function.__globals__
         at = len(found)
-        first = self._places.setdefault(id(function), at)
-        found += function.__code__, first, self._places.setdefault(id(variables), at)
+        first = self._first_indices.setdefault(id(function), at)
+        found += function.__code__, first, self._first_indices.setdefault(id(variables), at)
         if first != at:
             return True
         found += function.__name__, function.__qualname__
         values = [function.__module__, function.__doc__, function.__defaults__]
         for named in (function.__kwdefaults__, function.__annotations__):
             values.append(tuple(named.items()) if named else None)
-        values += [variables.get(name, _MISSING) for name in _names(function.__code__)]
+        values += [variables.get(name, _MISSING) for name in _global_names(function.__code__)]
         return all(map(self.add, values))
 
 
@@ -139,17 +143,17 @@ def _is_imported(value: Any) -> bool:
     return getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
 
 
-@functools.lru_cache(_KEPT_MAX)
-def _may_change_itself(code: types.CodeType) -> bool:
+@functools.lru_cache(_CACHE_ENTRIES_MAX)
+def _may_mutate_state(code: types.CodeType) -> bool:
     """True if the code may set a global variable, or an attribute of a function."""
     inner = (each for each in code.co_consts if isinstance(each, types.CodeType))
     steps = {step.opname for step in dis.get_instructions(code)}
     sets = steps & {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR"} or {"globals", "setattr"} & set(code.co_names)
-    return bool(sets) or any(map(_may_change_itself, inner))
+    return bool(sets) or any(map(_may_mutate_state, inner))
 
 
-@functools.lru_cache(_KEPT_MAX)
-def _names(code: types.CodeType) -> tuple[str, ...]:
+@functools.lru_cache(_CACHE_ENTRIES_MAX)
+def _global_names(code: types.CodeType) -> tuple[str, ...]:
     """The names of the global variables that the code may use."""
-    inner = (name for each in code.co_consts if isinstance(each, types.CodeType) for name in _names(each))
-    return tuple(dict.fromkeys([*_OF_MODULE, *code.co_names, *inner]))
+    inner = (name for each in code.co_consts if isinstance(each, types.CodeType) for name in _global_names(each))
+    return tuple(dict.fromkeys([*_MODULE_GLOBALS, *code.co_names, *inner]))

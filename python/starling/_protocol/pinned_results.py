@@ -46,7 +46,7 @@ def unpin(ids: bytes) -> None:
 
 
 def unpin_all(node: str) -> None:
-    """Drops the results of a node that has ended."""
+    """Drops the results of a node that has stopped."""
     unpin(b"".join(id for id, (its, _) in list(_results.items()) if its == node))
 
 

@@ -17,13 +17,13 @@ from starling._protocol.wire import Buffer
 Resolve: TypeAlias = Callable[[str, str], Any]
 """Returns a stub for a `(module, name)` that a pickle refers to, or raises an exception."""
 
-_OF_DATA: Final = frozenset(
+_DATA_OPCODES: Final = frozenset(
     """PROTO FRAME STOP MARK MEMOIZE BINGET LONG_BINGET NONE NEWTRUE NEWFALSE BININT BININT1 BININT2 LONG1 LONG4
     BINFLOAT SHORT_BINUNICODE BINUNICODE SHORT_BINBYTES BINBYTES EMPTY_TUPLE TUPLE TUPLE1 TUPLE2 TUPLE3 EMPTY_LIST
     APPEND APPENDS EMPTY_DICT SETITEM SETITEMS EMPTY_SET ADDITEMS FROZENSET""".split()  # noqa: SIM905
 )
 """The opcodes with which protocol 5 writes built-in data."""
-_WITH_OBJECTS: Final = _OF_DATA | {"STACK_GLOBAL", "REDUCE", "NEWOBJ", "BUILD"}
+_OBJECT_OPCODES: Final = _DATA_OPCODES | {"STACK_GLOBAL", "REDUCE", "NEWOBJ", "BUILD"}
 
 
 class NotPlainError(ValueError):
@@ -36,7 +36,7 @@ def loads(pickled: Buffer, resolve: Resolve | None = None) -> Any:
     With `resolve`, the pickle may also refer to classes and functions. It can call and modify their stubs, so those
     must be fresh objects without side effects.
     """
-    data, allowed = bytes(pickled), _OF_DATA if resolve is None else _WITH_OBJECTS
+    data, allowed = bytes(pickled), _DATA_OPCODES if resolve is None else _OBJECT_OPCODES
     try:
         for opcode, _, _ in pickletools.genops(data):
             if opcode.name not in allowed:

@@ -116,7 +116,7 @@ def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
     large, or contains buffers, futures or code."""
     pickles: list[bytes] = []
     buffers: list[pickle.PickleBuffer] = []
-    room, keep = _PLAIN_BYTES_MAX, buffers.append
+    remaining, keep = _PLAIN_BYTES_MAX, buffers.append
     for value in () if has_modules_by_value() else values:
         try:
             pickled = pickle.dumps(value, 5, buffer_callback=keep)
@@ -125,10 +125,10 @@ def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
         if buffers or len(pickled) > _PLAIN_BYTES_MAX or pickled.find(b"__main__") >= 0:
             break
         pickles.append(pickled)
-        room -= len(pickled)
-        if room < 0:
+        remaining -= len(pickled)
+        if remaining < 0:
             yield pickles
-            pickles, room = [], _PLAIN_BYTES_MAX
+            pickles, remaining = [], _PLAIN_BYTES_MAX
     if pickles:
         yield pickles
 

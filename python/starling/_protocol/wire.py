@@ -112,7 +112,7 @@ _RELEASE_INTERVAL: Final = 0.002
 _ATOMIC_BYTES_MAX: Final = 2048
 """A Unix socket accepts a write of up to this size atomically, even with the smallest buffer."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
-_WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT) | _os.SEND_FLAGS
+_NONBLOCKING_FLAGS: Final = int(socket.MSG_DONTWAIT) | _os.SEND_FLAGS
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 _Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
@@ -149,7 +149,7 @@ class Connection:
         self._polls_releases = False
         self.has_waited = False
         """Set after waiting for the peer. The next frame is probably alone, so it is written without batching."""
-        self._has_room = threading.Event()
+        self._queue_drained = threading.Event()
         self._is_over = False
         self._writer: threading.Thread | None = None
 
@@ -191,16 +191,16 @@ class Connection:
         self._queue.append((frame, descriptor))
         self.wake()
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
-            self._has_room.clear()
+            self._queue_drained.clear()
             self.wake()
-            self._has_room.wait()
+            self._queue_drained.wait()
 
     def wait_until_written(self) -> None:
         """Waits until the writer thread has written the queue."""
         while (self._queue or self._writing.locked()) and not self._is_over:
-            self._has_room.clear()
+            self._queue_drained.clear()
             self.wake()
-            self._has_room.wait(_RELEASE_INTERVAL)
+            self._queue_drained.wait(_RELEASE_INTERVAL)
 
     def _try_to_write(self, frame: bytes) -> bool:
         """Writes a small frame on this thread, unless it would wait or overtake others."""
@@ -208,7 +208,7 @@ class Connection:
             return False
         try:
             with self._writing:
-                return self._socket.send(frame, _WITHOUT_WAITING) > 0
+                return self._socket.send(frame, _NONBLOCKING_FLAGS) > 0
         except OSError as error:
             # An error without an `errno` was raised by one of the program's signal handlers.
             if error.errno is None:
@@ -230,13 +230,13 @@ class Connection:
                 # Whoever queues a frame from now on wakes this thread again.
                 self._is_woken = False
                 self.flush()
-                self._has_room.set()
+                self._queue_drained.set()
         except OSError:
             # The reader sees the error too, and reports it.
             self._queue.clear()
         finally:
             self._is_over = True
-            self._has_room.set()
+            self._queue_drained.set()
 
     def write(self, frame: bytes, descriptor: int) -> None:
         """Writes an encoded frame on this thread, after any queued frames."""
@@ -258,13 +258,13 @@ class Connection:
                     self._send_with(data, descriptor)
                     self._queued_bytes -= _DESCRIPTOR_BYTES
                 else:
-                    data = self._joined(data) if self._queue else data
+                    data = self._coalesce(data) if self._queue else data
                     self._socket.sendall(data, _os.SEND_FLAGS)
                 self._queued_bytes -= len(data)
             # The count is updated without a lock and may have drifted, so reset it.
             self._queued_bytes = 0
 
-    def _joined(self, first: bytes) -> bytes:
+    def _coalesce(self, first: bytes) -> bytes:
         """Coalesces this frame with the following queued ones. It stops at a frame with a descriptor, which must be
         sent with that frame's first byte."""
         batch, size, waiting = [first], len(first), self._queue
@@ -287,7 +287,7 @@ class Connection:
         try:
             return self._socket.sendmsg([data], [rights], _os.SEND_FLAGS)
         except OSError as error:
-            if error.errno in _os.NO_ROOM_FOR_DESCRIPTOR:
+            if error.errno in _os.DESCRIPTOR_RETRY_ERRNOS:
                 return None
             raise
 
@@ -312,7 +312,7 @@ class Connection:
                 return None
             self._received += self._chunk[:count]
             if _has_frame(self._received):
-                frames, end = _frames(bytes(self._received), self._descriptors)
+                frames, end = _parse_frames(bytes(self._received), self._descriptors)
                 del self._received[:end]
                 return frames
 
@@ -343,8 +343,8 @@ def numbers_of(packed: bytes) -> tuple[int, ...]:
 def split(body: bytes) -> list[bytes]:
     """Splits an inline value into its read-only buffers."""
     (count,) = struct.unpack_from("<I", body)
-    places = itertools.accumulate(struct.unpack_from(f"<{count}Q", body, 4), initial=4 + 8 * count)
-    return [body[start:end] for start, end in itertools.pairwise(places)]
+    ranges = itertools.accumulate(struct.unpack_from(f"<{count}Q", body, 4), initial=4 + 8 * count)
+    return [body[start:end] for start, end in itertools.pairwise(ranges)]
 
 
 def inputs_of(frame: Frame) -> Sequence[Received]:
@@ -354,7 +354,7 @@ def inputs_of(frame: Frame) -> Sequence[Received]:
 
 def frames_of(data: bytes) -> list[Frame]:
     """Parses data that consists of complete frames without descriptors."""
-    return _frames(data, deque())[0]
+    return _parse_frames(data, deque())[0]
 
 
 def _has_frame(data: bytearray) -> bool:
@@ -365,7 +365,7 @@ def _has_frame(data: bytearray) -> bool:
     return bool(_HEADER_BYTES + length <= len(data) or (length > BODY_MAX and descriptors != _LONG_BODY))
 
 
-def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
+def _parse_frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
     """Parses the complete frames at the start of the data. Also returns the offset where they end."""
     frames: list[Frame] = []
     at, end = 0, len(data)
@@ -378,7 +378,7 @@ def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
         if body + length > end:
             break
         if has_descriptor and not descriptors:
-            raise ProtocolError("a message came without its shared memory")
+            raise ProtocolError("received a message without its shared memory descriptor")
         at = body + length
         fields = kind, flags, number, data[body:at], descriptors.popleft() if has_descriptor else -1
         # Twice as fast as `Frame(*fields)`.
@@ -387,7 +387,7 @@ def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
 
 
 def nbytes(pieces: Iterable[Buffer]) -> int:
-    """The size of all pieces in bytes."""
+    """The total size of the buffers in bytes."""
     return sum(map(len, pieces))
 
 
@@ -411,7 +411,7 @@ def aligned_offsets(pieces: Sequence[Buffer]) -> list[int]:
 
 
 def write_aligned(descriptor: int, pieces: Sequence[Buffer]) -> None:
-    """Writes the pieces to a file that has just been opened."""
+    """Writes the buffers to a newly opened file, with alignment padding."""
     batch: list[Buffer] = []
     for piece in pieces:
         batch.append(piece)
@@ -440,8 +440,8 @@ def encode(pieces: Sequence[Buffer], share: _Share = share) -> tuple[bytes, int]
             advice = "raise the limit on the size of files (ulimit -f), or split the value"
             raise ValueError(f"a value of {sum(lengths)} bytes does not fit into shared memory: {advice}") from None
         return b"".join([head, *pieces]), -1
-    beside = (piece for piece, offset in zip(pieces, offsets, strict=True) if offset == IN_BODY)
-    return b"".join([head, pack_numbers(offsets), *beside]), descriptor
+    inline = (piece for piece, offset in zip(pieces, offsets, strict=True) if offset == IN_BODY)
+    return b"".join([head, pack_numbers(offsets), *inline]), descriptor
 
 
 def value_frame(
@@ -476,7 +476,7 @@ def _write_all(descriptor: int, pieces: list[Buffer]) -> None:
 _mappings: weakref.WeakSet[object] = weakref.WeakSet()
 
 
-class _Closing:
+class _DescriptorCloser:
     """Closes a descriptor when collected. It is separate so that the many values without one need no finalizer."""
 
     __slots__ = ("_descriptor",)
@@ -491,18 +491,18 @@ class _Closing:
 class Value:
     """A received value. Its shared memory, if any, is released with this object."""
 
-    __slots__ = ("_attached", "_body", "_closing", "_descriptor")
+    __slots__ = ("_attached", "_body", "_closer", "_descriptor")
 
     def __init__(self, body: bytes, descriptor: int = -1) -> None:
         self._body, self._descriptor = body, descriptor
-        self._closing = _Closing(descriptor) if descriptor >= 0 else None
+        self._closer = _DescriptorCloser(descriptor) if descriptor >= 0 else None
         self._attached: list[Buffer] | None = None
 
     def attach(self) -> None:
         """Maps the shared memory now, and closes its descriptor. :meth:`pieces` then always returns the same
         buffers."""
         if self._descriptor >= 0:
-            self._attached, self._descriptor, self._closing = self.pieces(), -1, None
+            self._attached, self._descriptor, self._closer = self.pieces(), -1, None
 
     def block(self) -> tuple[bytes, int]:
         """The encoded value, for forwarding in another frame. The caller owns the returned descriptor."""
@@ -517,18 +517,18 @@ class Value:
         if rest >= 0 and _ONE_PIECE.unpack_from(body) == (1, rest):
             return [body[_ONE_PIECE_BYTES:]]
         if len(body) < 4:
-            raise ProtocolError("a value came without its number of pieces")
+            raise ProtocolError("received a value without its buffer count")
         (count,) = struct.unpack_from("<I", body)
         is_shared = self._descriptor >= 0
         at = 4 + (16 if is_shared else 8) * count
         if len(body) < at:
-            raise ProtocolError("a value came without the lengths of its pieces")
+            raise ProtocolError("received a value without its buffer lengths")
         lengths = struct.unpack_from(f"<{count}Q", body, 4)
         offsets = struct.unpack_from(f"<{count}Q", body, 4 + 8 * count) if is_shared else (IN_BODY,) * count
-        places = list(zip(offsets, lengths, strict=True))
-        shared = iter(_attach(self._descriptor, [place for place in places if place[0] != IN_BODY]))
+        ranges = list(zip(offsets, lengths, strict=True))
+        shared = iter(_attach(self._descriptor, [span for span in ranges if span[0] != IN_BODY]))
         pieces: list[Buffer] = []
-        for offset, length in places:
+        for offset, length in ranges:
             if offset != IN_BODY:
                 pieces.append(next(shared))
                 continue
@@ -536,7 +536,7 @@ class Value:
             pieces.append(bytearray(piece) if pieces else piece)
             at += length
         if at != len(body):
-            raise ProtocolError("a value came with pieces of other lengths")
+            raise ProtocolError("received a value whose buffer lengths do not match its size")
         return pieces
 
 
@@ -549,12 +549,12 @@ def pieces_of(value: Received) -> list[Buffer]:
     return [value] if isinstance(value, bytes) else value.pieces()
 
 
-def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryview]:
+def _attach(descriptor: int, ranges: Sequence[tuple[int, int]]) -> list[memoryview]:
     """Maps the shared memory copy-on-write, and returns the buffers at these `(offset, length)` ranges."""
-    if not places:
+    if not ranges:
         return []
-    start = min(offset for offset, _ in places) // mmap.ALLOCATIONGRANULARITY * mmap.ALLOCATIONGRANULARITY
-    size = max(offset + length for offset, length in places) - start
+    start = min(offset for offset, _ in ranges) // mmap.ALLOCATIONGRANULARITY * mmap.ALLOCATIONGRANULARITY
+    size = max(offset + length for offset, length in ranges) - start
     if start + size > os.fstat(descriptor).st_size:
         raise ProtocolError("a value came with less shared memory than it needs")
     if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
@@ -564,4 +564,4 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
     else:
         memory = memfd.map_privately(descriptor, size, start)
         _mappings.add(memory.obj)
-    return [memory[offset - start : offset - start + length] for offset, length in places]
+    return [memory[offset - start : offset - start + length] for offset, length in ranges]

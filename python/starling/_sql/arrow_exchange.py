@@ -156,8 +156,8 @@ def start_query(session: Session, request: Mapping[str, Any], tables: Mapping[st
     inputs: list[Task] = []
     temporary = {name: _describe_table(name, table, inputs) for name, table in tables.items()}
     session.check_inputs(inputs)
-    whole = {**request, "temporary": temporary, "inputs": [task.number for task in inputs]}
-    query = session.query(json.dumps(whole).encode())
+    message = {**request, "temporary": temporary, "inputs": [task.number for task in inputs]}
+    query = session.query(json.dumps(message).encode())
     for table in tables.values():
         if isinstance(table, Partitions) and table.release:
             table._futures = None
@@ -172,7 +172,7 @@ def receive_rows(query: Task, timeout: float | None = None) -> pyarrow.Table | N
 
 
 def has_stored_rows(query: Task) -> bool:
-    """True if a query has ended, and left its rows on the workers."""
+    """True if a query has finished, and left its rows on the workers."""
     try:
         return query.status == FINISHED and not len(query.fetch().pieces(query._session)[0])
     except (OSError, MemoryError):

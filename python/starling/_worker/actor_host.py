@@ -32,12 +32,12 @@ class ActorHost:
         self._connection = connection
         # Each caller limits its outstanding calls, which bounds this queue.
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        made: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        arguments = (self._serve, [make], made)
+        constructed: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        arguments = (self._serve, [make], constructed)
         threading.Thread(
             target=contextvars.copy_context().run, args=arguments, name="starling-actor", daemon=True
         ).start()
-        self._object = actor.hosted[actor.hosted_key(name)] = made.result()
+        self._object = actor.hosted[actor.hosted_key(name)] = constructed.result()
         kind = type(self._object)
         members = {name: getattr(kind, name, None) for name in dir(kind) if not name.startswith("__")}
         self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
@@ -45,14 +45,14 @@ class ActorHost:
         address = task_context.get_worker().address
         self.info = actor.ActorInfo(name, kind.__name__, methods, uuid.uuid4().hex, address, sys.version_info[:2])
 
-    def _serve(self, constructor: list[Callable[[], Any]], made: concurrent.futures.Future[Any]) -> None:
+    def _serve(self, constructor: list[Callable[[], Any]], constructed: concurrent.futures.Future[Any]) -> None:
         if thread_context.slot.get() is not None:
             thread_context.threads.add(threading.current_thread())
         try:
             # The thread would otherwise keep the constructor's arguments.
-            made.set_result(constructor.pop()())
+            constructed.set_result(constructor.pop()())
         except BaseException as error:
-            return made.set_exception(error)
+            return constructed.set_exception(error)
         while call := self._calls.get():
             call()
             del call

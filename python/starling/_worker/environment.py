@@ -57,7 +57,7 @@ def _import_script(script: str, name: str | None) -> None:
         with _without_exit_handlers(main):
             exec(code, main.__dict__)
     except BaseException:
-        print(f"starling: a process for tasks cannot import {script}:", traceback.format_exc(), file=sys.stderr)
+        print(f"starling: a worker process cannot import {script}:", traceback.format_exc(), file=sys.stderr)
     finally:
         program_module.is_importing_script = False
 
@@ -65,19 +65,19 @@ def _import_script(script: str, name: str | None) -> None:
 @contextlib.contextmanager
 def _without_exit_handlers(main: types.ModuleType) -> Iterator[None]:
     """Discards the `atexit` handlers that the script registers, since this process may exit in the middle of a job."""
-    register, its = atexit.register, list[Callable[..., Any]]()
+    register, script_handlers = atexit.register, list[Callable[..., Any]]()
 
-    def note(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def record(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         if sys._getframe(1).f_globals is main.__dict__:
-            its.append(handler)
+            script_handlers.append(handler)
         return register(handler, *args, **kwargs)
 
-    atexit.register = cast(Any, note)
+    atexit.register = cast(Any, record)
     try:
         yield
     finally:
         atexit.register = register
-        for handler in its:
+        for handler in script_handlers:
             atexit.unregister(handler)
 
 

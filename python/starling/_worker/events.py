@@ -106,7 +106,7 @@ class EventSocket:
                 if not self._wait(own, select.POLLOUT):
                     break
             except OSError as error:
-                # With any other error, the node has ended.
+                # With any other error, the node has exited.
                 if error.errno != errno.ENOBUFS or self._is_stalled:
                     break
                 # This is how macOS reports a full socket, and its `poll` does not block on that.

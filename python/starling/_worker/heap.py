@@ -30,8 +30,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
     is_tuned = "glibc.malloc" in os.environ.get("GLIBC_TUNABLES", "") or any(
         name.startswith(("MALLOC_TRIM_", "MALLOC_MMAP_", "MALLOC_TOP_")) for name in os.environ
     )
-    has_room = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
-    if _IS_GLIBC and has_room and not is_tuned:
+    has_enough_memory = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
+    if _IS_GLIBC and has_enough_memory and not is_tuned:
         libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
         libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
 

@@ -14,7 +14,7 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2,
 
 received: list[int] = []
 """The last of these signals since the running task began, if there was one."""
-_usual: dict[int, Any] = {}
+_original_handlers: dict[int, Any] = {}
 """The signal handlers that `install` replaced."""
 _forking = threading.local()
 
@@ -24,7 +24,7 @@ def install() -> None:
     would inherit `SIG_IGN`. Forked children get the original handlers back."""
     for number in _SIGNALS:
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
-            _usual[number] = signal.signal(number, _record)
+            _original_handlers[number] = signal.signal(number, _record)
             signal.siginterrupt(number, False)
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_restore)
 
@@ -41,7 +41,7 @@ def _unblock() -> None:
 def _restore() -> None:
     # The forking thread is the child's main thread, so it may set handlers.
     received.clear()
-    for number, action in _usual.items():
+    for number, action in _original_handlers.items():
         if signal.getsignal(number) is _record:
             signal.signal(number, action)
     _unblock()

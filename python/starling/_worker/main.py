@@ -32,7 +32,7 @@ def main() -> None:
     else:
         os.close(given)
     ending.watch(own, task_context.is_waiting_for_tasks)
-    _os.be_killed_first()
+    _os.raise_oom_score()
     environment.prepare()
     slot.serve(Connection(own))
     ending.finish()

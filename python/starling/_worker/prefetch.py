@@ -41,7 +41,7 @@ class PrefetchBuffer:
         # The pipe is non-blocking for the node, and must be for us too.
         self.tickets = io.FileIO(tickets)
 
-    def serve(self, run: Run, send: Callable[[bytes, int], None], goes_on: Callable[[], bool]) -> None:
+    def serve(self, run: Run, send: Callable[[bytes, int], None], should_continue: Callable[[], bool]) -> None:
         """Runs prefetched tasks while there are any and `should_continue()` is true. The node may have revoked them
         all."""
         memory, take = self._memory, self.tickets.read
@@ -54,7 +54,7 @@ class PrefetchBuffer:
             else:
                 frame, descriptor = run(*_call_of(memory[start:end]))
             # The node sends no task over the socket until it sees this completion, so the socket need not be polled.
-            ticket = take(_TICKET_BYTES) if goes_on() else b""
+            ticket = take(_TICKET_BYTES) if should_continue() else b""
             # Only the last task's completion must wake the node. Writing the others to shared memory saves a system
             # call.
             if ticket and flags == wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:

@@ -22,65 +22,65 @@ from typing import Any, Final, TypeAlias
 from starling._protocol import call_format, wire
 from starling._protocol.wire import Connection
 
-_EVERY: Final = 0.01
+_SAMPLE_INTERVAL_SECONDS: Final = 0.01
 """The time between two samples in seconds."""
 _FRAMES_MAX: Final = 64
 """The maximum stack depth. Deeper stacks keep their innermost frames."""
 _STACKS_MAX: Final = 10_000
 """The maximum number of distinct stacks. Further samples are counted without their frames."""
-_RUNS_TASKS: Final = "starling._worker.slot"
+_TASK_RUNNER_MODULE: Final = "starling._worker.slot"
 """The module that calls the functions of tasks."""
 
-Called: TypeAlias = Mapping[int, Callable[..., Any]]
+RunningFunctions: TypeAlias = Mapping[int, Callable[..., Any]]
 """The function of each running task, by thread id."""
 Stacks: TypeAlias = Counter[tuple[str, tuple[str, ...]]]
 """Sample counts by task function and stack, outermost frame first."""
 
 
-def start(asking: socket.socket, called: Called, thread: int | None = None) -> None:
+def start(requests: socket.socket, functions: RunningFunctions, thread: int | None = None) -> None:
     """Starts a thread that serves profile requests from this socket, for all tasks or only the one on `thread`."""
-    asking.setblocking(True)
-    arguments = (asking, called, thread)
-    threading.Thread(target=_answer, args=arguments, name="starling-profile", daemon=True).start()
+    requests.setblocking(True)
+    arguments = (requests, functions, thread)
+    threading.Thread(target=_serve_requests, args=arguments, name="starling-profile", daemon=True).start()
 
 
-def _answer(asking: socket.socket, called: Called, thread: int | None) -> None:
-    connection = Connection(asking)
+def _serve_requests(requests: socket.socket, functions: RunningFunctions, thread: int | None) -> None:
+    connection = Connection(requests)
     # The socket fails only when the slot has ended.
-    with asking, contextlib.suppress(OSError):
+    with requests, contextlib.suppress(OSError):
         while frames := connection.receive():
             for frame in frames:
                 (milliseconds,) = struct.unpack("<I", frame.body)
-                stacks = sample(called, milliseconds / 1000, thread)
-                connection.put(wire.PROFILE, frame.number, json.dumps(_table(stacks)).encode())
+                stacks = sample(functions, milliseconds / 1000, thread)
+                connection.put(wire.PROFILE, frame.number, json.dumps(_encode_stacks(stacks)).encode())
                 connection.flush()
 
 
-def sample(called: Called, seconds: float, only: int | None = None) -> Stacks:
-    """Samples the threads in `called`, or `only` one of them, for some seconds."""
+def sample(functions: RunningFunctions, seconds: float, only: int | None = None) -> Stacks:
+    """Samples the threads in `functions`, or `only` one of them, for some seconds."""
     stacks: Stacks = Counter()
     ends = time.monotonic() + seconds
     while time.monotonic() < ends:
-        _look({thread: it for thread, it in list(called.items()) if only in (None, thread)}, stacks)
-        time.sleep(_EVERY)
+        _sample_once({thread: it for thread, it in list(functions.items()) if only in (None, thread)}, stacks)
+        time.sleep(_SAMPLE_INTERVAL_SECONDS)
     return stacks
 
 
-def _look(called: Called, stacks: Stacks) -> None:
+def _sample_once(functions: RunningFunctions, stacks: Stacks) -> None:
     # No frame may outlive this function, since it would keep the values of its task in memory.
     frames = sys._current_frames()
-    for thread, function in called.items():
+    for thread, function in functions.items():
         name = call_format.name_of(function)
-        stack = (name, _names(frames.get(thread)))
+        stack = (name, _frame_names(frames.get(thread)))
         if len(stacks) >= _STACKS_MAX and stack not in stacks:
             stack = (name, ())
         stacks[stack] += 1
 
 
-def _names(frame: FrameType | None) -> tuple[str, ...]:
+def _frame_names(frame: FrameType | None) -> tuple[str, ...]:
     """The functions on a task's stack, each as `function (file:line)`."""
     names: list[str] = []
-    while frame and frame.f_globals.get("__name__") != _RUNS_TASKS and len(names) < _FRAMES_MAX:
+    while frame and frame.f_globals.get("__name__") != _TASK_RUNNER_MODULE and len(names) < _FRAMES_MAX:
         code = frame.f_code
         # Python 3.10 has no qualified names here.
         name = getattr(code, "co_qualname", code.co_name)
@@ -89,7 +89,7 @@ def _names(frame: FrameType | None) -> tuple[str, ...]:
     return tuple(reversed(names))
 
 
-def _table(stacks: Stacks) -> dict[str, Any]:
+def _encode_stacks(stacks: Stacks) -> dict[str, Any]:
     """Encodes the stacks for sending, with a string table for the names."""
     numbers: dict[str, int] = {}
 

@@ -41,7 +41,7 @@ from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
     from starling.client import Client
-_OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
+_SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
@@ -65,27 +65,27 @@ class Slot:
         # task.
         self._calls: queue.SimpleQueue[Call | None] | None = None
         # The number of threads that wait for a call.
-        self._free = 0
+        self._idle_threads = 0
         self._client: Client | None = None
         # The node queues the next tasks here while one is running. The shared memory arrives before the ticket pipe.
         self._prefetch: PrefetchBuffer | None = None
         self._prefetch_memory = -1
-        self._either = select.poll()
+        self._poller = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
         self.invoke: Callable[[Frame], None] | None = None
         """In an actor's process: handles its calls."""
 
     def serve(self) -> None:
-        """Runs tasks until the node ends the connection."""
+        """Runs tasks until the node closes the connection."""
         self._preload()
         self._connection.put(wire.HELLO, 0, hello().encode())
         self._connection.flush()
         while self._calls is None:
-            if self._prefetch is not None and self._is_next(self._prefetch):
+            if self._prefetch is not None and self._wait_for_prefetched(self._prefetch):
                 self._prefetch.serve(self._run, self._connection.write, lambda: self._calls is None)
             elif frames := self._connection.receive():
-                self._run_sent(frames)
+                self._handle_frames(frames)
             else:
                 return
         self._serve_calls(self._calls, is_main=True)
@@ -94,23 +94,23 @@ class Slot:
         """Runs the preload scripts. They need the node's handshake, whose last frame carries the event socket."""
         if (preload := Preload.take_from_environment()).scripts:
             while not to_node.is_open and (frames := self._connection.receive()):
-                self._run_sent(frames)
+                self._handle_frames(frames)
             preload.run(self.worker)
 
-    def _is_next(self, prefetch: PrefetchBuffer) -> bool:
+    def _wait_for_prefetched(self, prefetch: PrefetchBuffer) -> bool:
         """Waits for the node. True if the next task is in the prefetch buffer, and the socket has no earlier frames."""
         if self._inputs:
             return False
-        if not (ready := self._either.poll(heap.IDLE_SECONDS * 1000)):
+        if not (ready := self._poller.poll(heap.IDLE_SECONDS * 1000)):
             heap.release_freed_memory()
-            ready = self._either.poll()
+            ready = self._poller.poll()
         # The connection was registered last, so if it is ready, it comes last in the list.
         return ready[-1][0] == prefetch.tickets.fileno()
 
-    def _run_sent(self, frames: list[Frame]) -> None:
+    def _handle_frames(self, frames: list[Frame]) -> None:
         """Handles frames from the socket, and runs the tasks among them."""
         for frame in frames:
-            if call := self._take(frame):
+            if call := self._handle_frame(frame):
                 self._connection.write(*self._run(*call))
 
     def _serve_calls(self, calls: queue.SimpleQueue[Call | None], is_main: bool) -> None:
@@ -118,19 +118,19 @@ class Slot:
             # An exception that was meant for a cancelled task may come too late for it.
             with contextlib.suppress(errors.FutureCancelledError):
                 with self._lock:
-                    if self._free and not is_main:
+                    if self._idle_threads and not is_main:
                         return
-                    self._free += 1
+                    self._idle_threads += 1
                 call = _next_call(calls)
                 with self._lock:
-                    self._free -= 1
+                    self._idle_threads -= 1
                 if call is None:
                     return calls.put(None)
                 self._connection.write(*self._run(*call))
                 # It may hold shared memory.
                 del call
 
-    def _take(self, frame: Frame) -> Call | None:
+    def _handle_frame(self, frame: Frame) -> Call | None:
         """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
         if frame.kind in (wire.INPUT, wire.INPUTS):
             self._inputs += wire.inputs_of(frame)
@@ -162,7 +162,7 @@ class Slot:
         elif frame.kind == wire.AHEAD:
             self._prefetch = PrefetchBuffer(self._prefetch_memory, frame.descriptor)
             for connection in (self._prefetch.tickets, self._connection):
-                self._either.register(connection.fileno(), select.POLLIN)
+                self._poller.register(connection.fileno(), select.POLLIN)
         elif frame.kind == wire.CANCEL:
             for thread, number in list(self._running.items()):
                 if number == frame.number:
@@ -215,7 +215,7 @@ class Slot:
                 if not self._running:
                     raise ValueError("no task runs in this process: use the client only while one does")
                 session = Session(self._connection)
-                session.before_waiting = self._waits
+                session.before_waiting = self._report_blocked
                 self._calls = queue.SimpleQueue()
                 # Prefetching stops here. The first client frame signals that to the node.
                 self._connection.put(wire.RELEASE, 0)
@@ -241,14 +241,14 @@ class Slot:
         try:
             while frames := self._connection.receive():
                 for frame in frames:
-                    if frame.kind in _OF_NODE and (call := self._take(frame)):
+                    if frame.kind in _SLOT_FRAME_KINDS and (call := self._handle_frame(frame)):
                         calls.put(call)
-                session.handle([frame for frame in frames if frame.kind not in _OF_NODE])
+                session.handle([frame for frame in frames if frame.kind not in _SLOT_FRAME_KINDS])
         finally:
             calls.put(None)
-            session.lose("the node of this task has ended")
+            session.lose("the node of this task has exited")
 
-    def _waits(self, flags: int) -> Callable[[], None] | None:
+    def _report_blocked(self, flags: int) -> Callable[[], None] | None:
         """Reports a blocked task to the node, which then sends another. Returns the callback that reports its
         resumption."""
         running = dict(self._running)
@@ -256,17 +256,17 @@ class Slot:
         task = running.get(acts_for.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
-        if not self._free and not flags & wire.KEEPS_PROCESS:
+        if not self._idle_threads and not flags & wire.KEEPS_PROCESS:
             arguments = (self._calls, False)
             threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
         self._connection.put(wire.WAITS, task, flags=flags)
         self._connection.wake()
 
-        def goes_on() -> None:
+        def resume() -> None:
             self._connection.put(wire.GOES_ON, task, flags=flags & wire.SECEDES)
             self._connection.wake()
 
-        return goes_on
+        return resume
 
 
 def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
@@ -288,7 +288,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     except AttributeError as error:
         if "__main__" not in str(error):
             raise
-        advice = "move it into a module, or make a local cluster below `if __name__ == '__main__':` in a script"
+        advice = "move it into a module, or create a local cluster under `if __name__ == '__main__':` in a script"
         raise AttributeError(f"{error}: it cannot be sent with its code; {advice}") from None
     inputs.clear()
     functions_by_thread[thread] = function
@@ -300,10 +300,10 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
             result = asyncio.run(result)
     except BaseException as error:
         if task_context.is_forked:
-            _end_child(error)
+            _exit_child(error)
         raise
     if task_context.is_forked:
-        _end_child(SystemExit())
+        _exit_child(SystemExit())
     del args, kwargs
     try:
         pieces, flags = call_format.result_pieces(result)
@@ -316,7 +316,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     return wire.value_frame(wire.RETURN, number, pieces, flags, b"", shared_arrays.share)
 
 
-def _end_child(error: BaseException) -> NoReturn:
+def _exit_child(error: BaseException) -> NoReturn:
     """Exits a forked child that has returned from its task's function, as an uncaught `error` would exit a program."""
     code = 1
     try:
@@ -336,10 +336,10 @@ def hello() -> str:
 
 
 def serve(connection: Connection) -> None:
-    """Runs the tasks that come over this connection until the node ends it."""
+    """Runs the tasks that come over this connection until the node closes it."""
     slot = task_context.process_slot = Slot(connection)
     os.register_at_fork(after_in_child=slot.forked)
     job_signals.install()
-    # The node may end while a task runs.
+    # The node may exit while a task runs.
     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
         slot.serve()

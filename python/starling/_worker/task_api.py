@@ -21,13 +21,13 @@ _SECEDE_AFTER_SECONDS: Final = 1.0
 start before the first had submitted anything."""
 
 
-class _Place(threading.local):
+class _Seceded(threading.local):
     """Holds the callback that reacquires the slot, while this thread's task has seceded."""
 
-    take_back: Callable[[], None] | None = None
+    resume: Callable[[], None] | None = None
 
 
-_place = _Place()
+_seceded = _Seceded()
 
 
 def secede() -> None:
@@ -47,7 +47,7 @@ def secede() -> None:
     if before_waiting is None or task_context.current_slot() is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
-    _place.take_back = before_waiting(wire.SECEDES)
+    _seceded.resume = before_waiting(wire.SECEDES)
 
 
 def rejoin() -> None:
@@ -64,9 +64,9 @@ def rejoin() -> None:
     >>> client.submit(pause_and_add, [1, 2]).result()
     3
     """
-    take_back, _place.take_back = _place.take_back, None
-    if take_back is not None:
-        take_back()
+    resume, _seceded.resume = _seceded.resume, None
+    if resume is not None:
+        resume()
 
 
 @contextlib.contextmanager

@@ -63,9 +63,9 @@ class ThreadHost:
         with contextlib.closing(self):
             while frames := self._connection.receive():
                 for frame in frames:
-                    self._take(frame)
+                    self._handle_frame(frame)
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         if frame.kind == wire.HELLO:
             own = socket.socket(fileno=frame.descriptor)
             # The program may have set a default timeout for sockets.
@@ -85,17 +85,17 @@ class ThreadHost:
 
     def _before_waiting(self, flags: int) -> Callable[[], None] | None:
         if (current := thread_context.slot.get()) is not None:
-            return current._waits(flags)
+            return current._report_blocked(flags)
         if (origin := task_threads.origin.get()) is None:
             return None
-        goes_on = origin.slot._waits(flags) if origin.slot.task == origin.task else None
+        resume = origin.slot._report_blocked(flags) if origin.slot.task == origin.task else None
         has_ended = threading.Event()
         threading.Thread(target=self._free_blocked, args=(flags, has_ended), name="starling-pool", daemon=True).start()
 
         def end() -> None:
             has_ended.set()
-            if goes_on is not None:
-                goes_on()
+            if resume is not None:
+                resume()
 
         return end
 
@@ -105,14 +105,14 @@ class ThreadHost:
         The waiting thread may belong to a pool that also serves tasks other than the one that started it.
         """
         freed: set[tuple[ThreadSlot, int | None]] = set()
-        with contextlib.ExitStack() as take_back:
+        with contextlib.ExitStack() as resumptions:
             while not has_ended.wait(_POOL_POLL_SECONDS):
                 blocked = _blocked_threads()
                 for other in list(self.slots):
                     is_new = other.thread in blocked and (other, other.task) not in freed
-                    if is_new and (goes_on := other._waits(flags)):
+                    if is_new and (resume := other._report_blocked(flags)):
                         freed.add((other, other.task))
-                        take_back.callback(goes_on)
+                        resumptions.callback(resume)
 
     def worker(self, hello: dict[str, Any]) -> ThreadWorker:
         """Returns the worker described by a handshake, creating it if necessary."""
@@ -234,11 +234,11 @@ class ThreadSlot(slot.Slot):
             self.exits.callback(self._connection.forget)
             self.exits.callback(self._connection.close)
             while frames := self._connection.receive():
-                self._run_sent(frames)
+                self._handle_frames(frames)
                 # They may hold large values.
                 del frames
 
-    def _take(self, frame: Frame) -> Call | None:
+    def _handle_frame(self, frame: Frame) -> Call | None:
         if frame.kind == wire.HELLO:
             self._shared = self._host.worker(json.loads(frame.body))
             self.worker = self._shared.info
@@ -252,7 +252,7 @@ class ThreadSlot(slot.Slot):
         elif frame.kind == wire.PRIORITY:
             task_options.base_priority.set(struct.unpack("<i", frame.body)[0])
         else:
-            return super()._take(frame)
+            return super()._handle_frame(frame)
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
@@ -266,16 +266,16 @@ class ThreadSlot(slot.Slot):
         if task_context.is_forked:
             return super().client()
         if self._running:
-            self._tell(None)
+            self._send_client_frame(None)
         return self._host.client()
 
-    def _waits(self, flags: int) -> Callable[[], None] | None:
+    def _report_blocked(self, flags: int) -> Callable[[], None] | None:
         if (task := self.task) is None:
             return None
-        self._tell(wire.WAITS, task, flags)
-        return lambda: self._tell(wire.GOES_ON, task, flags & wire.SECEDES)
+        self._send_client_frame(wire.WAITS, task, flags)
+        return lambda: self._send_client_frame(wire.GOES_ON, task, flags & wire.SECEDES)
 
-    def _tell(self, kind: int | None, task: int = 0, flags: int = 0) -> None:
+    def _send_client_frame(self, kind: int | None, task: int = 0, flags: int = 0) -> None:
         """Sends a frame, unless `kind` is `None`. The first call also announces a client, which the node requires
         before it lends out a slot or serves an actor."""
         # The node closes the connection of a task that was cancelled while blocked.

@@ -147,7 +147,7 @@ class JobQueueCluster(Cluster):
 
     @awaitable
     def close(self, timeout: float | None = None) -> None:
-        """Cancels all jobs and ends the cluster.
+        """Cancels all jobs, and shuts down the cluster.
 
         Parameters
         ----------

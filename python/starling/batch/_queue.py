@@ -62,7 +62,7 @@ class JobQueue:
         if found is None:
             raise RuntimeError(f"{self._submit_command[0]} has printed no job id: {output!r}")
         self.ids[name] = found[1]
-        self._tell_watchdog(f"+{found[1]}")
+        self._notify_watchdog(f"+{found[1]}")
 
     def cancel(self, name: str) -> None:
         """Cancels a job, which may have ended."""
@@ -74,7 +74,7 @@ class JobQueue:
             # Most systems fail for a job that has ended. If there was another cause, the watchdog tries again.
             logger.debug("job %s was not cancelled: %s", job, error)
         else:
-            self._tell_watchdog(f"-{job}")
+            self._notify_watchdog(f"-{job}")
 
     def poll_ended(self) -> set[str]:
         """The names of the jobs that two listings in a row have missed. Empty if no listing is due, or it fails."""
@@ -88,8 +88,11 @@ class JobQueue:
         finally:
             self._listed_at = time.monotonic()
         rows = (line.split() for line in output.splitlines())
-        listed = {_number(row[0]) for row in rows if row and not self._system.is_over(row)}
-        before, self._missing = self._missing, {name for name, job in self.ids.items() if _number(job) not in listed}
+        listed = {_job_number(row[0]) for row in rows if row and not self._system.is_over(row)}
+        before, self._missing = (
+            self._missing,
+            {name for name, job in self.ids.items() if _job_number(job) not in listed},
+        )
         return before & self._missing
 
     def close(self) -> None:
@@ -98,14 +101,14 @@ class JobQueue:
         if self._watchdog.returncode is None:
             self._watchdog.communicate(b"\n")
 
-    def _tell_watchdog(self, line: str) -> None:
+    def _notify_watchdog(self, line: str) -> None:
         assert self._watchdog.stdin is not None
         # Even without the watchdog, workers exit some time after losing their scheduler.
         with contextlib.suppress(BrokenPipeError):
             self._watchdog.stdin.write(f"{line}\n".encode())
 
 
-def _number(job: str) -> str:
+def _job_number(job: str) -> str:
     """The numeric part of a job id, without the server and array index, which listings may add or truncate."""
     return re.split(r"\D", job)[0]
 

@@ -12,7 +12,7 @@ from starling._core.durations import seconds
 from starling.batch._settings import COMMON_DEFAULTS, Settings
 from starling.batch._systems import BatchSystem
 
-_LEAVING_SECONDS: Final = 90
+_RETIREMENT_SECONDS: Final = 90
 """The part of the wall time reserved for graceful retirement, which a worker aborts after 60 s."""
 _RENEWAL_SECONDS: Final = 180
 """The time that a replacement job gets to start, before the old job's workers retire regardless."""
@@ -32,7 +32,7 @@ class JobScript:
             raise ValueError("worker_command cannot be changed: set workers up with a WorkerPlugin or --preload")
         self._timeout = seconds(settings["death_timeout"]) or None
         walltime = self._walltime()
-        self._lifetime = walltime - min(_LEAVING_SECONDS, walltime / 4) if walltime else None
+        self._lifetime = walltime - min(_RETIREMENT_SECONDS, walltime / 4) if walltime else None
         """The seconds from the start of a job until its workers retire. `None` without a wall time."""
         lifetime = min(self._lifetime or math.inf, self._lifetime_of_user())
         self.renewal_age = lifetime - min(_RENEWAL_SECONDS, lifetime / 3)

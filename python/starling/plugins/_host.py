@@ -46,7 +46,7 @@ class PluginState:
         self.plugins: dict[str, Any] = {}
         """The plugins that are set up, by name."""
         self.observers: list[Any] = []
-        """Those of them that have a `transition`."""
+        """The subset that defines `transition`."""
         self.tasks: dict[Any, types.SimpleNamespace] = {}
         """The running tasks that these observe, by key."""
         self.registrations: dict[str, _Registration] = {}
@@ -55,19 +55,19 @@ class PluginState:
         """The registration whose `setup` or `teardown` is running, or ran last."""
 
 
-_of_process: Final = PluginState()
+_process_state: Final = PluginState()
 _observers_lock: Final = threading.Lock()
 
 
 def state_of(worker_id: str | None = None) -> PluginState:
     """The plugin state of the given worker, or by default of the current one."""
     worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
-    return _of_process if worker is None else worker.plugins
+    return _process_state if worker is None else worker.plugins
 
 
 def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> None:
     """Sets up a plugin, and then retries those that failed with an `ImportError`, which this one may have fixed."""
-    if (state := state_of()) is _of_process:
+    if (state := state_of()) is _process_state:
         atexit.unregister(tear_all_down)
         atexit.register(tear_all_down)
     state.registrations[id] = _Registration(name, id, dask_worker, pieces)
@@ -148,9 +148,9 @@ def _update_observers() -> None:
     state = state_of()
     state.observers = list(filter(observes_tasks, state.plugins.values()))
     with _observers_lock:
-        states = [_of_process, *(worker.plugins for worker in list(thread_context.workers.values()))]
+        states = [_process_state, *(worker.plugins for worker in list(thread_context.workers.values()))]
         observers[:] = [observer for each in states for observer in each.observers]
-    TaskKeys.are_sent = bool(_of_process.observers)
+    TaskKeys.are_sent = bool(_process_state.observers)
 
 
 def wait_for(result: Any) -> None:

@@ -10,7 +10,7 @@ from starling._core import thread_context
 from starling._protocol import event_format
 from starling.plugins.base import WorkerPlugin
 
-_CUT_CHARACTERS: Final = 2000
+_TRUNCATED_CHARACTERS: Final = 2000
 """The length to which attributes are truncated if a record is too large for an event."""
 _THIS_PROCESS: Final = uuid.uuid4().hex
 
@@ -54,7 +54,7 @@ class _EventHandler(logging.Handler):
             try:
                 self._worker.log_event(self._topic, fields)
             except ValueError:
-                self._worker.log_event(self._topic, {name: _cut(value) for name, value in fields.items()})
+                self._worker.log_event(self._topic, {name: _truncate(value) for name, value in fields.items()})
         except Exception:
             self.handleError(record)
 
@@ -66,9 +66,9 @@ def _plain_or_repr(value: Any) -> Any:
         return repr(value)
 
 
-def _cut(value: Any) -> Any:
+def _truncate(value: Any) -> Any:
     text = str(value)
-    return value if len(text) <= _CUT_CHARACTERS else event_format.shorten(text, _CUT_CHARACTERS)
+    return value if len(text) <= _TRUNCATED_CHARACTERS else event_format.shorten(text, _TRUNCATED_CHARACTERS)
 
 
 def handle_record(event: tuple[float, dict[str, Any]]) -> None:

@@ -151,19 +151,23 @@ class ClusterMethods(ClientBase):
         '3...'
         """
         names = (*versions.PACKAGES, *(packages or ()))
-        own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
+        local, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
         tasks = everywhere.start(self._session, call, None)
         workers = {address: versions.of_worker(task) for address, task in tasks.items()}
-        for address, its in workers.items() if check else ():
-            if difference := versions.differences(own, its):
+        for address, reported in workers.items() if check else ():
+            if difference := versions.differences(local, reported):
                 raise VersionMismatch(versions.told(address, difference))
-        for address, its in self.scheduler_info()["workers"].items():
-            if its["python"] is not None and not versions.runs_here(its):
+        for address, reported in self.scheduler_info()["workers"].items():
+            if reported["python"] is not None and not versions.runs_here(reported):
                 if check:
-                    raise VersionMismatch(versions.other_python(its))
-                workers[address] = {"python": its["python"]}
-        by_address = {address: {"packages": its} for address, its in workers.items()}
-        return {"client": {"packages": dict(own)}, "scheduler": {"packages": dict.fromkeys(own)}, "workers": by_address}
+                    raise VersionMismatch(versions.other_python(reported))
+                workers[address] = {"python": reported["python"]}
+        by_address = {address: {"packages": reported} for address, reported in workers.items()}
+        return {
+            "client": {"packages": dict(local)},
+            "scheduler": {"packages": dict.fromkeys(local)},
+            "workers": by_address,
+        }
 
     @awaitable
     def retire_workers(
@@ -186,14 +190,14 @@ class ClusterMethods(ClientBase):
         True
         """
         if not close_workers:
-            raise ValueError("a worker that retires always ends: leave out close_workers")
-        present = self._select_workers(None)
+            raise ValueError("retired workers always shut down: omit close_workers")
+        all_workers = self._select_workers(None)
         named = [workers] if isinstance(workers, str) else workers
-        named = [worker["address"] for worker in present] if named is None else list(named)
+        named = [worker["address"] for worker in all_workers] if named is None else list(named)
         if not named:
             return {}
         self._session.ask("retire_workers", workers=named)
-        return {worker.pop("address"): worker for worker in addresses.select(present, named)}
+        return {worker.pop("address"): worker for worker in addresses.select(all_workers, named)}
 
     @awaitable
     def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:

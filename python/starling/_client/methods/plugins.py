@@ -23,9 +23,9 @@ from starling.plugins.base import Callback, is_kind, observes_tasks
 
 _NEED_DASK: Final = ("InstallPlugin", "PipInstall", "UploadDirectory", "UploadFile")
 """Plugins of the real `distributed` that use its internals."""
-_WITHDRAW_SECONDS: Final = 10
+_UNREGISTER_TIMEOUT_SECONDS: Final = 10
 """The timeout for unregistering a plugin that failed. The removal continues in the background afterwards."""
-_TRIES: Final = 3
+_SETUP_ATTEMPTS: Final = 3
 """The number of processes that must die during a plugin's `setup` before the plugin is blamed."""
 
 
@@ -94,9 +94,9 @@ class PluginMethods(ClientBase):
                 )
         except BaseException:
             with contextlib.suppress(errors.StarlingError, TimeoutError):
-                self._session.ask("unregister_plugin", _WITHDRAW_SECONDS, name=id)
+                self._session.ask("unregister_plugin", _UNREGISTER_TIMEOUT_SECONDS, name=id)
             raise
-        if has_plugin and _restarts(plugin):
+        if has_plugin and _needs_restart(plugin):
             self._session.ask("retire_processes")
         if has_plugin:
             self._session.ask("start_processes")
@@ -227,7 +227,7 @@ class PluginMethods(ClientBase):
         session, call = self._session, everywhere.pickle_call(_host.check, (id,), {})
         outcomes: dict[str, Any] = {}
         workers = None
-        for _ in range(_TRIES):
+        for _ in range(_SETUP_ATTEMPTS):
             tasks = everywhere.start(session, call, workers)
             everywhere.keep(tasks)
             for address, task in tasks.items():
@@ -248,7 +248,7 @@ def _statuses(addresses: Iterable[str]) -> dict[str, Any]:
     return {address: {"status": "OK"} for address in addresses}
 
 
-def _restarts(plugin: Any) -> bool:
+def _needs_restart(plugin: Any) -> bool:
     if isinstance(plugin, (InstallPlugin, UploadDirectory)):
         return plugin.restart_workers
     return is_kind(plugin, "NannyPlugin") and bool(plugin.restart)

@@ -62,8 +62,8 @@ class ResultMethods(ClientBase):
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
         if self.asynchronous if asynchronous is None else asynchronous:
-            return gathering.gather_async(futures, skips=errors == "skip")
-        gathered = gathering.gather(futures, skips=errors == "skip")
+            return gathering.gather_async(futures, skip_errors=errors == "skip")
+        gathered = gathering.gather(futures, skip_errors=errors == "skip")
         if isinstance(gathered, Failure):
             # Raised here, so that the traceback is short.
             raise gathered.exception()

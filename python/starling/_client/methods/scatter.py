@@ -64,7 +64,7 @@ class ScatterMethods(SubmitMethods):
             all_futures = list(futures.values())
         elif isinstance(data, (list, tuple, set, frozenset, range, Iterator)):
             all_futures = [self._scatter(value, options, hash) for value in data]
-            futures = gathering.like(data, all_futures)
+            futures = gathering.same_container(data, all_futures)
         else:
             futures = self._scatter(data, options, hash)
             all_futures = [futures]
@@ -80,7 +80,7 @@ class ScatterMethods(SubmitMethods):
         except TypeError:
             if not self._runs_in_threads:
                 raise
-            return self._hand_to_thread(value, options, key)
+            return self._scatter_unpicklable(value, options, key)
         if key is None:
             name = type(value).__name__
             same = call_format.PickledFunction(name, options, False).key(pieces) if may_share else None
@@ -92,22 +92,22 @@ class ScatterMethods(SubmitMethods):
         task.is_named = True
         return Future(task, self)
 
-    def _hand_to_thread(self, value: Any, options: bytes, key: Any) -> Future:
+    def _scatter_unpicklable(self, value: Any, options: bytes, key: Any) -> Future:
         """Scatters an unpicklable value with `processes=False`: a task in this process picks it up and returns it."""
         token = uuid.uuid4().hex
         if key is None or self._session.is_taken(key):
             key = f"{type(value).__name__ if key is None else key}-{token}"
-        _handed[token] = value
+        _unpicklable_values[token] = value
         future = self._submit(call_format.pickle_function(_take_handed), (token,), {}, key, False, options)
-        future._task.when_done(lambda: _handed.pop(token, None))
+        future._task.when_done(lambda: _unpicklable_values.pop(token, None))
         return future
 
 
-_handed: dict[str, Any] = {}
+_unpicklable_values: dict[str, Any] = {}
 """Unpicklable scattered values, held until their tasks complete."""
 
 
 def _take_handed(token: str) -> Any:
-    if token not in _handed:
+    if token not in _unpicklable_values:
         raise KilledWorker("a scattered value that cannot be pickled was lost with its worker: scatter it again")
-    return _handed[token]
+    return _unpicklable_values[token]

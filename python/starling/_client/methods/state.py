@@ -142,7 +142,7 @@ class StateMethods(ClientBase):
         True
         """
         if unused := sorted(scheduler_plugin.hooks_of(plugin).intersection(scheduler_plugin.NEVER_CALLED)):
-            advice = "plugins observe only workers, ends of tasks and events"
+            advice = "plugins observe only workers, task completions and events"
             warnings.warn(f"{type(plugin).__name__}: {', '.join(unused)} will not be called: {advice}", stacklevel=3)
         is_idempotent = getattr(plugin, "idempotent", False) if idempotent is None else idempotent
         pickled, name = serialization.dumps_by_value(plugin), name or scheduler_plugin.name_of(plugin)

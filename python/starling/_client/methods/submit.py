@@ -14,11 +14,11 @@ from starling._protocol import call_format, serialization, wire
 from starling.actor import submit_actor
 from starling.future import Future
 
-_HELD_BYTES_MIN: Final = 1024
+_SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
-_HELD_CALLS_MIN: Final = 32
+_SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
-_SHARED_BYTES_MIN: Final = 64 * 1024
+_SHARED_ARGUMENT_BYTES_MIN: Final = 64 * 1024
 """The size from which `map` sends a keyword argument only once."""
 
 
@@ -92,7 +92,7 @@ class SubmitMethods(ClientBase):
         session = self._session
         session.check()
         if list in map(type, args):
-            args = tuple(map(_as_sent, args))
+            args = tuple(map(_compact_futures, args))
         arguments = call_format.pickle_arguments(args, kwargs)
         is_named = key is not None
         if is_named:
@@ -164,16 +164,16 @@ class SubmitMethods(ClientBase):
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
         if actor or actors:
             return [submit_actor(self, func, args, kwargs, options, its) for args, its in zip(calls, keys, strict=True)]
-        if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
-            self._hold(function, options_of("function"))
-        elif len(calls) >= _HELD_CALLS_MIN:
+        if len(function.head) >= _SHARED_FUNCTION_BYTES_MIN and len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
+            self._share_function(function, options_of("function"))
+        elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
             function.compress()
         if kwargs and len(calls) > 1:
-            kwargs = {name: self._shared(value, pure, options_of("argument")) for name, value in kwargs.items()}
+            kwargs = {name: self._share_argument(value, pure, options_of("argument")) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
-        for at in range(len(futures), len(calls)):
-            futures.append(self._submit(function, calls[at], kwargs, keys[at], pure, options))
+        for index in range(len(futures), len(calls)):
+            futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options))
         return futures
 
     def _submit_plain(
@@ -184,7 +184,7 @@ class SubmitMethods(ClientBase):
         session.check()
         (head,), inputs = function.call(([b""], []))
         futures: list[Future] = []
-        if len(head) >= _HELD_BYTES_MIN:
+        if len(head) >= _SHARED_FUNCTION_BYTES_MIN:
             return futures
         submit = functools.partial(session.submit_all, head, inputs, options)
         for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
@@ -199,18 +199,18 @@ class SubmitMethods(ClientBase):
             futures += [Future(task, self) for task in tasks]
         return futures
 
-    def _shared(self, value: Any, pure: bool, options: bytes) -> Any:
+    def _share_argument(self, value: Any, pure: bool, options: bytes) -> Any:
         """Returns an argument shared by many calls as it is, or if it is large, the future of a task that returns
         it."""
         pieces, inputs = call_format.pickle_arguments(value, None)
-        is_small = inputs or wire.nbytes(pieces) < _SHARED_BYTES_MIN
+        is_small = inputs or wire.nbytes(pieces) < _SHARED_ARGUMENT_BYTES_MIN
         return (
             value
             if is_small
             else self._submit(call_format.pickle_function(_argument), (value,), {}, None, pure, options)
         )
 
-    def _hold(self, function: call_format.PickledFunction, options: bytes) -> None:
+    def _share_function(self, function: call_format.PickledFunction, options: bytes) -> None:
         """Submits a task that returns the pickled function, which the calls then take as an input. Unlike a scattered
         value, its output can be recomputed."""
         call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
@@ -229,7 +229,7 @@ def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
         gc.enable()
 
 
-def _as_sent(argument: Any) -> Any:
+def _compact_futures(argument: Any) -> Any:
     """Replaces a list of futures by a `FutureList`. Other arguments are returned unchanged."""
     if type(argument) is list and argument and type(argument[0]) is Future and set(map(type, argument)) == {Future}:
         return call_format.FutureList([future._task for future in argument])
