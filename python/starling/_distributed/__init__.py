@@ -24,6 +24,8 @@ _PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
 def as_distributed() -> None:
     """Makes `import distributed` and `dask.distributed` resolve to Starling, so that libraries use its client.
 
+    This also applies inside the tasks that this program submits afterwards.
+
     Raises
     ------
     ImportError

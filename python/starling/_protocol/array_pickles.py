@@ -1,7 +1,7 @@
 """Out-of-band pickling for the arrays that NumPy would copy in band: non-contiguous arrays, such as the rows of one
 shuffle partition, and `datetime64` or `timedelta64` arrays.
 
-The pickles name only functions of NumPy, so every release reads them.
+The pickles refer only to NumPy functions, so every release can load them.
 """
 
 from __future__ import annotations

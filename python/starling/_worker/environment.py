@@ -1,4 +1,4 @@
-"""Sets up a worker worker process: `sys.path`, `sys.argv`, the main script, and `distributed`."""
+"""Sets up a worker process: `sys.path`, `sys.argv`, the main script, and `distributed`."""
 
 from __future__ import annotations
 
