@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
+from starling._frames.by_value import pickled_by_value
 from starling._frames.dtypes import INT64, Dtype, arrow_type, holds_missing, is_numpy, same_dtype
 from starling._sql.arrow_exchange import as_partition
 
@@ -35,12 +36,18 @@ def schema_of(fields: Sequence[Field]) -> pa.Schema:
     return pa.schema([(field.name, arrow_type(field.dtype)) for field in fields])
 
 
-def to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any] | None) -> object:
-    """The output of a task that queries can read. `columns` are those of `meta`, or None for a series."""
-    if type(partition) is not (pd.Series if columns is None else pd.DataFrame):
-        raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, which contradicts its meta")
-    if columns is not None and len(partition) and len(partition.columns) != len(columns):
+@pickled_by_value
+def frame_to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any]) -> object:
+    """:func:`to_arrow` for a frame whose `meta` has these columns."""
+    if type(partition) is pd.DataFrame and len(partition) and len(partition.columns) != len(columns):
         raise MetaMismatch(f"the columns are {list(partition.columns)} in partition {number}, but {columns} in meta")
+    return to_arrow(partition, number, fields, 2)
+
+
+def to_arrow(partition: Any, number: int, fields: Sequence[Field], ndim: int) -> object:
+    """The output of a task that queries can read. Clients and stored tasks of protocol 10 rely on these parameters."""
+    if type(partition) is not (pd.DataFrame if ndim == 2 else pd.Series):
+        raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, which contradicts its meta")
     return as_partition(pa.table([_array(partition, number, field) for field in fields], schema=schema_of(fields)))
 
 

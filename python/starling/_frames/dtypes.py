@@ -9,6 +9,8 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
+from starling._frames.by_value import pickled_by_value
+
 Dtype: TypeAlias = Any
 
 BOOL: Final = np.dtype(bool)
@@ -80,6 +82,7 @@ def is_numpy(dtype: Dtype) -> bool:
     return isinstance(dtype, np.dtype)
 
 
+@pickled_by_value
 def is_narrow_integer(dtype: Dtype) -> bool:
     return is_numpy(dtype) and dtype.kind == "i" and dtype.itemsize < 8
 

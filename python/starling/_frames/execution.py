@@ -73,8 +73,10 @@ class ToEngine(Blockwise):  # type: ignore[misc]
         return f"{self._funcname}-{self.deterministic_token}"
 
     def _task(self, name: Any, index: int) -> Any:
-        columns = tuple(self._meta.columns) if self.frame.ndim == 2 else None
-        return Task(name, convert.to_arrow, TaskRef((self.frame._name, index)), index, self.fields, columns)
+        partition = TaskRef((self.frame._name, index))
+        if self.frame.ndim == 2:
+            return Task(name, convert.frame_to_arrow, partition, index, self.fields, tuple(self._meta.columns))
+        return Task(name, convert.to_arrow, partition, index, self.fields, 1)
 
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:

@@ -8,23 +8,30 @@ import pandas as pd
 
 from starling._dask_compat.expressions import NLargest, NUnique, plain_column_projection
 from starling._dask_compat.frames import concat_partitions
+from starling._frames.by_value import pickled_by_value
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas, may_adjust
 
 
+@pickled_by_value
+def _distinct_pairs(chunks: list[Any], **_: Any) -> Any:
+    pairs = concat_partitions(chunks)
+    return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
+
+
 class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
     @staticmethod
+    @pickled_by_value
     def chunk(rows: Any, *by: Any, name: Any, **_: Any) -> Any:
         keys = [key if isinstance(key, pd.Series) else rows[key] for key in by]
         pairs = (rows if rows.ndim == 1 else rows[name]).to_frame(name).set_index(keys)
         return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
 
-    @classmethod
-    def combine(cls, chunks: list[Any], **_: Any) -> Any:
-        pairs = concat_partitions(chunks)
-        return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
+    # Dask takes a function with the name `combine` for a bound method.
+    combine = staticmethod(_distinct_pairs)
 
     @staticmethod
+    @pickled_by_value
     def aggregate(chunks: list[Any], levels: Any, name: Any) -> Any:
         return concat_partitions(chunks).groupby(level=levels, observed=True, dropna=False)[name].nunique()
 

@@ -1,0 +1,75 @@
+"""The tasks of data frames run during an upgrade from c9d0f61, whichever side has that release."""
+
+from __future__ import annotations
+
+import io
+import pickle
+from typing import Any
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from test_pickle_names import RELEASED, pickles_of
+
+from starling._frames import convert
+from starling._frames.execution import ToEngine
+from starling._protocol import serialization
+
+IN_TASKS_OF_FRAMES = {
+    "_frames.convert": ("Field", "MetaMismatch", "Shape", "to_arrow", "to_pandas"),
+    "_frames.dtypes": ("index_dtypes", "is_numpy"),
+    "_frames.shuffle": ("_Part", "join", "split"),
+}
+"""What the tasks of data frames may name, since c9d0f61 has it. Other functions are pickled by value."""
+LOADABLE = RELEASED | pickles_of(IN_TASKS_OF_FRAMES)
+
+
+class ReleasedUnpickler(pickle.Unpickler):
+    """Loads only those names of this package that c9d0f61 has."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        assert not module.startswith("starling") or f"c{module}\n{name}\n.".encode() in LOADABLE, (module, name)
+        return super().find_class(module, name)
+
+
+ROWS = pd.DataFrame({"key": np.array([2, 1, 2, 0], "int8"), "x": [1.0, np.nan, 3.0, 1.0]})
+FIELDS = [convert.Field("c0", "column", "x", np.dtype("float64"))]
+
+
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize(
+    "program",
+    [
+        lambda rows: rows.groupby("key").x.sum().expr,
+        lambda rows: rows.groupby(["key", "x"]).size(split_out=2).expr,
+        lambda rows: rows.groupby("x", dropna=False).key.nunique(split_out=1, split_every=2).expr,
+        lambda rows: rows.sort_values("x", na_position="first").head(compute=False).expr,
+        lambda rows: rows.set_index("key", divisions=[0, 1, 2]).expr,
+        lambda rows: ToEngine(rows.expr, FIELDS, "token"),
+        lambda rows: ToEngine(rows.x.expr, FIELDS, "token"),
+    ],
+)
+def test_workers_of_protocol_10_can_run_the_tasks_of_frames(program: Any) -> None:
+    expr = program(dd.from_pandas(ROWS, 4)).simplify().lower_completely()
+    graph, keys = expr.__dask_graph__(), expr.__dask_keys__()
+    head, *buffers = serialization.dumps(graph)
+    loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
+    assert serialized(dask.get(loaded, keys)) == serialized(dask.get(graph, keys))
+
+
+def serialized(partitions: Any) -> list[Any]:
+    return [
+        it.to_csv() if isinstance(it, (pd.DataFrame, pd.Series)) else b"".join(serialization.dumps(it))
+        for it in partitions
+    ]
+
+
+def test_tasks_of_protocol_10_can_hand_partitions_to_the_engine() -> None:
+    from_frame, from_series = convert.to_arrow(ROWS, 0, FIELDS, 2), convert.to_arrow(ROWS.x, 0, FIELDS, 1)
+    assert serialized([from_frame]) == serialized([from_series])
+
+
+def test_the_released_names_load() -> None:
+    assert {pickled: pickle.loads(pickled).__name__ for pickled in LOADABLE} == LOADABLE
