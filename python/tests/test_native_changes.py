@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import dask
@@ -200,6 +201,21 @@ def test_checks_run_once_and_only_for_the_steps_of_a_query(engine, monkeypatch):
     numbers = dd.from_pandas(pd.Series([1, -2]), 1)
     assert [numbers.abs().sum().compute() for _ in range(2)] == [3, 3]
     assert sorted(ran) == ["Abs", "Sum"]
+
+
+def test_checks_hide_only_their_own_warnings_also_if_they_overlap():
+    first, second = self_checks.probing("first"), self_checks.probing("second")
+    with warnings.catch_warnings(record=True) as caught, ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        warnings.simplefilter("always")
+        filters = list(warnings.filters)
+        one.submit(first.__enter__).result()
+        other.submit(second.__enter__).result()
+        warnings.warn("beside the checks", stacklevel=1)
+        one.submit(first.__exit__, None, None, None).result()
+        other.submit(warnings.warn, "in a check").result()
+        other.submit(second.__exit__, None, None, None).result()
+        assert warnings.filters == filters
+    assert [str(it.message) for it in caught] == ["beside the checks"]
 
 
 def native_warnings(function):

@@ -61,14 +61,29 @@ def assuming_wrappers() -> Iterator[None]:
         _assumes_wrappers.reset(token)
 
 
+class _MatchesWhileProbing(type):
+    def __subclasscheck__(cls, subclass: type) -> bool:
+        return is_probing()
+
+
+class _ProbeWarning(Warning, metaclass=_MatchesWhileProbing):
+    """As the category of a filter, it matches every warning of a thread that runs a probe, and no other."""
+
+
 @contextlib.contextmanager
 def probing(name: str) -> Iterator[None]:
     token = _running.set(_running.get() | {name})
+    # `catch_warnings` would silence all threads, and permanently if two of them overlap.
+    filters: Any = warnings.filters
+    ignore = ("ignore", None, _ProbeWarning, None, 0)
+    filters.insert(0, ignore)
     try:
-        with warnings.catch_warnings(), np.errstate(all="ignore"):
-            warnings.simplefilter("ignore")
+        with np.errstate(all="ignore"):
             yield
     finally:
+        # Another thread may have reset the filters.
+        with contextlib.suppress(ValueError):
+            filters.remove(ignore)
         _running.reset(token)
 
 
