@@ -17,12 +17,14 @@ from starling._core.session import has_token
 from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
 from starling._dask_hooks import native_hooks
+from starling._diagnostics import versions
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
+from starling.errors import ClusterLost, FutureCancelledError
 from starling.future import Future
 from starling.local_cluster import LocalCluster
 
@@ -42,7 +44,15 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
         return dsk.compute(client, sync, options)
     lowered = graphs.lower(dsk, keys)
     futures = graphs.map_keys(lowered.keys, _submit_lowered(client, lowered, options, are_kept=not sync).__getitem__)
-    return client.gather(futures, asynchronous=False) if sync else futures
+    if not sync:
+        return futures
+    try:
+        return client.gather(futures, asynchronous=False)
+    except (ClusterLost, FutureCancelledError):
+        raise
+    except Exception:
+        versions.wait_for_first_comparison(client._session)
+        raise
 
 
 def compute(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import operator
 import os
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,12 @@ import pandas as pd
 import pytest
 import xarray as xr
 from dask import compute, persist
+from nodes import Nodes
+from waiting import PATIENCE
 
 from starling import Client, futures_of, get_worker
+from starling._diagnostics import versions
+from starling.errors import VersionMismatchWarning
 
 ROWS = pd.DataFrame({"key": [n * 7 % 10 for n in range(40)], "n": range(40), "name": list("abcde") * 8})
 
@@ -152,3 +157,19 @@ def test_store_writes_under_a_lock_of_the_cluster(tmp_path: Path) -> None:
     assert b"_FileLock" in cloudpickle.dumps(dict(write.__dask_graph__()))
     write.compute()
     assert (tmp_path / "total").read_text() == "20"
+
+
+def test_a_worker_with_another_dask_is_reported_before_the_error_of_its_task(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (metadata := tmp_path / "packages" / "dask-1.0.dist-info").mkdir(parents=True)
+    (metadata / "METADATA").write_text("Name: dask\nVersion: 1.0\n")
+    monkeypatch.setattr(versions, "_FIRST_COMPARISON_SECONDS", PATIENCE)
+    compare = versions.differences
+    # The task fails first, as it does on a worker that has only just joined.
+    has_failed, wait = threading.Event(), versions.wait_for_first_comparison
+    monkeypatch.setattr(versions, "differences", lambda *both: has_failed.wait(PATIENCE) and compare(*both))
+    monkeypatch.setattr(versions, "wait_for_first_comparison", lambda session: (has_failed.set(), wait(session)))
+    nodes.start_worker("other", metadata.parent)
+    with nodes.client() as client, pytest.warns(VersionMismatchWarning, match="1.0 there"), pytest.raises(TypeError):
+        dask.delayed(abs)("text").compute(scheduler=client)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import functools
 import platform
+import threading
 import time
 import warnings
+import weakref
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -23,6 +25,11 @@ _PAUSE_SECONDS: Final = 1.0
 """The shortest time between two polls of the workers, of which many may join at once."""
 _POLL_INTERVAL_SECONDS: Final = 60.0
 """The time after which a worker is noticed that has taken the place of another."""
+_FIRST_COMPARISON_SECONDS: Final = 3.0
+"""The longest time for which an error is delayed, so that a warning can explain it."""
+
+_first_comparisons: Final[weakref.WeakKeyDictionary[Session, threading.Event]] = weakref.WeakKeyDictionary()
+"""For each watched session, an event that is set once a worker has been compared."""
 
 Versions = Mapping[str, str | None]
 
@@ -83,6 +90,7 @@ def watch(session: Session) -> None:
     # A task is dropped once it has ended: its result would keep the cluster from scaling down to no worker.
     asked: dict[str, Task | None] = {}
     warned: set[str] = set()
+    has_compared = _first_comparisons[session] = threading.Event()
 
     def warn(difference: str, message: str) -> None:
         if difference and difference not in warned:
@@ -94,8 +102,11 @@ def watch(session: Session) -> None:
             difference = differences(here(), of_worker(task))
         except Exception:
             # The worker may have left. If it is faulty, the user's own tasks will show that.
-            return
-        warn(difference, told(worker, difference))
+            pass
+        else:
+            warn(difference, told(worker, difference))
+        finally:
+            has_compared.set()
 
     while not session.is_over:
         with contextlib.suppress(errors.StarlingError):
@@ -117,6 +128,13 @@ def watch(session: Session) -> None:
             elif not names and session.has_submitted:
                 warn("none", f"tasks wait, since no worker can run them: {other_python(workers[0])}")
         time.sleep(_PAUSE_SECONDS)
+
+
+def wait_for_first_comparison(session: Session) -> None:
+    """Call this before raising a task's exception. Tasks of another Dask release fail at once with obscure errors,
+    which would end a script before :func:`watch` has warned. It waits at most once for a session."""
+    if (has_compared := _first_comparisons.pop(session, None)) is not None:
+        has_compared.wait(_FIRST_COMPARISON_SECONDS)
 
 
 def _wait_for_more(session: Session, count: int) -> None:
