@@ -86,10 +86,11 @@ maintainer_checks = Step(
     {AS_USER} CARGO_TARGET_DIR="$PWD/target/released" ../shared/compat/check""",
 )
 libraries = Step("libraries", "programs of libraries that use Dask", "python/libraries/check --quick")
-oldest_versions, newest_versions = (
+oldest_versions, engine_versions, newest_versions = (
     Step(f"{name}-versions", f"Python's tests with {versions}", f"python/versions/check {name}")
     for name, versions in (
         ("oldest", "Python 3.10, Dask 2025.1 and pandas 2.2"),
+        ("engine", "the SQL engine on Python 3.10, Dask 2025.4 and pandas 2.2"),
         ("newest", "Python 3.14 and the newest Dask, pandas and xarray"),
     )
 )
@@ -178,7 +179,7 @@ REST: list[Stage] = [
     [[full_build], [lints, runner, manual, page, deploy_lints]],
     [[rust_full, portable, page_on_nodes]],
     [[rust_docs, promises, maintainer_checks], [python_full, libraries]],
-    [[bench, large_data], [oldest_versions, newest_versions]],
+    [[bench, large_data], [oldest_versions, engine_versions, newest_versions]],
     # The hosts of the rehearsal often wait, and leave a core free.
     [[outside, upgrade, installs], [rehearsal, image]],
     [[python_again, all_libraries, slurm, platforms]],

@@ -18,6 +18,7 @@ from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
 
+SEEDS = range(int(os.environ.get("STARLING_SEEDS", "40")))
 SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
 ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": range(100, 120)})
 JOINED = SALES.merge(ITEMS)
@@ -56,9 +57,9 @@ def revenue(joined):
 
 
 def test_random_programs_agree_with_pandas(client, tmp_path):
-    found = frame_differential.run(client, tmp_path, range(40))
+    found = frame_differential.run(client, tmp_path, SEEDS)
     assert found["WRONG"] == 0
-    assert found["native"] >= 12
+    assert found["native"] >= len(SEEDS) * 3 // 10
 
 
 def test_every_way_to_compute_reaches_the_engine(client, sales, items):
