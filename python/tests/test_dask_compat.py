@@ -361,3 +361,11 @@ def test_the_package_has_a_doctor_of_its_own() -> None:
     environment = {**os.environ, "DASK_STARLING__NATIVE": "sometimes"}
     ended = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True)
     assert (ended.returncode, ended.stdout.splitlines()[-1].split()[:2]) == (1, ["WRONG", "engine"])
+
+
+def test_array_expressions_cause_no_warning() -> None:
+    script = "import starling; starling.Client(n_workers=0); import dask.array; dask.array.ones(1).expr"
+    environment = {**os.environ, "DASK_ARRAY__QUERY_PLANNING": "True"}
+    command = [sys.executable, "-c", script]
+    ended = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
+    assert "VersionMismatchWarning" not in ended.stderr

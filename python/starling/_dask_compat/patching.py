@@ -144,9 +144,11 @@ def _has_parameters(function: Any, expected: str) -> bool:
 
 def _refers_to(caller: str, name: str) -> bool:
     try:
-        return name in inspect.unwrap(getattr(*_locate(caller))).__code__.co_names
+        names = inspect.unwrap(getattr(*_locate(caller))).__code__.co_names
     except (ImportError, AttributeError):
         return False
+    # With Dask's setting `array.query-planning`, `store` is a stub that only raises, and so needs no patch.
+    return name in names or names == ("NotImplementedError",)
 
 
 def _wrap(owner: Any, name: str, wrapper: Wrapper, in_place: bool) -> None:
