@@ -10,6 +10,7 @@ import dask
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pytest
 from test_pickle_names import RELEASED, pickles_of
 
@@ -69,6 +70,11 @@ def serialized(partitions: Any) -> list[Any]:
 def test_tasks_of_protocol_10_can_hand_partitions_to_the_engine() -> None:
     from_frame, from_series = convert.to_arrow(ROWS, 0, FIELDS, 2), convert.to_arrow(ROWS.x, 0, FIELDS, 1)
     assert serialized([from_frame]) == serialized([from_series])
+
+
+def test_tasks_of_protocol_10_can_convert_a_result_without_an_index() -> None:
+    shape = convert.Shape(ROWS.x[:0], [ROWS.x.dtype], [])
+    pd.testing.assert_series_equal(convert.to_pandas(pa.table({"c0": ROWS.x.to_numpy()}), shape), ROWS.x)
 
 
 def test_the_released_names_load() -> None:

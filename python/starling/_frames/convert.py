@@ -98,9 +98,9 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     if len(levels := arrays[count:]) > 1:
         index = (_group_index if shape.has_group_keys else pd.MultiIndex.from_arrays)(levels, names=meta.index.names)
     else:
-        index = pd.Index(
-            range(len(table)) if _is_range(levels[0], meta) else levels[0], name=meta.index.name, copy=False
-        )
+        # Clients of protocol 10 omit an index that the program cannot observe.
+        is_range = not levels or _is_range(levels[0], meta)
+        index = pd.Index(range(len(table)) if is_range else levels[0], name=meta.index.name, copy=False)
     if meta.ndim == 1:
         return pd.Series(arrays[0], index, name=meta.name, copy=False)
     return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)
