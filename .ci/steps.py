@@ -74,8 +74,14 @@ rust_docs = Step(
 python_full = Step(
     "python-full",
     "Python's tests of SQL and of random faults, and Dask's tests on the engine",
-    f"""{ON_FULL} {PYTHON} -m pytest --quiet -m full_program; {PYTHON} tests/dask_suites.py --quick --native
+    f"""{ON_FULL} {PYTHON} -m pytest --quiet -m full_program --ignore tests/test_leaving.py
+    {PYTHON} tests/dask_suites.py --quick --native
     {PYTHON} -m pytest --quiet -m 'not full_program' tests/test_{{dask,datasets,library_calls,native_shuffle}}.py""",
+)
+python_leaving = Step(
+    "python-leaving",
+    "Python's tests of workers that retire or get signals",
+    f"{ON_FULL} {PYTHON} -m pytest --quiet -p no:cacheprovider tests/test_leaving.py",
 )
 promises = Step("promises", "programs, files and the API of earlier releases", "integration-tests/compat/check")
 maintainer_checks = Step(
@@ -178,7 +184,8 @@ REST: list[Stage] = [
     # The build often has work for one core only.
     [[full_build], [lints, runner, manual, page, deploy_lints]],
     [[rust_full, portable, page_on_nodes]],
-    [[rust_docs, promises, maintainer_checks], [python_full, libraries]],
+    # The third lane mostly waits for the workers' timeouts.
+    [[rust_docs, promises, maintainer_checks], [python_full, libraries], [python_leaving]],
     [[bench, large_data], [oldest_versions, engine_versions, newest_versions]],
     # The hosts of the rehearsal often wait, and leave a core free.
     [[outside, upgrade, installs], [rehearsal, image]],

@@ -13,6 +13,7 @@ from dask.base import is_dask_collection
 from dask.core import flatten
 from dask.delayed import delayed
 
+from starling._core.lazy_exports import lazy_exports
 from starling._core.session import has_token
 from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
@@ -29,7 +30,9 @@ from starling.future import Future
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
-    from starling.client import Client
+    from starling.client import Client as Client
+else:
+    __getattr__ = lazy_exports(__name__, "starling.client", "Client", "VersionMismatch")
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
