@@ -22,7 +22,7 @@ pub enum Reach {
     Public,
 }
 
-/// A node's preference as scheduler. The highest rank is preferred.
+/// A node's priority in the scheduler election. The highest rank is preferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Rank {
@@ -30,12 +30,11 @@ pub struct Rank {
     pub pinned: bool,
     /// The node's reachability.
     pub reach: Reach,
-    /// A measure of the node's size, such as its memory in megabytes. It decides between nodes that are equal
-    /// otherwise.
+    /// The node's capacity, such as its memory in megabytes. It is the tie-breaker.
     pub room: u64,
 }
 
-/// A candidate for the voter set.
+/// A node's standing as a candidate for the voter set: its rank, and whether its log has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Standing {
@@ -59,30 +58,36 @@ pub fn next_voters(
     gone: &BTreeSet<NodeId>,
     voters_max: usize,
 ) -> Option<BTreeSet<NodeId>> {
-    let kept: BTreeSet<NodeId> = current.difference(gone).copied().collect();
-    let is_new =
-        |standing: &&Standing| standing.is_ready && !current.contains(&standing.node) && !gone.contains(&standing.node);
-    let mut ready: Vec<&Standing> = live.iter().filter(is_new).collect();
-    ready.sort_by(|a, b| (b.rank, a.node).cmp(&(a.rank, b.node)));
-    ready.dedup_by_key(|standing| standing.node);
+    let remaining_voters: BTreeSet<NodeId> = current.difference(gone).copied().collect();
+    let is_new = |candidate: &&Standing| {
+        candidate.is_ready && !current.contains(&candidate.node) && !gone.contains(&candidate.node)
+    };
+    let mut candidates: Vec<&Standing> = live.iter().filter(is_new).collect();
+    candidates.sort_by(|a, b| (b.rank, a.node).cmp(&(a.rank, b.node)));
+    candidates.dedup_by_key(|candidate| candidate.node);
 
-    let at_most = odd_at_most(voters_max.clamp(1, VOTERS_MAX));
-    let pool = kept.len() + ready.len();
+    let size_max = odd_at_most(voters_max.clamp(1, VOTERS_MAX));
+    let available = remaining_voters.len() + candidates.len();
     // Voters that are gone still count until other nodes replace them, as they may come back.
-    let size = odd_at_most(pool.min(at_most)).max(at_least(current.len(), kept.len()));
-    let mut next = kept;
-    next.extend(ready.iter().map(|standing| standing.node).take(size.saturating_sub(next.len())));
+    let size = odd_at_most(available.min(size_max)).max(min_voters(current.len(), remaining_voters.len()));
+    let mut next = remaining_voters;
+    next.extend(candidates.iter().map(|candidate| candidate.node).take(size.saturating_sub(next.len())));
     let absent = current.intersection(gone).copied().take(size.saturating_sub(next.len())).collect::<Vec<_>>();
     next.extend(absent);
     (!next.is_empty() && next.len() % 2 == 1 && next != *current).then_some(next)
 }
 
-/// A node's position in the order in which voters campaign after the leader `without` is lost; 0 is first. Voters that
-/// are not live come last, as does a node that is not a voter.
-pub fn position(node: NodeId, voters: &BTreeSet<NodeId>, live: &[(NodeId, Rank)], without: Option<NodeId>) -> usize {
+/// A node's position in the order in which voters campaign after `lost_leader` is lost; 0 is first. Voters that are not
+/// live come last, as does a node that is not a voter.
+pub fn position(
+    node: NodeId,
+    voters: &BTreeSet<NodeId>,
+    live: &[(NodeId, Rank)],
+    lost_leader: Option<NodeId>,
+) -> usize {
     let mut order: Vec<(Rank, NodeId)> = live
         .iter()
-        .filter(|(other, _)| voters.contains(other) && (Some(*other) != without || *other == node))
+        .filter(|(other, _)| voters.contains(other) && (Some(*other) != lost_leader || *other == node))
         .map(|(other, rank)| (*rank, *other))
         .collect();
     order.sort_by(|a, b| (b.0, a.1).cmp(&(a.0, b.1)));
@@ -97,9 +102,9 @@ fn odd_at_most(count: usize) -> usize {
     if count % 2 == 1 { count } else { count.saturating_sub(1).max(1) }
 }
 
-/// The minimum number of voters that may replace `current` voters of which `kept` are not gone.
-fn at_least(current: usize, kept: usize) -> usize {
-    if current > 3 && kept <= 3 { 3 } else { current }
+/// The minimum number of voters that may replace `current` voters of which `remaining` are not gone.
+fn min_voters(current: usize, remaining: usize) -> usize {
+    if current > 3 && remaining <= 3 { 3 } else { current }
 }
 
 #[cfg(test)]
@@ -163,7 +168,7 @@ mod tests {
     fn a_voter_that_is_gone_is_replaced_by_the_best_and_otherwise_kept() {
         assert_eq!(next(&[1, 2, 3], &[1, 2, 8, 9], &[3]), Some(set(&[1, 2, 9])));
         assert_eq!(next(&[1, 2, 3], &[1, 2], &[3]), None);
-        assert_eq!(next(&[1, 2, 3], &[1, 2], &[]), None, "away, and not for long");
+        assert_eq!(next(&[1, 2, 3], &[1, 2], &[]), None, "the voter is absent but not yet replaceable");
     }
 
     #[test]

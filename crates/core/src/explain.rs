@@ -9,7 +9,7 @@ use crate::ids::{Attempt, TaskId};
 use crate::protocol::ObstacleReason;
 use crate::task_state::TaskState;
 
-/// The maximum number of inputs or workers that an explanation names. It counts the others.
+/// The maximum number of inputs or workers that an explanation lists. The rest are only counted.
 pub const NAMED_MAX: usize = 16;
 
 /// A task's state at this moment, and the reason for it.
@@ -24,7 +24,7 @@ pub struct Explanation {
     pub why: Why,
 }
 
-/// An unfinished task that another task waits for.
+/// An unfinished dependency of a task, or the task at the head of its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Awaited {
@@ -99,9 +99,9 @@ impl ObstacleKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums)]
 pub enum Why {
-    /// The scheduler does not know the task: it never was submitted, or everybody has released it.
+    /// The scheduler does not know the task: it was never submitted, or all clients have released it.
     Forgotten,
-    /// The task waits in its client's backlog, because the scheduler has reached its task limit.
+    /// Backlogged: the task waits in its client's backlog, because the scheduler has reached its task limit.
     Kept {
         /// The maximum number of tasks that the scheduler may know.
         tasks_max: u64,
@@ -147,7 +147,7 @@ pub enum Why {
         inputs: Vec<Awaited>,
         /// True if the task waits for tasks that it has submitted itself.
         is_suspended: bool,
-        /// True if the scheduler has asked the worker to give the task back.
+        /// True if a steal request for the task is pending.
         is_stolen: bool,
     },
     /// The task has finished.
@@ -175,21 +175,21 @@ impl fmt::Display for Explanation {
             }
             Why::Kept { tasks_max } => write!(
                 f,
-                " was submitted and is kept for later: the scheduler knows {tasks_max} tasks, as many as --tasks-max allows, and \
-                 takes more when some of them are released"
+                " was submitted and is backlogged: the scheduler has reached its limit of {tasks_max} tasks \
+                 (--tasks-max), and admits more when some are released"
             ),
-            Why::Released => write!(f, " is released: nobody needs its output now"),
+            Why::Released => write!(f, " is released: its output is not needed now"),
             Why::Waiting { inputs, more: 0 } if inputs.is_empty() => {
                 write!(f, " is on no worker, and waits for its client to send it")
             }
             Why::Waiting { inputs, more } => {
                 write!(f, " waits for {} inputs:", inputs.len() as u64 + u64::from(*more))?;
-                write_awaited(f, inputs, *more)
+                write_inputs(f, inputs, *more)
             }
             Why::Queued { queue_len, next, obstacles, more } => {
                 let has_suspects = obstacles.iter().any(|obstacle| obstacle.what.is_suspicion());
-                let lack = if has_suspects { "takes it now" } else { "has room for it" };
-                write!(f, " is queued: its inputs are there, and no worker {lack}")?;
+                let verb_phrase = if has_suspects { "takes it now" } else { "has capacity for it" };
+                write!(f, " is queued: its inputs are there, and no worker {verb_phrase}")?;
                 write!(f, "\n  {queue_len} tasks are in its queue")?;
                 if let Some(next) = next {
                     write!(f, "; the next is {next}")?;
@@ -215,7 +215,7 @@ impl fmt::Display for Explanation {
                 }
                 if !inputs.is_empty() {
                     write!(f, "\n  the same worker computes its inputs first:")?;
-                    write_awaited(f, inputs, 0)?;
+                    write_inputs(f, inputs, 0)?;
                 }
                 Ok(())
             }
@@ -227,7 +227,7 @@ impl fmt::Display for Explanation {
     }
 }
 
-fn write_awaited(f: &mut fmt::Formatter<'_>, inputs: &[Awaited], more: u32) -> fmt::Result {
+fn write_inputs(f: &mut fmt::Formatter<'_>, inputs: &[Awaited], more: u32) -> fmt::Result {
     inputs.iter().try_for_each(|input| write!(f, "\n  {input}"))?;
     write_more(f, more)
 }
@@ -267,14 +267,14 @@ impl fmt::Display for ObstacleKind {
                 "has failed this task or another of its function, and gets it only after a wait for the other workers"
             ),
             _ if reason == ObstacleReason::Quarantined => {
-                write!(f, "has failed several tasks in a row, and gets none for up to 30 s")
+                write!(f, "has failed several tasks in a row, and is quarantined for up to 30 s")
             }
             ObstacleKind::InUse { resource, needed, left } => {
                 let (left, needed) = (Amount(*left), Amount(*needed));
                 write!(f, "has {left} of the resource {resource} left, and the task takes {needed}")
             }
             ObstacleKind::Paused => write!(f, "is paused, because its memory is low"),
-            ObstacleKind::Retiring => write!(f, "is about to leave"),
+            ObstacleKind::Retiring => write!(f, "is retiring"),
             ObstacleKind::Free => write!(f, "has free capacity: it is about to get a task"),
         }
     }

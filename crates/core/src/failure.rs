@@ -21,8 +21,7 @@ pub struct TaskFailure {
     pub cause: FailureCause,
 }
 
-/// The reason why a task failed. An error in the user's task, a lost node and a fault of the system have variants of
-/// their own.
+/// The reason why a task failed. User errors, lost nodes and system faults are separate variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums)]
 pub enum FailureCause {
@@ -79,7 +78,7 @@ pub enum FailureCause {
     },
 }
 
-/// The longest text of a failure, in bytes.
+/// The maximum length of a failure message, in bytes.
 const TEXT_BYTES_MAX: usize = 8 * 1024;
 /// The largest exception of another language that a failure keeps, in bytes.
 const DATA_BYTES_MAX: usize = 17 * 1024;
@@ -153,7 +152,7 @@ impl fmt::Display for FailureCause {
             ),
             FailureCause::Cancelled => write!(f, "was cancelled"),
             FailureCause::TimedOut { timeout_ms } => {
-                write!(f, "ran longer than its timeout of {timeout_ms} ms and was given up")
+                write!(f, "ran longer than its timeout of {timeout_ms} ms and was abandoned")
             }
             FailureCause::Codec { message } => write!(f, "could not be encoded or decoded: {message}"),
             FailureCause::Store { message } => write!(f, "could not store what it needs or returned: {message}"),

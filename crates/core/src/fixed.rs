@@ -27,15 +27,15 @@ pub struct FixedHasher(u64);
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The number of low bits that are added to the hash of the remaining bits.
-const NEAR_BITS: u32 = 5;
+const LOCALITY_BITS: u32 = 5;
 /// The difference between the hashes of consecutive numbers. The standard library's tables take the bucket from the low
 /// bits, and the control tag from the top seven.
-const NEAR_STEP: u64 = 1 | 1 << 57;
+const LOCALITY_STEP: u64 = 1 | 1 << 57;
 
 impl FixedHasher {
     fn fold_number(&mut self, number: u64) {
-        self.fold(number >> NEAR_BITS);
-        self.0 = self.0.wrapping_add(number % (1 << NEAR_BITS) * NEAR_STEP);
+        self.fold(number >> LOCALITY_BITS);
+        self.0 = self.0.wrapping_add(number % (1 << LOCALITY_BITS) * LOCALITY_STEP);
     }
 
     fn fold(&mut self, word: u64) {
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn id_patterns_cause_few_collisions() {
         let task = |job, index| TaskId::new(JobId(job), index);
-        let found = [
+        let bucket_counts = [
             buckets(|number| task(1, number)),
             buckets(|number| task(1, number * 32)),
             buckets(|number| task(1, number << 16)),
@@ -106,6 +106,6 @@ mod tests {
             buckets(|number| task(number / 64, number % 64)),
             buckets(|number| task(1, number / 64).part(number % 64)),
         ];
-        assert!(found.iter().all(|buckets| *buckets > 3_600), "{found:?}");
+        assert!(bucket_counts.iter().all(|buckets| *buckets > 3_600), "{bucket_counts:?}");
     }
 }

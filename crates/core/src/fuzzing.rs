@@ -112,19 +112,19 @@ fn scheduler_sessions() -> Vec<Vec<u8>> {
     let (job, token, name) = (JobId(0), 0, String::from("job"));
     let restore =
         FromClient::Restore { job, token, tasks: tasks.clone(), values: vec![], failed: vec![], end: Some(5) };
-    let beginnings = [
+    let openings = [
         [FromClient::OpenJob { name: name.clone(), token }, FromClient::Submit { job, token, kinds: vec![], tasks }],
         [FromClient::Resume { token, job, name }, restore],
     ];
-    let of_clients = invent().into_iter().map(|message| Client(0, message));
-    let of_workers = invent().into_iter().map(|message| SchedulerStep::Worker(1, message));
-    let others: Vec<_> = of_clients.chain(of_workers).collect();
+    let client_steps = invent().into_iter().map(|message| Client(0, message));
+    let worker_steps = invent().into_iter().map(|message| SchedulerStep::Worker(1, message));
+    let arbitrary_steps: Vec<_> = client_steps.chain(worker_steps).collect();
     let mut samples = Vec::new();
-    for (first, [open, submit]) in (0..).zip(beginnings) {
+    for (first, [open, submit]) in (0..).zip(openings) {
         let start = [ClientJoins(0), joins(0), joins(1), Client(0, open.into()), Client(0, submit.into()), Recovered];
         let run = [Finish(10), Finish(1 << 30), Logged, Wait(1), Finish(10), WorkerLost(0), Finish(10), ClientLost(0)];
         let valid: Vec<_> = start.into_iter().chain(run).collect();
-        samples.extend(sessions(&valid, &others).into_iter().map(|steps| [vec![first], steps].concat()));
+        samples.extend(sessions(&valid, &arbitrary_steps).into_iter().map(|steps| [vec![first], steps].concat()));
     }
     samples
 }
@@ -146,8 +146,8 @@ fn recording(bytes: &[u8]) {
         let Ok(reader) = Reader::open(file) else { continue };
         let header = reader.header().clone();
         let items: Vec<Item> = reader.map_while(Result::ok).collect();
-        let again = record_of(&header, &items);
-        assert_eq!(Reader::open(&again[..]).ok().map(|reader| reader.flatten().count()), Some(items.len()));
+        let reencoded = record_of(&header, &items);
+        assert_eq!(Reader::open(&reencoded[..]).ok().map(|reader| reader.flatten().count()), Some(items.len()));
     }
 }
 
@@ -198,7 +198,7 @@ fn worker_messages(bytes: &[u8]) {
             WorkerStep::End(nbytes) => {
                 let nbytes = nbytes.map(u64::from);
                 let mut oldest = std::iter::from_fn(|| (!effects.is_empty()).then(|| effects.remove(0)));
-                oldest.find_map(|effect| end_of(effect, nbytes)).into_iter().collect()
+                oldest.find_map(|effect| completion_event(effect, nbytes)).into_iter().collect()
             }
             WorkerStep::Reconnect => vec![worker::Event::SchedulerLost, worker::Event::Registered],
             WorkerStep::Wait(units) => {
@@ -214,7 +214,7 @@ fn worker_messages(bytes: &[u8]) {
 }
 
 /// The event that completes this effect.
-fn end_of(effect: Effect, nbytes: Option<u64>) -> Option<worker::Event> {
+fn completion_event(effect: Effect, nbytes: Option<u64>) -> Option<worker::Event> {
     Some(match effect {
         Effect::Fetch { from, tasks, .. } => {
             worker::Event::Fetched { from, outcome: tasks.into_iter().map(|task| (task, nbytes)).collect() }
@@ -261,7 +261,7 @@ fn worker_sessions() -> Vec<Vec<u8>> {
 #[derive(Serialize, Deserialize)]
 enum LinkStep<M> {
     Opens(u8),
-    Says(u8, M),
+    Sends(u8, M),
     Closes(u8),
     NodeDown(u8),
     Logged,
@@ -270,12 +270,12 @@ enum LinkStep<M> {
 
 /// Seed inputs: two peers send the `first` messages, and then arbitrary ones.
 fn link_sessions<M: Serialize + for<'de> Deserialize<'de>>(first: impl IntoIterator<Item = M>) -> Vec<Vec<u8>> {
-    use LinkStep::{Closes, Logged, NodeDown, Opens, Says, Wait};
-    let first = first.into_iter().flat_map(|message| [Says(0, message), Logged]);
+    use LinkStep::{Closes, Logged, NodeDown, Opens, Sends, Wait};
+    let first = first.into_iter().flat_map(|message| [Sends(0, message), Logged]);
     let last = [Wait(30), Logged, Closes(0), Wait(200), NodeDown(0), Logged];
     let valid: Vec<_> = [Opens(0), Opens(1)].into_iter().chain(first).chain(last).collect();
-    let others = (0..2).cycle().zip(invent()).map(|(peer, message)| Says(peer, message));
-    sessions(&valid, &others.collect::<Vec<_>>())
+    let arbitrary_steps = (0..2).cycle().zip(invent()).map(|(peer, message)| Sends(peer, message));
+    sessions(&valid, &arbitrary_steps.collect::<Vec<_>>())
 }
 
 decoder!(
@@ -284,9 +284,9 @@ decoder!(
     link_sessions::<FromSession>([]).into_iter().chain({
         let request = |(number, ask)| FromSession::Request { number, seen: 0, wait_ms: Some(1_000), ask };
         let changes = invent().into_iter().map(coordination::Ask::Change);
-        let asks = changes.chain(invent().into_iter().map(coordination::Ask::Read)).chain(invent());
-        let says: Vec<_> = (1..).zip(asks).map(|ask| LinkStep::Says(0, request(ask))).collect();
-        sessions(&[LinkStep::Opens(0), LinkStep::Logged, LinkStep::Wait(20), LinkStep::Logged], &says)
+        let all_requests = changes.chain(invent().into_iter().map(coordination::Ask::Read)).chain(invent());
+        let requests: Vec<_> = (1..).zip(all_requests).map(|ask| LinkStep::Sends(0, request(ask))).collect();
+        sessions(&[LinkStep::Opens(0), LinkStep::Logged, LinkStep::Wait(20), LinkStep::Logged], &requests)
     })
 );
 
@@ -302,7 +302,7 @@ fn coordination_messages(bytes: &[u8]) {
                 links[usize::from(peer)] = LinkId(number);
                 Event::Joined { link: LinkId(number), node: node(peer), session: SessionId(peer.into()), is_new: true }
             }
-            LinkStep::Says(peer, message) => Event::Said { link: links[usize::from(peer)], message },
+            LinkStep::Sends(peer, message) => Event::Said { link: links[usize::from(peer)], message },
             LinkStep::Closes(peer) => Event::LinkClosed(links[usize::from(peer)]),
             LinkStep::NodeDown(peer) => Event::NodeLeft(node(peer)),
             LinkStep::Logged => {
@@ -350,7 +350,7 @@ fn directory_messages(bytes: &[u8]) {
                 links[usize::from(peer)] = LinkId(number);
                 Event::Linked { link: LinkId(number), node: node(peer) }
             }
-            LinkStep::Says(peer, message) => Event::FromNode { link: links[usize::from(peer)], message },
+            LinkStep::Sends(peer, message) => Event::FromNode { link: links[usize::from(peer)], message },
             LinkStep::Closes(peer) => Event::Unlinked { link: links[usize::from(peer)] },
             LinkStep::NodeDown(peer) => Event::NodeDown { node: node(peer) },
             LinkStep::Logged if effects.to_log.is_empty() => continue,
@@ -383,8 +383,8 @@ decoder!(registry_messages, "machines", {
         );
     }
     valid.push(RegistryStep::Digest([(node(1), 2)].into()));
-    let others = invent().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
-    sessions(&valid, &others.collect::<Vec<_>>())
+    let arbitrary_steps = invent().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
+    sessions(&valid, &arbitrary_steps.collect::<Vec<_>>())
 });
 
 fn registry_messages(bytes: &[u8]) {

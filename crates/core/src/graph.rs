@@ -141,8 +141,8 @@ impl TaskGraph {
         for (key, number) in &self.by_key {
             keys[*number as usize] = key;
         }
-        let all = keys.into_iter().zip(&self.nodes);
-        all.map(|(key, node)| GraphTask { key, kind: node.kind, inputs: &node.inputs }).collect()
+        let keyed_nodes = keys.into_iter().zip(&self.nodes);
+        keyed_nodes.map(|(key, node)| GraphTask { key, kind: node.kind, inputs: &node.inputs }).collect()
     }
 
     /// Adds a task. Its inputs may be added later. After an error the graph is unchanged.
@@ -195,9 +195,9 @@ impl TaskGraph {
             .into_iter()
             .filter_map(|number| {
                 let node = nodes[number as usize].take()?;
-                let mut of_graph = edges[number as usize].iter().map(|input| index_of[*input as usize]);
+                let mut graph_inputs = edges[number as usize].iter().map(|input| index_of[*input as usize]);
                 let index = |input: &GraphInput| match input {
-                    GraphInput::Key(_) => of_graph.next(),
+                    GraphInput::Key(_) => graph_inputs.next(),
                     GraphInput::Submitted(index) => Some(*index),
                 };
                 let inputs = node.inputs.iter().filter_map(index).collect();
@@ -247,10 +247,10 @@ fn improve_order(order: Vec<u32>, edges: &[Edges]) -> Vec<u32> {
     order.iter().zip(0..).for_each(|(number, position)| position_of[*number as usize] = position);
     let by_position = |number: &u32| edges[*number as usize].iter().map(|input| position_of[*input as usize]).collect();
     let inputs: Vec<Edges> = order.iter().map(by_position).collect();
-    let Some(positions) = low_memory(0, order.len(), |at| &inputs[at]) else { return order };
-    let mut better = vec![0; order.len()];
-    order.into_iter().zip(positions).for_each(|(number, position)| better[position as usize] = number);
-    better
+    let Some(positions) = low_memory(0, order.len(), |position| &inputs[position]) else { return order };
+    let mut improved = vec![0; order.len()];
+    order.into_iter().zip(positions).for_each(|(number, position)| improved[position as usize] = number);
+    improved
 }
 
 /// Sorts the nodes topologically, depth-first from the sinks. The error is a cycle in edge order, with its first node
@@ -269,12 +269,12 @@ fn depth_first(edges: &[Edges]) -> Result<Vec<u32>, Vec<u32>> {
     // A task on a cycle, and a task that only leads to one, may be reached from no sink. So the other tasks are
     // starting points as well.
     let sinks = (0..edges.len() as u32).filter(|number| !is_input[*number as usize]);
-    let others = (0..edges.len() as u32).filter(|number| is_input[*number as usize]);
+    let non_sinks = (0..edges.len() as u32).filter(|number| is_input[*number as usize]);
     let mut marks = vec![VisitState::New; edges.len()];
     let mut order = Vec::with_capacity(edges.len());
     // The path to the current number: each number with the position of its next edge to follow.
     let mut path: Vec<(u32, usize)> = Vec::new();
-    for start in sinks.chain(others) {
+    for start in sinks.chain(non_sinks) {
         if marks[start as usize] != VisitState::New {
             continue;
         }

@@ -101,9 +101,9 @@ proptest! {
             prop_assert_eq!(task.task, TaskId::new(JobId(3), index));
             let name: usize = std::str::from_utf8(&task.payload).unwrap().parse().unwrap();
             prop_assert_eq!(lowered.ids[&name.to_string()], task.task);
-            let wanted: Vec<u32> = inputs[name].iter().filter(|input| **input < name)
+            let expected: Vec<u32> = inputs[name].iter().filter(|input| **input < name)
                 .map(|input| lowered.ids[&input.to_string()].index).collect();
-            prop_assert_eq!(task.inputs.as_slice(), wanted.as_slice());
+            prop_assert_eq!(task.inputs.as_slice(), expected.as_slice());
             prop_assert!(task.inputs.iter().all(|input| *input < index));
         }
     }

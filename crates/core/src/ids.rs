@@ -156,10 +156,10 @@ impl Term {
     const BITS: u32 = 20;
 
     /// The term before the first one of a cluster that is founded at this time. It is later than every term of an older
-    /// cluster, so that nodes which knew that cluster follow the new one. `chance` is a random number that makes the
+    /// cluster, so that nodes which knew that cluster follow the new one. `nonce` is a random number that makes the
     /// attempts of two clusters differ.
-    pub const fn before_founding(unix_seconds: u64, chance: u32) -> Term {
-        Term(unix_seconds << Term::BITS | (chance & 0x7ff) as u64)
+    pub const fn before_founding(unix_seconds: u64, nonce: u32) -> Term {
+        Term(unix_seconds << Term::BITS | (nonce & 0x7ff) as u64)
     }
 
     /// The term that comes this many elections later.

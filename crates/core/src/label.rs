@@ -55,13 +55,13 @@ impl Label {
 /// assert_eq!(label_text("SELECT 1\nFROM posts"), "SELECT 1 FROM posts");
 /// ```
 pub fn label_text(text: &str) -> Cow<'_, str> {
-    let is_cut = text.len() > LABEL_BYTES_MAX;
-    if !is_cut && !text.contains(char::is_control) {
+    let is_truncated = text.len() > LABEL_BYTES_MAX;
+    if !is_truncated && !text.contains(char::is_control) {
         return Cow::Borrowed(text);
     }
-    let end = if is_cut { text.floor_char_boundary(LABEL_BYTES_MAX - '…'.len_utf8()) } else { text.len() };
+    let end = if is_truncated { text.floor_char_boundary(LABEL_BYTES_MAX - '…'.len_utf8()) } else { text.len() };
     let mut line = text.split_at(end).0.replace(char::is_control, " ");
-    if is_cut {
+    if is_truncated {
         line.push('…');
     }
     Cow::Owned(line)

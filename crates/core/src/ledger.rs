@@ -116,9 +116,9 @@ impl Ledger {
                 Arc::make_mut(&mut self.coordination).number_from(term.0);
             }
             Entry::JobsBelow(job) => self.jobs_below = job,
-            Entry::Keep(kept) => {
-                self.labels.remove(&kept.name);
-                self.kept.insert(kept.name.clone(), kept);
+            Entry::Keep(kept_entry) => {
+                self.labels.remove(&kept_entry.name);
+                self.kept.insert(kept_entry.name.clone(), kept_entry);
             }
             Entry::Forget(name) => {
                 self.labels.remove(&name);

@@ -44,7 +44,7 @@ pub struct TaskOptions {
     pub timeout_ms: u32,
     /// The resources and workers that the task needs; `None` if any worker will do.
     pub requirements: Option<Arc<Requirements>>,
-    /// The part that the task takes of its inputs; `None` if it takes them whole.
+    /// The shuffle partition that the task reads from its inputs; `None` if it reads them in full.
     pub part: Option<PartOf>,
     /// The number of workers that shall hold the output; all workers if there are fewer. 0 means 1.
     pub replicas: u8,
@@ -64,8 +64,8 @@ impl Default for TaskOptions {
     }
 }
 
-/// The part that a task of a shuffle takes of each of its partitioned inputs. If an input is on another worker, only
-/// this part of it is fetched.
+/// The shuffle partition (*part*) that a task reads from each of its partitioned inputs. If an input is on another
+/// worker, only this part is fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
 pub struct PartOf {
@@ -73,20 +73,19 @@ pub struct PartOf {
     pub index: u32,
     /// The number of parts of each input. The scheduler assumes that all parts have the same size.
     pub of: NonZeroU32,
-    /// The position in [`TaskSpec::inputs`] of the first input that is taken in part. The inputs before it are taken
-    /// whole.
+    /// The position in [`TaskSpec::inputs`] of the first partitioned input. Earlier inputs are read in full.
     pub from: u32,
 }
 
 impl PartOf {
-    /// The number of bytes that a task takes of the input at position `at`, whose output has `nbytes`.
-    pub fn share(part: Option<PartOf>, at: usize, nbytes: u64) -> u64 {
-        part.filter(|part| part.covers(at)).map_or(nbytes, |part| nbytes.div_ceil(u64::from(part.of.get())))
+    /// The number of bytes that a task reads from the input at `position`, whose full size is `nbytes`.
+    pub fn share(part: Option<PartOf>, position: usize, nbytes: u64) -> u64 {
+        part.filter(|part| part.covers(position)).map_or(nbytes, |part| nbytes.div_ceil(u64::from(part.of.get())))
     }
 
-    /// True if the input at this position is taken in part.
-    pub fn covers(self, at: usize) -> bool {
-        at >= self.from as usize
+    /// True if the input at this position is partitioned.
+    pub fn covers(self, position: usize) -> bool {
+        position >= self.from as usize
     }
 
     /// A message for the user if these values are invalid for a task with this many inputs; otherwise `None`.

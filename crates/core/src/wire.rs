@@ -4,8 +4,8 @@
 //! as they are when they do not. The machines ignore or refuse a message that they did not expect, and never assert on
 //! one.
 //!
-//! These types are released, and do not grow. Since protocol 11, links carry them inside envelopes that have the later
-//! messages.
+//! These types are public API, so they get no new variants. Since protocol 11, links carry them inside envelopes, which
+//! add the newer messages.
 
 use std::fmt;
 use std::sync::Arc;
@@ -581,8 +581,8 @@ pub struct Assignment {
     pub priority: Priority,
     /// True if a client waits for the result, so that a small one is sent with the completion.
     pub inline_result: bool,
-    /// True if the completion may be reported some milliseconds late, together with others. No task with few inputs
-    /// waits for it.
+    /// True if the completion report may be delayed by a few milliseconds and batched. No task with few inputs waits
+    /// for it.
     pub may_be_told_late: bool,
     /// The time limit, in milliseconds; 0 for no limit.
     pub timeout_ms: u32,

@@ -1,4 +1,6 @@
 //! The wire types of coordination: requests ([`Ask`]), replies, and the operations in the replicated log ([`Step`]).
+//!
+//! In all messages, `of` is a lease's name, and `seen` is a cumulative acknowledgement of replies.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -275,7 +277,7 @@ pub enum Refused {
     #[error("the limit of {} coordinating clients in ten minutes is reached: try again later", super::SESSIONS_MAX)]
     TooManySessions,
     /// As many requests wait as may wait.
-    #[error("too many requests wait already: try again later")]
+    #[error("too many requests are waiting: try again later")]
     TooManyWaiting,
     /// The session was silent for too long and is forgotten.
     #[error(
@@ -401,22 +403,23 @@ impl Change {
             Change::Acquire { of, limit, lease_ms } => {
                 check_name(&of.name)?;
                 check_range("the number of leases", u64::from(*limit), 1, u64::from(u32::MAX))?;
-                let [least, most] = [LEASE_MS_MIN, LEASE_MS_MAX].map(u64::from);
-                check_range("a lease's milliseconds", u64::from(*lease_ms), least, most)
+                let [min, max] = [LEASE_MS_MIN, LEASE_MS_MAX].map(u64::from);
+                check_range("a lease's milliseconds", u64::from(*lease_ms), min, max)
             }
             Change::Release { of, .. } => check_name(&of.name),
-            Change::SetEvent(of) | Change::ClearEvent(of) | Change::ClearQueue(of) | Change::DeleteVariable(of) => {
-                check_name(of)
-            }
+            Change::SetEvent(name)
+            | Change::ClearEvent(name)
+            | Change::ClearQueue(name)
+            | Change::DeleteVariable(name) => check_name(name),
             Change::Get { queue } => check_name(queue),
-            Change::Put { queue: of, value, .. }
-            | Change::PutBack { queue: of, value }
-            | Change::SetVariable { name: of, value } => {
-                check_name(of)?;
+            Change::Put { queue: name, value, .. }
+            | Change::PutBack { queue: name, value }
+            | Change::SetVariable { name, value } => {
+                check_name(name)?;
                 check_size(value.len(), VALUE_BYTES_MAX)
             }
-            Change::SetMetadata { path: at, leaves } => {
-                check_path(at)?;
+            Change::SetMetadata { path, leaves } => {
+                check_path(path)?;
                 check_range("the number of values set at once", leaves.len() as u64, 1, LEAVES_MAX as u64)?;
                 leaves.iter().try_for_each(|(leaf, text)| {
                     check_path(leaf)?;
@@ -424,9 +427,9 @@ impl Change {
                 })?;
                 // All leaves together have the same limit as one value.
                 check_size(self.nbytes(), VALUE_BYTES_MAX)?;
-                metadata::check_leaves(at, leaves)
+                metadata::check_leaves(path, leaves)
             }
-            Change::DeleteMetadata(at) => check_path(at),
+            Change::DeleteMetadata(path) => check_path(path),
             Change::Log { topic, value, .. } => {
                 check_name(topic)?;
                 check_size(value.len(), TEXT_BYTES_MAX)
@@ -436,18 +439,19 @@ impl Change {
 
     /// The approximate size of the change in the log, in bytes.
     pub(super) fn nbytes(&self) -> usize {
-        let own = match self {
+        let payload_bytes = match self {
             Change::Put { value, .. } | Change::PutBack { value, .. } | Change::SetVariable { value, .. } => {
                 value.len()
             }
             Change::SetMetadata { leaves, .. } => {
-                let parts = |(path, text): &(Path, String)| path.iter().map(String::len).sum::<usize>() + text.len();
-                leaves.iter().map(parts).sum()
+                let leaf_bytes =
+                    |(path, text): &(Path, String)| path.iter().map(String::len).sum::<usize>() + text.len();
+                leaves.iter().map(leaf_bytes).sum()
             }
             Change::Log { value, .. } => value.len(),
             _ => 0,
         };
-        own + NAME_BYTES_MAX
+        payload_bytes + NAME_BYTES_MAX
     }
 }
 
@@ -455,11 +459,13 @@ impl Read {
     fn check(&self) -> Result<(), Refused> {
         match self {
             Read::Leases(of) => check_name(&of.name),
-            Read::IsSet(of) | Read::WaitSet(of) | Read::Len(of) | Read::Variable(of) | Read::LastEvent(of) => {
-                check_name(of)
-            }
+            Read::IsSet(name)
+            | Read::WaitSet(name)
+            | Read::Len(name)
+            | Read::Variable(name)
+            | Read::LastEvent(name) => check_name(name),
             Read::Events { topic, .. } => check_name(topic),
-            Read::Metadata(at) => check_path(at),
+            Read::Metadata(path) => check_path(path),
             Read::Topics => Ok(()),
         }
     }

@@ -11,7 +11,7 @@ use crate::ids::{NodeId, Time};
 /// The maximum number of unacknowledged results per session. A correct session never reaches it.
 const UNACKNOWLEDGED_MAX: usize = 2 * REQUESTS_MAX;
 /// The size of cached results, in bytes, above which a step is logged only to discard them.
-const UNACKNOWLEDGED_BYTES: u64 = 4 * 1024;
+const ACKNOWLEDGE_THRESHOLD_BYTES: u64 = 4 * 1024;
 
 /// A link that a session has opened. No two links have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,7 +50,7 @@ pub enum Event {
     Tick,
 }
 
-/// The actions that the coordinator wants its caller to perform.
+/// The actions that the caller must perform.
 #[derive(Debug, Default)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Effects {
@@ -58,13 +58,12 @@ pub struct Effects {
     pub to_sessions: Vec<(LinkId, ToSession)>,
     /// Links to close after these messages.
     pub close: Vec<LinkId>,
-    /// Steps that a quorum must agree on, answered by [`Event::Logged`]. There are no others before that answer. If the
-    /// answer cannot be given, this coordinator must be dropped: the caller finds out what was agreed on, and creates
-    /// another coordinator from that.
+    /// Steps to commit to the log, answered by [`Event::Logged`]. Only one batch is in flight at a time. If the commit
+    /// fails, the caller must drop this coordinator, and create another one from the committed state.
     pub to_log: Option<Vec<Step>>,
 }
 
-/// The machine that handles requests on the node that holds the scheduler.
+/// The state machine that serves coordination requests on the leader.
 #[derive(Debug)]
 pub struct Coordinator {
     /// The state after all proposed steps, whether they are committed or not.
@@ -76,7 +75,7 @@ pub struct Coordinator {
     /// Steps that are not proposed yet, and the replies that must wait for them, in order.
     buffer: VecDeque<BufferedItem>,
     buffered_bytes: usize,
-    /// The messages that are sent once the steps being logged are agreed on; `None` while none are being logged.
+    /// The messages to send once the in-flight batch is committed; `None` while no batch is in flight.
     in_flight: Option<Vec<(LinkId, ToSession)>>,
     now: Time,
     /// The time of `now` = 0, in milliseconds since the Unix epoch.
@@ -101,8 +100,7 @@ struct SessionContact {
 type RequestResult = Result<(Option<u64>, Outcome), Refused>;
 
 impl Coordinator {
-    /// Creates a coordinator that continues from an agreed state. `unix_ms` is the time since the Unix epoch, in
-    /// milliseconds.
+    /// Creates a coordinator from the committed state. `unix_ms` is the time since the Unix epoch, in milliseconds.
     pub fn new(now: Time, unix_ms: u64, state: Coordination) -> Coordinator {
         let contacts =
             state.sessions().map(|session| (session, SessionContact { at: now, link: None, node: None })).collect();
@@ -127,9 +125,9 @@ impl Coordinator {
             Event::Said { link, message } => self.on_message(link, message, effects),
             Event::LinkClosed(link) => self.on_link_closed(link),
             Event::NodeLeft(node) => {
-                let of_node = self.contacts.iter().filter(|(_, contact)| contact.node == Some(node));
-                let gone: Vec<SessionId> = of_node.map(|(session, _)| *session).collect();
-                gone.into_iter().for_each(|session| self.close(session, effects));
+                let node_contacts = self.contacts.iter().filter(|(_, contact)| contact.node == Some(node));
+                let sessions: Vec<SessionId> = node_contacts.map(|(session, _)| *session).collect();
+                sessions.into_iter().for_each(|session| self.close(session, effects));
             }
             Event::Logged => effects.to_sessions.extend(self.in_flight.take().into_iter().flatten()),
             Event::Tick => self.tick(effects),
@@ -138,20 +136,20 @@ impl Coordinator {
     }
 
     fn join(&mut self, link: LinkId, node: NodeId, session: SessionId, is_new: bool, effects: &mut Effects) {
-        let known = match (self.state.has_session(session), is_new) {
+        let admission = match (self.state.has_session(session), is_new) {
             (true, _) => Ok(()),
             (false, true) => self.state.check_open().map(|()| self.log(Step::Open(session))).map(drop),
             (false, false) => Err(Refused::Expired),
         };
-        if let Err(refused) = known {
+        if let Err(refused) = admission {
             effects.to_sessions.push((link, ToSession::NotOpened(refused)));
             effects.close.push(link);
             return;
         }
         let contact = SessionContact { at: self.now, link: Some(link), node: Some(node) };
-        if let Some(before) = self.contacts.insert(session, contact).and_then(|before| before.link) {
-            self.on_link_closed(before);
-            effects.close.push(before);
+        if let Some(previous) = self.contacts.insert(session, contact).and_then(|previous| previous.link) {
+            self.on_link_closed(previous);
+            effects.close.push(previous);
         }
         self.links.insert(link, session);
         self.send_after_commit(link, ToSession::Opened);
@@ -167,11 +165,11 @@ impl Coordinator {
                 self.request(link, RequestId { session, number }, seen, wait_ms, ask);
             }
             FromSession::Cancel { number } => {
-                let waits = self.wait_lists.ticket_of(RequestId { session, number });
-                self.end_waits(waits, Outcome::Cancelled);
+                let ticket = self.wait_lists.ticket_of(RequestId { session, number });
+                self.end_waits(ticket, Outcome::Cancelled);
             }
             FromSession::Ping { number, seen } => {
-                if self.state.unacknowledged(session).1 > UNACKNOWLEDGED_BYTES {
+                if self.state.unacknowledged(session).1 > ACKNOWLEDGE_THRESHOLD_BYTES {
                     self.log(Step::Seen { session, seen });
                 }
                 // The pong only acknowledges the heartbeat, so it does not wait for uncommitted steps.
@@ -197,7 +195,7 @@ impl Coordinator {
             Ok(true) => {
                 if let Some(answer) = self.try_execute(request, seen, &ask) {
                     self.answer(link, number, answer);
-                    return self.wake_waiters(after(&ask));
+                    return self.wake_waiters(unblocked_by(&ask));
                 }
             }
             Ok(false) => {}
@@ -207,13 +205,14 @@ impl Coordinator {
             return self.answer(link, number, Err(Refused::TooManyWaiting));
         }
         // The last party that comes to a barrier does not wait.
-        let completes = matches!(ask, Ask::Arrive { parties, .. } if self.wait_lists.waiting(&list).count() as u64 + 1 == u64::from(parties));
-        if wait_ms == Some(0) && !completes {
+        let arrivals = || self.wait_lists.waiting(&list).count() as u64 + 1;
+        let completes_barrier = matches!(ask, Ask::Arrive { parties, .. } if arrivals() == u64::from(parties));
+        if wait_ms == Some(0) && !completes_barrier {
             return self.answer(link, number, Ok((None, Outcome::TimedOut)));
         }
         let deadline = wait_ms.map(|wait_ms| Time(self.now.0.saturating_add(wait_ms.saturating_mul(1_000))));
         self.wait_lists.add(Waiter { request, link, seen, ask, list: list.clone(), deadline });
-        if completes {
+        if completes_barrier {
             self.open_barrier(&list);
         }
     }
@@ -222,8 +221,8 @@ impl Coordinator {
     fn admit(&self, session: SessionId, ask: &Ask) -> Result<bool, Refused> {
         ask.check()?;
         if let Ask::Change(change) = ask {
-            let frees = matches!(change, Change::Release { .. } | Change::PutBack { .. });
-            if !frees
+            let frees_space = matches!(change, Change::Release { .. } | Change::PutBack { .. });
+            if !frees_space
                 && (self.buffered_bytes > GATHERED_BYTES_MAX
                     || self.state.unacknowledged(session).0 >= UNACKNOWLEDGED_MAX)
             {
@@ -236,11 +235,11 @@ impl Coordinator {
             Ask::Read(_) => Ok(true),
             Ask::Change(_) => Ok(self.wait_lists.is_empty(&list)),
             Ask::Arrive { parties, .. } => {
-                let theirs = self.wait_lists.waiting(&list).find_map(|(_, waiter)| match &waiter.ask {
-                    Ask::Arrive { parties: theirs, .. } if theirs != parties => Some(*theirs),
+                let other_parties = self.wait_lists.waiting(&list).find_map(|(_, waiter)| match &waiter.ask {
+                    Ask::Arrive { parties: other_parties, .. } if other_parties != parties => Some(*other_parties),
                     _ => None,
                 });
-                theirs.map_or(Ok(false), |parties| Err(Refused::PartiesDiffer { parties }))
+                other_parties.map_or(Ok(false), |parties| Err(Refused::PartiesDiffer { parties }))
             }
         }
     }
@@ -254,14 +253,14 @@ impl Coordinator {
                 Err(refused) => Some(Err(refused)),
                 Ok(false) => None,
                 Ok(true) => {
-                    let done = self.log(Step::Do { request, seen, change: change.clone() });
-                    done.map(|(seq, outcome)| Ok((Some(seq), outcome)))
+                    let result = self.log(Step::Do { request, seen, change: change.clone() });
+                    result.map(|(seq, outcome)| Ok((Some(seq), outcome)))
                 }
             },
         }
     }
 
-    /// Executes waiting requests after a change of what these lists wait for.
+    /// Executes the waiters of these lists that are no longer blocked.
     fn wake_waiters(&mut self, lists: impl IntoIterator<Item = WaitListName>) {
         let mut lists: Vec<WaitListName> = lists.into_iter().collect();
         while let Some(list) = lists.pop() {
@@ -271,12 +270,12 @@ impl Coordinator {
                 match self.try_execute(waiter.request, waiter.seen, &waiter.ask) {
                     Some(answer) => {
                         self.answer(waiter.link, waiter.request.number, answer);
-                        lists.extend(after(&waiter.ask));
+                        lists.extend(unblocked_by(&waiter.ask));
                     }
                     None => {
                         let is_read = matches!(waiter.ask, Ask::Read(_));
-                        self.wait_lists.put_back(ticket, waiter);
-                        // A request that only reads does not hold up those behind it.
+                        self.wait_lists.reinsert(ticket, waiter);
+                        // A blocked read does not block later waiters.
                         if !is_read {
                             break;
                         }
@@ -286,7 +285,7 @@ impl Coordinator {
         }
     }
 
-    /// Lets the parties of a barrier pass, as all have arrived.
+    /// Releases the parties of a barrier once all have arrived.
     fn open_barrier(&mut self, list: &WaitListName) {
         let tickets: Vec<Ticket> = self.wait_lists.waiting(list).map(|(ticket, _)| ticket).collect();
         let waiters: Vec<Waiter> = tickets.into_iter().filter_map(|ticket| self.wait_lists.remove(ticket)).collect();
@@ -312,9 +311,9 @@ impl Coordinator {
         if let Some(contact) = self.contacts.get_mut(&session).filter(|contact| contact.link == Some(link)) {
             contact.link = None;
         }
-        let gone = self.wait_lists.of_link(link);
+        let tickets = self.wait_lists.tickets_of_link(link);
         let lists: Vec<WaitListName> =
-            gone.into_iter().filter_map(|ticket| self.wait_lists.remove(ticket)).map(|waiter| waiter.list).collect();
+            tickets.into_iter().filter_map(|ticket| self.wait_lists.remove(ticket)).map(|waiter| waiter.list).collect();
         self.wake_waiters(lists);
     }
 
@@ -325,9 +324,10 @@ impl Coordinator {
             effects.close.push(link);
         }
         if self.state.has_session(session) {
-            let of: Vec<LeaseName> = self.state.leases_of(session).map(|(of, ..)| of.clone()).collect();
+            let lease_names: Vec<LeaseName> =
+                self.state.leases_of(session).map(|(lease_names, ..)| lease_names.clone()).collect();
             self.log(Step::Close(session));
-            self.wake_waiters(of.into_iter().map(WaitListName::Lease));
+            self.wake_waiters(lease_names.into_iter().map(WaitListName::Lease));
         }
     }
 
@@ -342,8 +342,8 @@ impl Coordinator {
                 silent.push(*session);
             } else if silence_us > u64::from(LEASE_MS_MIN) * 1_000 {
                 let leases = self.state.leases_of(*session);
-                let over = leases.filter(|(_, _, lease_ms)| silence_us > u64::from(*lease_ms) * 1_000);
-                expired.extend(over.map(|(of, token, _)| (contact.link, of.clone(), token)));
+                let overdue_leases = leases.filter(|(_, _, lease_ms)| silence_us > u64::from(*lease_ms) * 1_000);
+                expired.extend(overdue_leases.map(|(of, token, _)| (contact.link, of.clone(), token)));
             }
         }
         for (link, of, token) in expired {
@@ -394,7 +394,7 @@ impl Coordinator {
                     self.in_flight.get_or_insert_default();
                 }
                 Some(BufferedItem::Message(link, message)) => match &mut self.in_flight {
-                    Some(later) => later.push((link, message)),
+                    Some(deferred) => deferred.push((link, message)),
                     None => effects.to_sessions.push((link, message)),
                 },
                 None => break,
@@ -428,7 +428,10 @@ impl Coordinator {
             BufferedItem::Message(..) => None,
         });
         assert_eq!(steps.sum::<usize>(), self.buffered_bytes, "buffered bytes are counted");
-        assert!(self.in_flight.is_some() || self.buffer.is_empty(), "something waits for nothing");
+        assert!(
+            self.in_flight.is_some() || self.buffer.is_empty(),
+            "items are buffered although no batch is in flight"
+        );
         for list in self.wait_lists.names() {
             let Some((_, first)) = self.wait_lists.waiting(list).next() else { continue };
             let is_unblocked = match &first.ask {
@@ -436,15 +439,15 @@ impl Coordinator {
                 Ask::Read(read) => self.state.read(read).is_some(),
                 Ask::Arrive { .. } => false,
             };
-            assert!(!is_unblocked, "{:?} waits for nothing", first.request);
+            assert!(!is_unblocked, "{:?} waits although it is not blocked", first.request);
         }
     }
 }
 
-/// The wait list whose requests may be possible after this request.
-fn after(ask: &Ask) -> Option<WaitListName> {
+/// The wait list that this request may unblock.
+fn unblocked_by(ask: &Ask) -> Option<WaitListName> {
     match ask {
-        Ask::Change(change) => WaitListName::after(change),
+        Ask::Change(change) => WaitListName::unblocked_by(change),
         Ask::Read(_) | Ask::Arrive { .. } => None,
     }
 }

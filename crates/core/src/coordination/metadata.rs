@@ -26,15 +26,15 @@ pub(super) fn check_leaves(path: &[String], leaves: &[(Path, String)]) -> Result
     let mut paths: Vec<&Path> = leaves.iter().map(|(path, _)| path).collect();
     paths.sort_unstable();
     let is_nested = |pair: &&[&Path]| pair[1].starts_with(pair[0]);
-    let wrong = paths.windows(2).find(is_nested).map(|pair| pair[0]);
-    match wrong.or_else(|| paths.iter().find(|leaf| !leaf.starts_with(path)).copied()) {
+    let conflict = paths.windows(2).find(is_nested).map(|pair| pair[0]);
+    match conflict.or_else(|| paths.iter().find(|leaf| !leaf.starts_with(path)).copied()) {
         Some(path) => Err(Refused::NotAnObject { path: path.clone() }),
         None => Ok(()),
     }
 }
 
-pub(super) fn cost(path: &[String], text: &str) -> u64 {
-    ENTRY_BYTES + (path.iter().map(String::len).sum::<usize>() + text.len()) as u64
+pub(super) fn entry_bytes(path: &[String], json: &str) -> u64 {
+    ENTRY_BYTES + (path.iter().map(String::len).sum::<usize>() + json.len()) as u64
 }
 
 impl MetadataTree {
@@ -42,24 +42,24 @@ impl MetadataTree {
         self.nbytes
     }
 
-    /// Checks that something may be stored at `path`: only an empty object may be a leaf above it.
+    /// Checks that `path` can be written: an ancestor that is a leaf must be an empty object.
     pub(super) fn check(&self, path: &[String]) -> Result<(), Refused> {
-        let above = (0..path.len()).find_map(|parts| self.leaves.get_key_value(&path[..parts]));
-        match above {
-            Some((above, text)) if text != EMPTY_OBJECT => Err(Refused::NotAnObject { path: above.clone() }),
+        let ancestor = (0..path.len()).find_map(|depth| self.leaves.get_key_value(&path[..depth]));
+        match ancestor {
+            Some((ancestor, json)) if json != EMPTY_OBJECT => Err(Refused::NotAnObject { path: ancestor.clone() }),
             _ => Ok(()),
         }
     }
 
     /// Replaces everything at `path` by these leaves. Returns the number of freed and of added bytes.
     pub(super) fn set(&mut self, path: &[String], leaves: &[(Path, String)]) -> (u64, u64) {
-        let before = self.nbytes;
+        let nbytes_before = self.nbytes;
         self.delete(path);
-        for parts in 0..path.len() {
-            self.remove(&path[..parts]);
+        for depth in 0..path.len() {
+            self.remove(&path[..depth]);
         }
-        let freed = before - self.nbytes;
-        let added = leaves.iter().map(|(path, text)| cost(path, text)).sum();
+        let freed = nbytes_before - self.nbytes;
+        let added = leaves.iter().map(|(path, json)| entry_bytes(path, json)).sum();
         self.leaves.extend(leaves.iter().cloned());
         self.nbytes += added;
         (freed, added)
@@ -67,26 +67,26 @@ impl MetadataTree {
 
     /// Removes one leaf and returns the number of freed bytes.
     fn remove(&mut self, path: &[String]) -> u64 {
-        let freed = self.leaves.remove_entry(path).map_or(0, |(path, text)| cost(&path, &text));
+        let freed = self.leaves.remove_entry(path).map_or(0, |(path, json)| entry_bytes(&path, &json));
         self.nbytes -= freed;
         freed
     }
 
     /// Deletes everything at `path` and returns the number of freed bytes, 0 if there was nothing.
     pub(super) fn delete(&mut self, path: &[String]) -> u64 {
-        let gone: Vec<Path> = self.below(path).map(|(path, _)| path.clone()).collect();
-        gone.iter().map(|path| self.remove(path)).sum()
+        let paths: Vec<Path> = self.subtree(path).map(|(path, _)| path.clone()).collect();
+        paths.iter().map(|path| self.remove(path)).sum()
     }
 
     /// The leaves at `path` and below it.
-    pub(super) fn below<'a>(&'a self, path: &'a [String]) -> impl Iterator<Item = (&'a Path, &'a String)> {
+    pub(super) fn subtree<'a>(&'a self, path: &'a [String]) -> impl Iterator<Item = (&'a Path, &'a String)> {
         self.leaves.range(path.to_vec()..).take_while(move |(leaf, _)| leaf.starts_with(path))
     }
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         let paths: Vec<&Path> = self.leaves.keys().collect();
-        assert_eq!(self.nbytes, self.leaves.iter().map(|(path, text)| cost(path, text)).sum::<u64>());
+        assert_eq!(self.nbytes, self.leaves.iter().map(|(path, json)| entry_bytes(path, json)).sum::<u64>());
         assert!(paths.windows(2).all(|pair| !pair[1].starts_with(pair[0])), "a leaf is below another: {paths:?}");
     }
 }

@@ -17,14 +17,14 @@ pub(super) struct CoordinationSession {
     pub(super) leases: BTreeSet<(LeaseName, u64)>,
 }
 
-fn cost(outcome: &Outcome) -> u64 {
+fn entry_bytes(outcome: &Outcome) -> u64 {
     ENTRY_BYTES + if let Outcome::Value(value) = outcome { value.len() as u64 } else { 0 }
 }
 
 impl CoordinationSession {
-    /// The size of the remembered results, in bytes.
+    /// The size of the cached results, in bytes.
     pub(super) fn nbytes(&self) -> u64 {
-        self.answers.values().map(|(_, outcome)| cost(outcome)).sum()
+        self.answers.values().map(|(_, outcome)| entry_bytes(outcome)).sum()
     }
 
     pub(super) fn answer(&self, number: u64) -> Option<(u64, Outcome)> {
@@ -38,12 +38,12 @@ impl CoordinationSession {
     /// Caches the result of a request. Returns its sequence number, and its size in bytes.
     pub(super) fn cache_result(&mut self, number: u64, outcome: Outcome) -> (u64, u64) {
         self.last_seq += 1;
-        let added = cost(&outcome);
+        let added = entry_bytes(&outcome);
         self.answers.insert(number, (self.last_seq, outcome));
         (self.last_seq, added)
     }
 
-    /// Forgets that a lease was granted, because it has ended and the session may not know of the grant yet.
+    /// Replaces the cached grant of an expired lease by a timeout, since the session may not have received it yet.
     pub(super) fn forget_grant(&mut self, token: u64) {
         for (_, outcome) in self.answers.values_mut().filter(|(_, outcome)| *outcome == Outcome::Granted(token)) {
             *outcome = Outcome::TimedOut;
@@ -51,12 +51,12 @@ impl CoordinationSession {
     }
 
     /// Discards the results that the session has acknowledged, and returns the number of freed bytes.
-    pub(super) fn acknowledge(&mut self, seen: u64) -> u64 {
+    pub(super) fn acknowledge(&mut self, acknowledged_seq: u64) -> u64 {
         let mut freed = 0;
         self.answers.retain(|_, (seq, outcome)| {
-            let is_kept = *seq > seen;
-            freed += if is_kept { 0 } else { cost(outcome) };
-            is_kept
+            let is_unacknowledged = *seq > acknowledged_seq;
+            freed += if is_unacknowledged { 0 } else { entry_bytes(outcome) };
+            is_unacknowledged
         });
         freed
     }

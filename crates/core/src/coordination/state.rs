@@ -11,10 +11,10 @@ use super::session::CoordinationSession;
 use super::topics::Topics;
 use super::{BYTES_MAX, METADATA_BYTES_MAX, SESSIONS_MAX, VALUES_BYTES_MAX};
 
-/// The size that each entry counts for in addition to its own bytes.
+/// The fixed overhead that is added to each entry's size.
 pub(super) const ENTRY_BYTES: u64 = 64;
 
-/// The state of locks, queues and all other primitives that survives a scheduler.
+/// The replicated state of locks, queues and the other primitives. It survives a scheduler failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coordination {
     /// The last token or generation that was issued.
@@ -46,12 +46,12 @@ struct GrantedLease {
     lease_ms: u32,
 }
 
-fn cost(name: &str, len: usize) -> u64 {
+fn entry_bytes(name: &str, len: usize) -> u64 {
     ENTRY_BYTES + (name.len() + len) as u64
 }
 
 impl Coordination {
-    /// Makes all further numbers greater than this one.
+    /// Ensures that all later tokens and generations are greater than `number`.
     pub fn number_from(&mut self, number: u64) {
         self.last_number = self.last_number.max(number);
     }
@@ -88,7 +88,7 @@ impl Coordination {
     pub(super) fn check(&self, change: &Change) -> Result<bool, Refused> {
         match change {
             Change::Acquire { of, limit, .. } => {
-                self.check_space(2 * cost(&of.name, 0), BYTES_MAX)?;
+                self.check_space(2 * entry_bytes(&of.name, 0), BYTES_MAX)?;
                 match self.leased.get(of) {
                     Some(leased) if leased.limit != *limit => Err(Refused::LimitDiffers { limit: leased.limit }),
                     Some(leased) => Ok((leased.leases.len() as u64) < u64::from(*limit)),
@@ -97,15 +97,15 @@ impl Coordination {
             }
             Change::Put { queue, maxsize, value } => {
                 let len = self.queues.get(queue).map_or(0, VecDeque::len) as u64;
-                self.check_space(cost(queue, 0) + cost("", value.len()), VALUES_BYTES_MAX)?;
+                self.check_space(entry_bytes(queue, 0) + entry_bytes("", value.len()), VALUES_BYTES_MAX)?;
                 Ok(*maxsize == 0 || len < *maxsize)
             }
             Change::Get { queue } => Ok(self.queues.contains_key(queue)),
-            Change::SetEvent(name) => self.check_space(cost(name, 0), BYTES_MAX),
-            Change::SetVariable { name, value } => self.check_space(cost(name, value.len()), VALUES_BYTES_MAX),
+            Change::SetEvent(name) => self.check_space(entry_bytes(name, 0), BYTES_MAX),
+            Change::SetVariable { name, value } => self.check_space(entry_bytes(name, value.len()), VALUES_BYTES_MAX),
             Change::SetMetadata { path, leaves } => {
                 self.metadata.check(path)?;
-                let added = leaves.iter().map(|(path, text)| metadata::cost(path, text)).sum();
+                let added = leaves.iter().map(|(path, text)| metadata::entry_bytes(path, text)).sum();
                 if self.metadata.nbytes() + added > METADATA_BYTES_MAX {
                     return Err(Refused::OutOfRoom);
                 }
@@ -115,7 +115,7 @@ impl Coordination {
                 if !self.topics.accepts_topic(topic) {
                     return Err(Refused::TooManyTopics);
                 }
-                self.check_space(self.topics.cost_of(topic, value), VALUES_BYTES_MAX)
+                self.check_space(self.topics.event_bytes(topic, value), VALUES_BYTES_MAX)
             }
             Change::PutBack { .. }
             | Change::Release { .. }
@@ -179,7 +179,7 @@ impl Coordination {
         None
     }
 
-    /// Applies steps that a quorum has agreed on.
+    /// Applies committed steps.
     pub fn apply(&mut self, steps: &[Step]) {
         for step in steps {
             self.step(step);
@@ -204,18 +204,18 @@ impl Coordination {
         match change {
             Change::Acquire { of, limit, lease_ms } => self.grant(session, of, *limit, *lease_ms),
             Change::Release { of, token } => {
-                let is_own = self.lease(of, *token).is_some_and(|lease| lease.session == session);
-                Outcome::Flag(is_own && self.end_lease(of, *token))
+                let is_holder = self.lease(of, *token).is_some_and(|lease| lease.session == session);
+                Outcome::Flag(is_holder && self.end_lease(of, *token))
             }
             Change::SetEvent(name) => {
                 if self.set.insert(name.clone()) {
-                    self.nbytes += cost(name, 0);
+                    self.nbytes += entry_bytes(name, 0);
                 }
                 Outcome::Done
             }
             Change::ClearEvent(name) => {
                 if self.set.remove(name) {
-                    self.nbytes -= cost(name, 0);
+                    self.nbytes -= entry_bytes(name, 0);
                 }
                 Outcome::Done
             }
@@ -232,7 +232,7 @@ impl Coordination {
             }
             Change::SetVariable { name, value } => {
                 self.delete_variable(name);
-                self.nbytes += cost(name, value.len());
+                self.nbytes += entry_bytes(name, value.len());
                 self.variables.insert(name.clone(), value.clone());
                 Outcome::Done
             }
@@ -248,7 +248,7 @@ impl Coordination {
                 Outcome::Flag(freed > 0)
             }
             Change::Log { topic, at_unix_ms, value } => {
-                self.nbytes += self.topics.cost_of(topic, value);
+                self.nbytes += self.topics.event_bytes(topic, value);
                 let (number, freed) = self.topics.log(topic, *at_unix_ms, value.clone());
                 self.nbytes -= freed;
                 Outcome::Count(number)
@@ -256,39 +256,39 @@ impl Coordination {
         }
     }
 
-    fn grant(&mut self, holder: SessionId, of: &LeaseName, limit: u32, lease_ms: u32) -> Outcome {
+    fn grant(&mut self, holder: SessionId, lease_name: &LeaseName, limit: u32, lease_ms: u32) -> Outcome {
         let Some(session) = self.sessions.get_mut(&holder) else { return Outcome::TimedOut };
-        if let Some(leased) = self.leased.get(of)
+        if let Some(leased) = self.leased.get(lease_name)
             && (leased.limit != limit || leased.leases.len() as u64 >= u64::from(limit))
         {
             return Outcome::TimedOut;
         }
         let nbytes = &mut self.nbytes;
-        let leased = self.leased.entry(of.clone()).or_insert_with(|| {
-            *nbytes += cost(&of.name, 0);
+        let leased = self.leased.entry(lease_name.clone()).or_insert_with(|| {
+            *nbytes += entry_bytes(&lease_name.name, 0);
             NamedLeases { limit, leases: BTreeMap::new() }
         });
         self.last_number += 1;
         leased.leases.insert(self.last_number, GrantedLease { session: holder, lease_ms });
-        session.leases.insert((of.clone(), self.last_number));
-        self.nbytes += cost(&of.name, 0);
+        session.leases.insert((lease_name.clone(), self.last_number));
+        self.nbytes += entry_bytes(&lease_name.name, 0);
         Outcome::Granted(self.last_number)
     }
 
-    fn lease(&self, of: &LeaseName, token: u64) -> Option<&GrantedLease> {
-        self.leased.get(of)?.leases.get(&token)
+    fn lease(&self, lease_name: &LeaseName, token: u64) -> Option<&GrantedLease> {
+        self.leased.get(lease_name)?.leases.get(&token)
     }
 
-    fn end_lease(&mut self, of: &LeaseName, token: u64) -> bool {
-        let Some(leased) = self.leased.get_mut(of) else { return false };
+    fn end_lease(&mut self, lease_name: &LeaseName, token: u64) -> bool {
+        let Some(leased) = self.leased.get_mut(lease_name) else { return false };
         let Some(lease) = leased.leases.remove(&token) else { return false };
         if leased.leases.is_empty() {
-            self.leased.remove(of);
-            self.nbytes -= cost(&of.name, 0);
+            self.leased.remove(lease_name);
+            self.nbytes -= entry_bytes(&lease_name.name, 0);
         }
-        self.nbytes -= cost(&of.name, 0);
+        self.nbytes -= entry_bytes(&lease_name.name, 0);
         if let Some(session) = self.sessions.get_mut(&lease.session) {
-            session.leases.remove(&(of.clone(), token));
+            session.leases.remove(&(lease_name.clone(), token));
         }
         true
     }
@@ -296,7 +296,7 @@ impl Coordination {
     fn put(&mut self, name: &str, value: &Bytes, at_front: bool) -> Outcome {
         let nbytes = &mut self.nbytes;
         let queue = self.queues.entry(name.to_owned()).or_insert_with(|| {
-            *nbytes += cost(name, 0);
+            *nbytes += entry_bytes(name, 0);
             VecDeque::new()
         });
         if at_front {
@@ -304,7 +304,7 @@ impl Coordination {
         } else {
             queue.push_back(value.clone())
         }
-        self.nbytes += cost("", value.len());
+        self.nbytes += entry_bytes("", value.len());
         Outcome::Done
     }
 
@@ -313,15 +313,15 @@ impl Coordination {
         let value = queue.pop_front();
         if queue.is_empty() {
             self.queues.remove(name);
-            self.nbytes -= cost(name, 0);
+            self.nbytes -= entry_bytes(name, 0);
         }
-        self.nbytes -= value.as_ref().map_or(0, |value| cost("", value.len()));
+        self.nbytes -= value.as_ref().map_or(0, |value| entry_bytes("", value.len()));
         value
     }
 
     fn delete_variable(&mut self, name: &str) -> bool {
         let deleted = self.variables.remove(name);
-        self.nbytes -= deleted.as_ref().map_or(0, |value| cost(name, value.len()));
+        self.nbytes -= deleted.as_ref().map_or(0, |value| entry_bytes(name, value.len()));
         deleted.is_some()
     }
 
@@ -336,7 +336,7 @@ impl Coordination {
             Read::Len(queue) => Some(Outcome::Count(self.queues.get(queue).map_or(0, VecDeque::len) as u64)),
             Read::Variable(name) => self.variables.get(name).cloned().map(Outcome::Value),
             Read::Metadata(path) => {
-                let leaves = self.metadata.below(path).map(|(path, text)| (path.clone(), text.clone()));
+                let leaves = self.metadata.subtree(path).map(|(path, text)| (path.clone(), text.clone()));
                 Some(Outcome::Leaves(leaves.collect()))
             }
             Read::Events { topic, after } => {
@@ -378,23 +378,23 @@ impl Coordination {
         let mut leases = BTreeSet::new();
         for (of, leased) in &self.leased {
             assert!(!leased.leases.is_empty() && leased.leases.len() <= leased.limit as usize, "{of:?}: {leased:?}");
-            nbytes += cost(&of.name, 0) * (1 + leased.leases.len() as u64);
+            nbytes += entry_bytes(&of.name, 0) * (1 + leased.leases.len() as u64);
             for (token, lease) in &leased.leases {
                 assert!(*token <= self.last_number, "a token was never issued");
                 leases.insert((lease.session, of.clone(), *token));
             }
         }
-        let of_sessions = self
+        let session_leases = self
             .sessions
             .iter()
             .flat_map(|(id, session)| session.leases.iter().map(|(of, token)| (*id, of.clone(), *token)));
-        assert_eq!(of_sessions.collect::<BTreeSet<_>>(), leases, "sessions know their leases");
-        nbytes += self.set.iter().map(|name| cost(name, 0)).sum::<u64>();
+        assert_eq!(session_leases.collect::<BTreeSet<_>>(), leases, "sessions know their leases");
+        nbytes += self.set.iter().map(|name| entry_bytes(name, 0)).sum::<u64>();
         for (name, values) in &self.queues {
             assert!(!values.is_empty(), "an empty queue is kept");
-            nbytes += cost(name, 0) + values.iter().map(|value| cost("", value.len())).sum::<u64>();
+            nbytes += entry_bytes(name, 0) + values.iter().map(|value| entry_bytes("", value.len())).sum::<u64>();
         }
-        nbytes += self.variables.iter().map(|(name, value)| cost(name, value.len())).sum::<u64>();
+        nbytes += self.variables.iter().map(|(name, value)| entry_bytes(name, value.len())).sum::<u64>();
         self.metadata.check_invariants();
         nbytes += self.metadata.nbytes() + self.topics.nbytes();
         assert_eq!(nbytes, self.nbytes, "bytes are counted");

@@ -27,14 +27,14 @@ struct Topic {
     nbytes: u64,
 }
 
-fn cost(value: &str) -> u64 {
+fn entry_bytes(value: &str) -> u64 {
     ENTRY_BYTES + value.len() as u64
 }
 
 impl Topics {
     #[cfg(test)]
     pub(super) fn nbytes(&self) -> u64 {
-        self.topics.iter().map(|(name, topic)| cost(name) + topic.nbytes).sum()
+        self.topics.iter().map(|(name, topic)| entry_bytes(name) + topic.nbytes).sum()
     }
 
     /// True if this topic exists or may be created.
@@ -43,22 +43,22 @@ impl Topics {
     }
 
     /// The number of bytes that one more event adds, before older ones are dropped.
-    pub(super) fn cost_of(&self, name: &str, value: &str) -> u64 {
-        cost(value) + if self.topics.contains_key(name) { 0 } else { cost(name) }
+    pub(super) fn event_bytes(&self, name: &str, value: &str) -> u64 {
+        entry_bytes(value) + if self.topics.contains_key(name) { 0 } else { entry_bytes(name) }
     }
 
     /// Adds an event. Returns its number, and the number of bytes that older events have freed.
     pub(super) fn log(&mut self, name: &str, at_unix_ms: u64, value: String) -> (u64, u64) {
         let topic = self.topics.entry(name.to_owned()).or_default();
         topic.last += 1;
-        topic.nbytes += cost(&value);
+        topic.nbytes += entry_bytes(&value);
         topic.events.push_back(Logged { number: topic.last, at_unix_ms, value });
         let mut freed = 0;
         while topic.events.len() > TOPIC_EVENTS_MAX || topic.nbytes > TOPIC_BYTES_MAX {
             let Some(oldest) = topic.events.pop_front() else { break };
-            let gone = cost(&oldest.value);
-            topic.nbytes -= gone;
-            freed += gone;
+            let dropped_bytes = entry_bytes(&oldest.value);
+            topic.nbytes -= dropped_bytes;
+            freed += dropped_bytes;
         }
         (topic.last, freed)
     }
@@ -77,9 +77,9 @@ impl Topics {
         let first = topic.events.partition_point(|event| event.number <= after);
         let mut nbytes = 0;
         let events = topic.events.range(first..).take(REPLY_EVENTS_MAX).take_while(|event| {
-            let has_room = nbytes < REPLY_BYTES_MAX;
+            let fits = nbytes < REPLY_BYTES_MAX;
             nbytes += event.value.len();
-            has_room
+            fits
         });
         events.cloned().collect()
     }

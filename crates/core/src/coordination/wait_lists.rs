@@ -40,8 +40,8 @@ impl WaitListName {
         }
     }
 
-    /// The list whose requests may be possible after this change.
-    pub(super) fn after(change: &Change) -> Option<WaitListName> {
+    /// The wait list that this change may unblock.
+    pub(super) fn unblocked_by(change: &Change) -> Option<WaitListName> {
         match change {
             Change::Release { of, .. } => Some(WaitListName::Lease(of.clone())),
             Change::Put { queue, .. } | Change::PutBack { queue, .. } => Some(WaitListName::Value(queue.clone())),
@@ -98,11 +98,11 @@ impl WaitLists {
 
     pub(super) fn add(&mut self, waiter: Waiter) {
         self.last_ticket += 1;
-        self.put_back(self.last_ticket, waiter);
+        self.reinsert(self.last_ticket, waiter);
     }
 
     /// Reinserts a removed request at its original position.
-    pub(super) fn put_back(&mut self, ticket: Ticket, waiter: Waiter) {
+    pub(super) fn reinsert(&mut self, ticket: Ticket, waiter: Waiter) {
         self.lists.entry(waiter.list.clone()).or_default().insert(ticket);
         self.by_request.insert(waiter.request, ticket);
         self.deadlines.extend(waiter.deadline.map(|deadline| (deadline, ticket)));
@@ -130,13 +130,13 @@ impl WaitLists {
         tickets.filter_map(|ticket| Some((*ticket, self.waiters.get(ticket)?)))
     }
 
-    /// The requests whose wait is over.
+    /// The requests whose deadline has passed.
     pub(super) fn overdue(&self, now: Time) -> Vec<Ticket> {
         self.deadlines.range(..=(now, Ticket::MAX)).map(|(_, ticket)| *ticket).collect()
     }
 
     /// The waiting requests that came over this link.
-    pub(super) fn of_link(&self, link: LinkId) -> Vec<Ticket> {
+    pub(super) fn tickets_of_link(&self, link: LinkId) -> Vec<Ticket> {
         self.waiters.iter().filter(|(_, waiter)| waiter.link == link).map(|(ticket, _)| *ticket).collect()
     }
 

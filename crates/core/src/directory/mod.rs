@@ -4,8 +4,8 @@
 //! decides nothing else until all expected nodes have reported, or [`RECOVERY_US`] microseconds have passed.
 //!
 //! ```text
-//! spawn: Logging -> Starting -> Running -> Waiting -> Starting ...      ended, or its node is lost; as its policy says
-//!                                   \-> Forgetting -> (free)            stopped, or given up
+//! spawn: Logging -> Starting -> Running -> Waiting -> Starting ...      exit or node loss, per the restart policy
+//!                                   \-> Forgetting -> (free)            stopped, or failed permanently
 //! ```
 //!
 //! A name has one holder in a term. Any other actor that claims to hold it is told to stop. The directory never starts
@@ -50,7 +50,7 @@ const PENDING_MAX: usize = 65_536;
 const TYPES_MAX: usize = 4_096;
 /// The number of permanently failed actors whose reason is remembered.
 const FAILED_MAX: usize = 1_024;
-/// The number of free names of which the directory remembers the last registration.
+/// The number of released names whose last registration is retained.
 const FREED_MAX: usize = 10_000;
 
 /// A link of a node or client to the directory. An id is never used twice.
@@ -209,9 +209,9 @@ impl Directory {
 
     fn on_linked(&mut self, link: LinkId, node: NodeId, effects: &mut Effects) {
         let entry = self.nodes.entry(node).or_default();
-        if let Some(before) = entry.link.replace(link) {
-            self.links.remove(&before);
-            effects.to_close.push(before);
+        if let Some(old_link) = entry.link.replace(link) {
+            self.links.remove(&old_link);
+            effects.to_close.push(old_link);
         }
         entry.lost_at = None;
         entry.unreported = Some(entry.registered.union(&entry.spawned).cloned().collect());
@@ -231,14 +231,14 @@ impl Directory {
         if let Some((expected, _)) = &mut self.recovery {
             expected.remove(&node);
         }
-        let Some(gone) = self.nodes.remove(&node) else { return };
-        if let Some(link) = gone.link {
+        let Some(lost_node) = self.nodes.remove(&node) else { return };
+        if let Some(link) = lost_node.link {
             self.links.remove(&link);
             effects.to_close.push(link);
         }
-        gone.registered.iter().for_each(|name| drop(self.registered.remove(name)));
-        for name in gone.spawned {
-            self.on_actor_ended(now, &name, &EndCause::NodeLost(gone.info.name.clone()), effects);
+        lost_node.registered.iter().for_each(|name| drop(self.registered.remove(name)));
+        for name in lost_node.spawned {
+            self.on_actor_ended(now, &name, &EndCause::NodeLost(lost_node.info.name.clone()), effects);
         }
     }
 
@@ -253,7 +253,7 @@ impl Directory {
                 }
             }
             FromNode::Names { names, is_last } => {
-                names.into_iter().for_each(|held| self.on_held(link, node, held, effects));
+                names.into_iter().for_each(|reported| self.on_reported_name(link, node, reported, effects));
                 if is_last {
                     self.on_report_complete(now, link, node, effects);
                 }
@@ -278,20 +278,20 @@ impl Directory {
     }
 
     /// Handles a node's report that its actor holds a name.
-    fn on_held(&mut self, link: LinkId, node: NodeId, held: HeldName, effects: &mut Effects) {
+    fn on_reported_name(&mut self, link: LinkId, node: NodeId, reported: HeldName, effects: &mut Effects) {
         if let Some(unreported) = self.nodes.get_mut(&node).and_then(|node| node.unreported.as_mut()) {
-            unreported.remove(&held.name);
+            unreported.remove(&reported.name);
         }
-        let is_holder = match held.spawned {
-            Some((id, incarnation)) => self.adopt(node, &held, id, incarnation, effects),
-            None => self.register(node, &held.name, held.actor, &held.type_name).is_ok(),
+        let is_holder = match reported.spawned {
+            Some((id, incarnation)) => self.adopt(node, &reported, id, incarnation, effects),
+            None => self.register(node, &reported.name, reported.actor, &reported.type_name).is_ok(),
         };
         if !is_holder {
-            effects.send(link, ToNode::Stop { name: held.name, actor: held.actor, is_over: false });
+            effects.send(link, ToNode::Stop { name: reported.name, actor: reported.actor, is_over: false });
         }
     }
 
-    /// Ends a node's report. Actors that it has not named have ended while the node had no link.
+    /// Completes a node's report. Unreported actors have exited while the node was disconnected.
     fn on_report_complete(&mut self, now: Time, link: LinkId, node: NodeId, effects: &mut Effects) {
         let unreported = self.nodes.get_mut(&node).and_then(|node| node.unreported.take()).unwrap_or_default();
         for name in unreported {
@@ -319,7 +319,7 @@ impl Directory {
             let problem = format!("an actor with the name {name} is spawned, but is not running at the moment");
             return Err(holder.unwrap_or(Answer::Problem(problem)));
         }
-        // If the same node held the name, its earlier actor has ended, as the node knows best.
+        // If the same node held the name, its earlier actor has exited: the node is authoritative.
         if let Some(holder) = self.registered.get(name).filter(|holder| holder.node != node) {
             return Err(Answer::Taken(holder.node));
         }
@@ -327,8 +327,10 @@ impl Directory {
         if self.registered.len() + self.spawned.len() >= NAMES_MAX {
             return Err(Answer::Problem(format!("the limit of {NAMES_MAX} names is reached")));
         }
-        let Some(at) = self.nodes.get_mut(&node) else { return Err(Answer::Problem("its link is closed".to_owned())) };
-        at.registered.insert(name.to_owned());
+        let Some(known_node) = self.nodes.get_mut(&node) else {
+            return Err(Answer::Problem("its link is closed".to_owned()));
+        };
+        known_node.registered.insert(name.to_owned());
         self.registered.insert(name.to_owned(), Holder { node, actor, type_name: type_name.to_owned() });
         self.failed.retain(|(failed, _)| failed != name);
         self.count_registration(name, (node, actor));
@@ -353,16 +355,16 @@ impl Directory {
         }
     }
 
-    fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, question: Ask, effects: &mut Effects) {
-        let is_known = matches!(&question, Ask::Find(name) if self.holder(name).is_some());
+    fn on_request(&mut self, reply_to: ReplyTo, node: NodeId, request: Ask, effects: &mut Effects) {
+        let is_known = matches!(&request, Ask::Find(name) if self.holder(name).is_some());
         if self.recovery.is_some() && !is_known {
             if self.pending.len() < PENDING_MAX {
-                return self.pending.push((reply_to, question));
+                return self.pending.push((reply_to, request));
             }
-            let problem = "too many requests wait for the nodes to report their actors: try again later";
+            let problem = "too many requests are waiting for the nodes to report their actors: try again later";
             return effects.answer(reply_to, Answer::Problem(problem.to_owned()));
         }
-        match question {
+        match request {
             Ask::Find(name) => {
                 if !self.spawned.get_mut(&name).is_some_and(|spawned| spawned.defer_lookup(reply_to)) {
                     effects.answer(reply_to, self.find(&name));
@@ -417,9 +419,10 @@ impl Directory {
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
-        let is_over = |node: &KnownNode| node.lost_at.is_some_and(|at| now.micros_since(at) >= GRACE_US);
-        let gone: Vec<NodeId> = self.nodes.iter().filter(|(_, node)| is_over(node)).map(|(node, _)| *node).collect();
-        gone.into_iter().for_each(|node| self.on_node_gone(now, node, effects));
+        let is_expired = |node: &KnownNode| node.lost_at.is_some_and(|at| now.micros_since(at) >= GRACE_US);
+        let expired_nodes: Vec<NodeId> =
+            self.nodes.iter().filter(|(_, node)| is_expired(node)).map(|(node, _)| *node).collect();
+        expired_nodes.into_iter().for_each(|node| self.on_node_gone(now, node, effects));
         self.start_due_actors(now, effects);
     }
 
@@ -434,13 +437,13 @@ impl Directory {
         let from = if expected.is_empty() { now } else { Time(now.0 + GRACE_US - RECOVERY_US) };
         self.recovery = None;
         for spawned in self.spawned.values_mut() {
-            if let SpawnPhase::Waiting { from: at } = &mut spawned.phase {
-                *at = from.max(*at);
+            if let SpawnPhase::Waiting { from: not_before } = &mut spawned.phase {
+                *not_before = from.max(*not_before);
             }
         }
-        for ((link, ask), question) in std::mem::take(&mut self.pending) {
+        for ((link, ask), request) in std::mem::take(&mut self.pending) {
             if let Some(&node) = self.links.get(&link) {
-                self.on_request((link, ask), node, question, effects);
+                self.on_request((link, ask), node, request, effects);
             }
         }
         self.start_due_actors(now, effects);
@@ -450,15 +453,15 @@ impl Directory {
     pub fn check(&self) {
         assert!(self.registered.keys().all(|name| !self.spawned.contains_key(name)), "a name is held twice");
         for (name, holder) in &self.registered {
-            assert!(self.nodes[&holder.node].registered.contains(name), "{name} is held by a node that does not know");
+            assert!(self.nodes[&holder.node].registered.contains(name), "{name} is missing from the names of its node");
         }
         for (name, spawned) in &self.spawned {
-            let on: Vec<&NodeId> =
+            let hosts: Vec<&NodeId> =
                 self.nodes.iter().filter(|(_, node)| node.spawned.contains(name)).map(|(node, _)| node).collect();
-            assert_eq!(spawned.current_node().iter().collect::<Vec<_>>(), on, "{name} is listed on the wrong node");
+            assert_eq!(spawned.current_node().iter().collect::<Vec<_>>(), hosts, "{name} is listed on the wrong node");
         }
-        let held = |node: &KnownNode| node.registered.len();
-        assert_eq!(self.nodes.values().map(held).sum::<usize>(), self.registered.len());
+        let name_count = |node: &KnownNode| node.registered.len();
+        assert_eq!(self.nodes.values().map(name_count).sum::<usize>(), self.registered.len());
         assert_eq!(self.spawned.values().map(|spawned| spawned.spec.args.len()).sum::<usize>(), self.spawned_bytes);
         assert!(self.links.iter().all(|(link, node)| self.nodes[node].link == Some(*link)));
     }

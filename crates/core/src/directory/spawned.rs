@@ -15,7 +15,7 @@ const BACKOFF_US: u64 = 100_000;
 /// The longest wait after a failure, in microseconds.
 const BACKOFF_US_MAX: u64 = 12_800_000;
 /// The window in which failures are counted if the restart policy has none, in microseconds.
-const FAILURES_US: u64 = 60_000_000;
+const FAILURE_WINDOW_US: u64 = 60_000_000;
 /// The maximum number of failures that are remembered for each actor.
 const FAILURES_MAX: usize = 1_024;
 /// The delay before placement or a ledger write is retried, in microseconds.
@@ -38,7 +38,7 @@ pub(super) struct SpawnedActor {
     /// The times of the failures that count.
     failures: VecDeque<Time>,
     /// The node that ran the actor last.
-    last: Option<NodeId>,
+    last_node: Option<NodeId>,
     pub(super) restarts: u32,
     pub(super) problem: Option<String>,
 }
@@ -53,12 +53,12 @@ pub(super) enum SpawnPhase {
     Starting { node: NodeId, incarnation: Incarnation },
     /// The actor runs.
     Running { holder: Holder, incarnation: Incarnation },
-    /// The actor is being removed from the ledger, and its holder stops afterwards. If the ledger could not do it, it
-    /// is asked again at the time `retry_at`.
+    /// The actor is being removed from the ledger, and its holder is stopped afterwards. A failed ledger write is
+    /// retried at `retry_at`.
     Forgetting { holder: Option<(Holder, Incarnation)>, waiters: Vec<ReplyTo>, retry_at: Option<Time> },
 }
 
-/// The way in which an actor has ended.
+/// The reason why an actor terminated.
 #[derive(Debug)]
 pub(super) enum EndCause {
     Stopped,
@@ -74,7 +74,7 @@ pub(super) enum EndCause {
 impl EndCause {
     fn describe(&self) -> String {
         match self {
-            EndCause::Stopped => "it ended by itself".to_owned(),
+            EndCause::Stopped => "it stopped itself".to_owned(),
             EndCause::Panicked => "it panicked".to_owned(),
             EndCause::StartFailed(problem) => format!("it could not be created: {problem}"),
             EndCause::EndedUnlinked => "it ended while its node had no link to the scheduler".to_owned(),
@@ -86,7 +86,7 @@ impl EndCause {
 impl SpawnedActor {
     fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
         let (waiters, failures) = Default::default();
-        SpawnedActor { spec, phase, waiters, lookups: None, failures, last: None, restarts: 0, problem: None }
+        SpawnedActor { spec, phase, waiters, lookups: None, failures, last_node: None, restarts: 0, problem: None }
     }
 
     /// An actor from the ledger, which may still run somewhere.
@@ -124,7 +124,7 @@ impl SpawnedActor {
 
     /// The actor's current node, or else its last one.
     pub(super) fn node(&self) -> Option<NodeId> {
-        self.current_node().or(self.last)
+        self.current_node().or(self.last_node)
     }
 
     pub(super) fn state(&self) -> ActorState {
@@ -140,23 +140,23 @@ impl SpawnedActor {
 impl Directory {
     pub(super) fn insert(&mut self, spawned: SpawnedActor) {
         self.spawned_bytes += spawned.spec.args.len();
-        if let Some(before) = self.spawned.insert(spawned.spec.name.clone(), spawned) {
-            self.spawned_bytes -= before.spec.args.len();
+        if let Some(replaced) = self.spawned.insert(spawned.spec.name.clone(), spawned) {
+            self.spawned_bytes -= replaced.spec.args.len();
         }
     }
 
     /// Removes an actor. The caller must notify the node that runs it.
     fn remove(&mut self, name: &str) {
-        self.leave_node(name);
+        self.remove_from_node(name);
         if let Some(spawned) = self.spawned.remove(name) {
             self.spawned_bytes -= spawned.spec.args.len();
         }
     }
 
     /// Removes an actor from its node.
-    fn leave_node(&mut self, name: &str) {
-        if let Some(on) = self.spawned.get(name).and_then(SpawnedActor::current_node)
-            && let Some(node) = self.nodes.get_mut(&on)
+    fn remove_from_node(&mut self, name: &str) {
+        if let Some(host) = self.spawned.get(name).and_then(SpawnedActor::current_node)
+            && let Some(node) = self.nodes.get_mut(&host)
         {
             node.spawned.remove(name);
         }
@@ -169,8 +169,10 @@ impl Directory {
             match &spawned.phase {
                 SpawnPhase::Running { holder, .. } => effects.answer(reply_to, Answer::Held(Some(holder.clone()))),
                 _ if spawned.waiters.len() < WAITERS_MAX => spawned.waiters.push(reply_to),
-                _ => effects
-                    .answer(reply_to, Answer::Problem("too many requests wait for this actor to start".to_owned())),
+                _ => effects.answer(
+                    reply_to,
+                    Answer::Problem("too many requests are waiting for this actor to start".to_owned()),
+                ),
             }
             return;
         }
@@ -222,7 +224,10 @@ impl Directory {
             if waiters.len() < WAITERS_MAX {
                 waiters.push(reply_to);
             } else {
-                effects.answer(reply_to, Answer::Problem("too many requests wait for this actor to stop".to_owned()));
+                effects.answer(
+                    reply_to,
+                    Answer::Problem("too many requests are waiting for this actor to stop".to_owned()),
+                );
             }
         }
     }
@@ -241,7 +246,7 @@ impl Directory {
             SpawnPhase::Starting { .. } | SpawnPhase::Logging | SpawnPhase::Waiting { .. } => None,
         };
         if holder.is_none() {
-            self.leave_node(name);
+            self.remove_from_node(name);
         }
         if let Some(spawned) = self.spawned.get_mut(name) {
             spawned.phase = SpawnPhase::Forgetting { holder, waiters: Vec::new(), retry_at: None };
@@ -309,7 +314,8 @@ impl Directory {
         effects: &mut Effects,
     ) {
         let is_awaited = self.spawned.get(name).is_some_and(|spawned| {
-            matches!(spawned.phase, SpawnPhase::Starting { node: on, incarnation: of } if on == node && of == incarnation)
+            matches!(spawned.phase, SpawnPhase::Starting { node: host, incarnation: expected }
+                if host == node && expected == incarnation)
         });
         let link = self.nodes.get(&node).and_then(|node| node.link);
         match outcome {
@@ -325,25 +331,25 @@ impl Directory {
     }
 
     /// True if the node runs this incarnation of the actor, as far as the directory knows.
-    pub(super) fn runs(&self, node: NodeId, name: &str, of: Incarnation) -> bool {
+    pub(super) fn runs(&self, node: NodeId, name: &str, expected: Incarnation) -> bool {
         match self.spawned.get(name).map(|spawned| &spawned.phase) {
             Some(
                 SpawnPhase::Running { holder, incarnation }
                 | SpawnPhase::Forgetting { holder: Some((holder, incarnation)), .. },
-            ) => holder.node == node && *incarnation == of,
+            ) => holder.node == node && *incarnation == expected,
             _ => false,
         }
     }
 
     fn set_running(&mut self, name: &str, node: NodeId, actor: u64, incarnation: Incarnation, effects: &mut Effects) {
-        self.leave_node(name);
-        let Some((spawned, at)) = self.spawned.get_mut(name).zip(self.nodes.get_mut(&node)) else { return };
-        at.spawned.insert(name.to_owned());
+        self.remove_from_node(name);
+        let Some((spawned, known_node)) = self.spawned.get_mut(name).zip(self.nodes.get_mut(&node)) else { return };
+        known_node.spawned.insert(name.to_owned());
         let holder = Holder { node, actor, type_name: spawned.spec.type_name.clone() };
         for reply_to in spawned.waiters.drain(..) {
             effects.answer(reply_to, Answer::Held(Some(holder.clone())));
         }
-        spawned.last = Some(node);
+        spawned.last_node = Some(node);
         spawned.phase = SpawnPhase::Running { holder, incarnation };
         spawned.answer_lookups(effects);
     }
@@ -352,12 +358,14 @@ impl Directory {
     pub(super) fn adopt(
         &mut self,
         node: NodeId,
-        held: &HeldName,
+        reported: &HeldName,
         id: u64,
         incarnation: Incarnation,
         effects: &mut Effects,
     ) -> bool {
-        let Some(spawned) = self.spawned.get(&held.name).filter(|spawned| spawned.spec.id == id) else { return false };
+        let Some(spawned) = self.spawned.get(&reported.name).filter(|spawned| spawned.spec.id == id) else {
+            return false;
+        };
         if incarnation.term == self.term {
             self.last_incarnation = self.last_incarnation.max(incarnation.number);
         }
@@ -365,31 +373,32 @@ impl Directory {
             SpawnPhase::Logging | SpawnPhase::Forgetting { holder: None, .. } => return false,
             SpawnPhase::Forgetting { holder: Some((holder, _)), .. } => return holder.node == node,
             SpawnPhase::Waiting { .. } => {}
-            SpawnPhase::Starting { incarnation: later, .. } if *later > incarnation => return false,
+            SpawnPhase::Starting { incarnation: current, .. } if *current > incarnation => return false,
             // The node's answer to the order to start is still on its way.
             SpawnPhase::Starting { .. } => {}
-            SpawnPhase::Running { incarnation: later, .. } if *later > incarnation => return false,
+            SpawnPhase::Running { incarnation: current, .. } if *current > incarnation => return false,
             SpawnPhase::Running { holder, .. } if holder.node == node => {}
             SpawnPhase::Running { holder, .. } => {
                 // The other actor was believed to be lost, or is lost. The later incarnation counts.
                 if let Some(link) = self.nodes.get(&holder.node).and_then(|node| node.link) {
-                    effects.send(link, ToNode::Stop { name: held.name.clone(), actor: holder.actor, is_over: false });
+                    effects
+                        .send(link, ToNode::Stop { name: reported.name.clone(), actor: holder.actor, is_over: false });
                 }
             }
         }
-        self.set_running(&held.name, node, held.actor, incarnation, effects);
+        self.set_running(&reported.name, node, reported.actor, incarnation, effects);
         true
     }
 
     /// Handles the end of an actor, as its restart policy demands.
     pub(super) fn on_actor_ended(&mut self, now: Time, name: &str, cause: &EndCause, effects: &mut Effects) {
-        self.leave_node(name);
+        self.remove_from_node(name);
         let Some(spawned) = self.spawned.get_mut(name) else { return };
         if let SpawnPhase::Forgetting { holder, .. } = &mut spawned.phase {
             *holder = None;
             return;
         }
-        spawned.last = spawned.current_node().or(spawned.last);
+        spawned.last_node = spawned.current_node().or(spawned.last_node);
         spawned.phase = SpawnPhase::Waiting { from: now };
         spawned.problem = Some(cause.describe());
         spawned.answer_lookups(effects);
@@ -411,7 +420,7 @@ impl Directory {
         }
         let (max, within) = match spawned.spec.restart {
             Restart::OnFailure { max, within } => (Some(max), u64::try_from(within.as_micros()).unwrap_or(u64::MAX)),
-            Restart::Never | Restart::Always => (None, FAILURES_US),
+            Restart::Never | Restart::Always => (None, FAILURE_WINDOW_US),
         };
         spawned.failures.push_back(now);
         spawned.failures.retain(|at| now.micros_since(*at) <= within);
@@ -462,15 +471,15 @@ impl Directory {
     /// Starts an actor on a node, or schedules a retry if no node can host it.
     fn start_actor(&mut self, now: Time, name: &str, effects: &mut Effects) {
         let Some(spawned) = self.spawned.get(name) else { return };
-        let (spec, chosen) = (spawned.spec.clone(), self.choose_node(&spawned.spec, spawned.last));
+        let (spec, chosen) = (spawned.spec.clone(), self.choose_node(&spawned.spec, spawned.last_node));
         let Some(spawned) = self.spawned.get_mut(name) else { return };
         match chosen {
             Ok(node) => {
-                let Some(at) = self.nodes.get_mut(&node) else { return };
+                let Some(known_node) = self.nodes.get_mut(&node) else { return };
                 self.last_incarnation += 1;
                 let incarnation = Incarnation { term: self.term, number: self.last_incarnation };
-                at.spawned.insert(name.to_owned());
-                effects.to_nodes.extend(at.link.map(|link| (link, ToNode::Start { spec, incarnation })));
+                known_node.spawned.insert(name.to_owned());
+                effects.to_nodes.extend(known_node.link.map(|link| (link, ToNode::Start { spec, incarnation })));
                 spawned.phase = SpawnPhase::Starting { node, incarnation };
             }
             Err(problem) => {
@@ -482,11 +491,11 @@ impl Directory {
     }
 
     /// Chooses an actor's node, preferring the one that ran it last. The error explains why there is none.
-    fn choose_node(&self, spec: &ActorSpec, last: Option<NodeId>) -> Result<NodeId, String> {
-        let mut lacking = Vec::new();
-        let mut full = Vec::new();
+    fn choose_node(&self, spec: &ActorSpec, last_node: Option<NodeId>) -> Result<NodeId, String> {
+        let mut nodes_without_type = Vec::new();
+        let mut full_nodes = Vec::new();
         let mut best: Option<(usize, NodeId)> = None;
-        let mut fitting = 0;
+        let mut matching_nodes = 0;
         for (&id, node) in self.nodes.iter().filter(|(_, node)| node.link.is_some() && node.info.can_host) {
             let is_selected = match &spec.placement {
                 Placement::Node(name) => {
@@ -497,35 +506,35 @@ impl Directory {
             if !is_selected {
                 continue;
             }
-            fitting += 1;
+            matching_nodes += 1;
             if !has_type(node, &spec.type_name) {
-                lacking.push(node.info.name.clone());
+                nodes_without_type.push(node.info.name.clone());
                 continue;
             }
             if node.spawned.len() >= SPAWNED_ON_NODE_MAX {
-                full.push(node.info.name.clone());
+                full_nodes.push(node.info.name.clone());
                 continue;
             }
-            if last == Some(id) || spec.placement == Placement::Near(id) && last.is_none() {
+            if last_node == Some(id) || spec.placement == Placement::Near(id) && last_node.is_none() {
                 return Ok(id);
             }
             let candidate = (node.spawned.len(), id);
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
         }
-        if let (Placement::Node(name), true) = (&spec.placement, fitting > 1) {
-            return Err(format!("{name} matches {fitting} nodes: give more digits of the id"));
+        if let (Placement::Node(name), true) = (&spec.placement, matching_nodes > 1) {
+            return Err(format!("{name} matches {matching_nodes} nodes: give more digits of the id"));
         }
         best.map(|(_, node)| node).ok_or_else(|| {
             let type_name = &spec.type_name;
             match &spec.placement {
-                _ if !full.is_empty() => format!(
+                _ if !full_nodes.is_empty() => format!(
                     "each of the nodes [{}] has reached the limit of {SPAWNED_ON_NODE_MAX} spawned actors",
-                    full.join(", ")
+                    full_nodes.join(", ")
                 ),
-                _ if !lacking.is_empty() => format!(
+                _ if !nodes_without_type.is_empty() => format!(
                     "the programs of the nodes [{}] cannot create actors of type {type_name}: start them from the \
                      program that has `#[starling::actor] impl RemoteActor for` it",
-                    lacking.join(", ")
+                    nodes_without_type.join(", ")
                 ),
                 Placement::Node(name) => format!("no node that hosts actors is called {name}"),
                 Placement::Any | Placement::Near(_) => {

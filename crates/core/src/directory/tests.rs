@@ -17,21 +17,21 @@ struct Env {
     directory: Directory,
     now: Time,
     effects: Effects,
-    links: u64,
+    link_count: u64,
     nodes: BTreeMap<u8, NodeModel>,
     /// The actors in the ledger.
     ledger: BTreeMap<String, Arc<ActorSpec>>,
     /// True if the ledger can be written.
     has_quorum: bool,
     answers: BTreeMap<u64, Answer>,
-    asks: u64,
+    request_count: u64,
 }
 
 /// A simulated node that follows the protocol.
 #[derive(Default)]
 struct NodeModel {
     link: Option<LinkId>,
-    held: BTreeMap<String, HeldName>,
+    held_names: BTreeMap<String, HeldName>,
     /// The actors that the node was told to start. They start when the test calls `start_actors`.
     starting: Vec<(Arc<ActorSpec>, Incarnation)>,
     actors: u64,
@@ -43,12 +43,12 @@ impl Env {
             directory: Directory::new(Term(1), Time(0), []),
             now: Time(0),
             effects: Effects::default(),
-            links: 0,
+            link_count: 0,
             nodes: (0..nodes).map(|number| (number, NodeModel::default())).collect(),
             ledger: BTreeMap::new(),
             has_quorum: true,
             answers: BTreeMap::new(),
-            asks: 0,
+            request_count: 0,
         };
         env.event(Event::Tick);
         (0..nodes).for_each(|number| env.link(number));
@@ -80,7 +80,7 @@ impl Env {
                         ToNode::Confirmed => {}
                         ToNode::Start { spec, incarnation } => node.starting.push((spec, incarnation)),
                         ToNode::Stop { name, actor, .. } => {
-                            node.held.retain(|_, held| held.name != name || held.actor != actor);
+                            node.held_names.retain(|_, entry| entry.name != name || entry.actor != actor);
                         }
                     }
                 }
@@ -108,13 +108,13 @@ impl Env {
     }
 
     fn link(&mut self, number: u8) {
-        self.links += 1;
-        let link = LinkId(self.links);
+        self.link_count += 1;
+        let link = LinkId(self.link_count);
         let model = self.nodes.get_mut(&number).unwrap();
         model.link = Some(link);
         // The directory orders unfinished actors again if it still wants them.
         model.starting.clear();
-        let names = model.held.values().cloned().collect();
+        let names = model.held_names.values().cloned().collect();
         self.event(Event::Linked { link, node: node(number) });
         let info = NodeInfo { name: format!("n{number}"), can_host: true, types: vec!["Counter".to_owned()] };
         self.from(number, FromNode::Introduce(info));
@@ -139,8 +139,8 @@ impl Env {
     }
 
     fn ask(&mut self, number: u8, question: Ask) -> Option<Answer> {
-        self.asks += 1;
-        let ask = self.asks;
+        self.request_count += 1;
+        let ask = self.request_count;
         self.from(number, FromNode::Ask { ask, question });
         self.answers.get(&ask).cloned()
     }
@@ -152,8 +152,8 @@ impl Env {
         let question = Ask::Claim { name: name.to_owned(), actor, type_name: "Counter".to_owned() };
         let answer = self.ask(number, question);
         if answer == Some(Answer::Done) {
-            let held = HeldName { name: name.to_owned(), actor, type_name: "Counter".to_owned(), spawned: None };
-            self.nodes.get_mut(&number).unwrap().held.insert(name.to_owned(), held);
+            let held_name = HeldName { name: name.to_owned(), actor, type_name: "Counter".to_owned(), spawned: None };
+            self.nodes.get_mut(&number).unwrap().held_names.insert(name.to_owned(), held_name);
         }
         answer
     }
@@ -165,19 +165,19 @@ impl Env {
     /// Starts a node's pending actors.
     fn start_actors(&mut self, number: u8) {
         let model = self.nodes.get_mut(&number).unwrap();
-        let mut made = Vec::new();
+        let mut started = Vec::new();
         for (spec, incarnation) in std::mem::take(&mut model.starting) {
             model.actors += 1;
-            let held = HeldName {
+            let held_name = HeldName {
                 name: spec.name.clone(),
                 actor: model.actors,
                 type_name: spec.type_name.clone(),
                 spawned: Some((spec.id, incarnation)),
             };
-            made.push((spec.name.clone(), incarnation, model.actors));
-            model.held.insert(spec.name.clone(), held);
+            started.push((spec.name.clone(), incarnation, model.actors));
+            model.held_names.insert(spec.name.clone(), held_name);
         }
-        for (name, incarnation, actor) in made {
+        for (name, incarnation, actor) in started {
             self.from(number, FromNode::Started { name, incarnation, outcome: Ok(actor) });
         }
     }
@@ -188,18 +188,18 @@ impl Env {
     }
 
     fn end(&mut self, number: u8, name: &str, end: End) {
-        let Some(held) = self.nodes.get_mut(&number).unwrap().held.remove(name) else { return };
-        match held.spawned {
+        let Some(held_name) = self.nodes.get_mut(&number).unwrap().held_names.remove(name) else { return };
+        match held_name.spawned {
             Some((_, incarnation)) => {
                 self.from(number, FromNode::Ended { name: name.to_owned(), incarnation, end });
             }
-            None => self.from(number, FromNode::Released { name: name.to_owned(), actor: held.actor }),
+            None => self.from(number, FromNode::Released { name: name.to_owned(), actor: held_name.actor }),
         }
     }
 
     /// The nodes with a link that have an actor with this name.
     fn holders(&self, name: &str) -> Vec<u8> {
-        let holds = self.nodes.iter().filter(|(_, node)| node.link.is_some() && node.held.contains_key(name));
+        let holds = self.nodes.iter().filter(|(_, node)| node.link.is_some() && node.held_names.contains_key(name));
         holds.map(|(number, _)| *number).collect()
     }
 
@@ -220,7 +220,7 @@ fn spec(name: &str, restart: Restart) -> ActorSpec {
     }
 }
 
-const TWICE: Restart = Restart::OnFailure { max: 2, within: Duration::from_secs(60) };
+const RESTART_TWICE: Restart = Restart::OnFailure { max: 2, within: Duration::from_secs(60) };
 
 #[test]
 fn first_claim_holds_a_name_until_it_is_released() {
@@ -273,12 +273,12 @@ fn new_directory_waits_for_node_reports() {
     assert_eq!(env.claim(1, "a"), None);
     env.advance_time(RECOVERY_US);
     assert_eq!(env.answers.values().last(), Some(&Answer::Done));
-    env.nodes.get_mut(&1).unwrap().held.insert(
+    env.nodes.get_mut(&1).unwrap().held_names.insert(
         "a".to_owned(),
         HeldName { name: "a".to_owned(), actor: 2, type_name: "Counter".to_owned(), spawned: None },
     );
     env.link(0);
-    assert_eq!(env.holders("a"), [1], "the first has it");
+    assert_eq!(env.holders("a"), [1], "the first claim wins");
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn a_lookup_waits_until_an_actor_from_the_ledger_runs_or_cannot_be_started() {
     for (type_name, is_found) in [("Counter", true), ("Unknown", false)] {
         let mut env = Env::new(1);
         env.directory = Directory::new(Term(2), env.now, [node(0), node(9)]);
-        env.event(Event::Restored(Arc::new(ActorSpec { type_name: type_name.to_owned(), ..spec("a", TWICE) })));
+        env.event(Event::Restored(Arc::new(ActorSpec { type_name: type_name.to_owned(), ..spec("a", RESTART_TWICE) })));
         env.link(0);
         env.ask(0, Ask::Find("a".to_owned()));
         env.advance_time(RECOVERY_US);
@@ -304,19 +304,19 @@ fn a_lookup_waits_until_an_actor_from_the_ledger_runs_or_cannot_be_started() {
 fn actor_starts_on_the_least_loaded_eligible_node_after_the_commit() {
     let mut env = Env::new(3);
     for name in ["a", "b", "c"] {
-        assert_eq!(env.spawn(0, spec(name, TWICE)), None);
+        assert_eq!(env.spawn(0, spec(name, RESTART_TWICE)), None);
         assert!(env.ledger.contains_key(name));
         env.start_all_actors();
         assert!(matches!(env.answers.values().last(), Some(Answer::Held(Some(_)))));
     }
-    let on: BTreeSet<u8> = ["a", "b", "c"].into_iter().flat_map(|name| env.holders(name)).collect();
-    assert_eq!(on.len(), 3);
+    let hosts: BTreeSet<u8> = ["a", "b", "c"].into_iter().flat_map(|name| env.holders(name)).collect();
+    assert_eq!(hosts.len(), 3);
     // A repeated request finds the same actor.
-    assert!(matches!(env.spawn(1, spec("a", TWICE)), Some(Answer::Held(Some(_)))));
-    assert!(matches!(env.spawn(1, ActorSpec { id: 8, ..spec("a", TWICE) }), Some(Answer::Taken(_))));
+    assert!(matches!(env.spawn(1, spec("a", RESTART_TWICE)), Some(Answer::Held(Some(_)))));
+    assert!(matches!(env.spawn(1, ActorSpec { id: 8, ..spec("a", RESTART_TWICE) }), Some(Answer::Taken(_))));
     assert!(matches!(env.claim(1, "a"), Some(Answer::Taken(_))));
     // The placement decides the node.
-    let placed = |place| ActorSpec { placement: place, ..spec("d", TWICE) };
+    let placed = |placement| ActorSpec { placement, ..spec("d", RESTART_TWICE) };
     env.spawn(0, placed(Placement::Node("n2".to_owned())));
     env.start_all_actors();
     assert_eq!(env.holders("d"), [2]);
@@ -326,14 +326,17 @@ fn actor_starts_on_the_least_loaded_eligible_node_after_the_commit() {
     assert_eq!(env.holders("e"), [2]);
     for (spec, problem) in [
         (
-            ActorSpec { placement: Placement::Node("x".to_owned()), ..spec("f", TWICE) },
+            ActorSpec { placement: Placement::Node("x".to_owned()), ..spec("f", RESTART_TWICE) },
             "no node that hosts actors is called x",
         ),
         (
-            ActorSpec { type_name: "my::Other".to_owned(), ..spec("f", TWICE) },
+            ActorSpec { type_name: "my::Other".to_owned(), ..spec("f", RESTART_TWICE) },
             "[n0, n1, n2] cannot create actors of type my::Other",
         ),
-        (ActorSpec { args: vec![0; ARGS_BYTES_MAX + 1].into(), ..spec("f", TWICE) }, "over the limit of 1048576"),
+        (
+            ActorSpec { args: vec![0; ARGS_BYTES_MAX + 1].into(), ..spec("f", RESTART_TWICE) },
+            "over the limit of 1048576",
+        ),
     ] {
         let answer = env.spawn(0, spec);
         assert!(matches!(&answer, Some(Answer::Problem(text)) if text.contains(problem)), "{answer:?}");
@@ -344,20 +347,20 @@ fn actor_starts_on_the_least_loaded_eligible_node_after_the_commit() {
 #[test]
 fn panicking_actor_restarts_on_its_node_up_to_the_limit() {
     let mut env = Env::new(3);
-    env.spawn(0, spec("a", TWICE));
+    env.spawn(0, spec("a", RESTART_TWICE));
     env.start_all_actors();
-    let on = env.holders("a")[0];
+    let host = env.holders("a")[0];
     for restarts in 1..=2 {
-        env.end(on, "a", End::Panicked);
+        env.end(host, "a", End::Panicked);
         assert_eq!(env.ask(0, Ask::Find("a".to_owned())), Some(Answer::Held(None)));
         env.advance_time(1_000_000);
         env.start_all_actors();
-        assert_eq!(env.holders("a"), [on]);
+        assert_eq!(env.holders("a"), [host]);
         let status = env.status("a");
         assert_eq!((status.state, status.restarts), (ActorState::Running, restarts));
         assert_eq!(status.problem.as_deref(), Some("it panicked"));
     }
-    env.end(on, "a", End::Panicked);
+    env.end(host, "a", End::Panicked);
     env.advance_time(60_000_000);
     env.start_all_actors();
     assert!(env.holders("a").is_empty() && env.ledger.is_empty());
@@ -369,17 +372,17 @@ fn panicking_actor_restarts_on_its_node_up_to_the_limit() {
 #[test]
 fn restart_policy_decides_what_follows_an_exit() {
     for (restart, after_stop, after_panic) in
-        [(Restart::Never, false, false), (TWICE, false, true), (Restart::Always, true, true)]
+        [(Restart::Never, false, false), (RESTART_TWICE, false, true), (Restart::Always, true, true)]
     {
         for (end, is_restarted) in [(End::Stopped, after_stop), (End::Panicked, after_panic)] {
             let mut env = Env::new(2);
             env.spawn(0, spec("a", restart));
             env.start_all_actors();
-            let on = env.holders("a")[0];
-            env.end(on, "a", end.clone());
+            let host = env.holders("a")[0];
+            env.end(host, "a", end.clone());
             env.advance_time(1_000_000);
             env.start_all_actors();
-            assert_eq!(env.holders("a") == [on], is_restarted, "{restart:?} {end:?}");
+            assert_eq!(env.holders("a") == [host], is_restarted, "{restart:?} {end:?}");
             assert_eq!(env.ledger.contains_key("a"), is_restarted);
         }
     }
@@ -388,7 +391,7 @@ fn restart_policy_decides_what_follows_an_exit() {
 #[test]
 fn actor_of_a_lost_node_restarts_elsewhere_even_after_a_failover() {
     let mut env = Env::new(3);
-    env.spawn(0, spec("a", TWICE));
+    env.spawn(0, spec("a", RESTART_TWICE));
     env.start_all_actors();
     let first = env.holders("a")[0];
     env.down(first);
@@ -408,9 +411,9 @@ fn actor_of_a_lost_node_restarts_elsewhere_even_after_a_failover() {
     env.start_all_actors();
     assert_eq!(env.holders("a"), [third]);
     // A holder that was cut off and comes back is told to stop, and the later one stays.
-    let old = env.nodes[&third].held["a"].clone();
-    let held = HeldName { actor: 99, spawned: Some((7, Incarnation { term: Term(1), number: 1 })), ..old };
-    env.nodes.get_mut(&second).unwrap().held.insert("a".to_owned(), held);
+    let old = env.nodes[&third].held_names["a"].clone();
+    let held_name = HeldName { actor: 99, spawned: Some((7, Incarnation { term: Term(1), number: 1 })), ..old };
+    env.nodes.get_mut(&second).unwrap().held_names.insert("a".to_owned(), held_name);
     env.link(second);
     assert_eq!(env.holders("a"), [third]);
 }
@@ -418,7 +421,7 @@ fn actor_of_a_lost_node_restarts_elsewhere_even_after_a_failover() {
 #[test]
 fn an_actor_that_must_be_on_a_node_waits_for_it() {
     let mut env = Env::new(2);
-    env.spawn(0, ActorSpec { placement: Placement::Node("n1".to_owned()), ..spec("a", TWICE) });
+    env.spawn(0, ActorSpec { placement: Placement::Node("n1".to_owned()), ..spec("a", RESTART_TWICE) });
     env.start_all_actors();
     env.down(1);
     env.advance_time(1_000_000);
@@ -436,7 +439,7 @@ fn an_actor_that_must_be_on_a_node_waits_for_it() {
 #[test]
 fn failed_start_fails_the_spawn_and_later_counts_as_a_failure() {
     let mut env = Env::new(1);
-    env.spawn(0, spec("a", TWICE));
+    env.spawn(0, spec("a", RESTART_TWICE));
     let fail = |env: &mut Env| {
         let (_, incarnation) = env.nodes.get_mut(&0).unwrap().starting.remove(0);
         env.from(0, FromNode::Started { name: "a".to_owned(), incarnation, outcome: Err("no disk".to_owned()) });
@@ -444,7 +447,7 @@ fn failed_start_fails_the_spawn_and_later_counts_as_a_failure() {
     fail(&mut env);
     assert_eq!(env.answers.values().last(), Some(&Answer::Problem("no disk".to_owned())));
     assert!(env.ledger.is_empty());
-    env.spawn(0, spec("a", TWICE));
+    env.spawn(0, spec("a", RESTART_TWICE));
     env.start_all_actors();
     env.end(0, "a", End::Panicked);
     for _ in 0..2 {
@@ -484,11 +487,11 @@ enum FuzzStep {
     Spawn(u8, u8, u8),
     Stop(u8, u8),
     End(u8, u8, bool),
-    Make(u8),
+    StartActors(u8),
     Unlink(u8),
     Link(u8),
     Down(u8),
-    Pass(u64),
+    AdvanceTime(u64),
     Quorum(bool),
     NewLeader(u8),
 }
@@ -501,11 +504,11 @@ fn step() -> impl Strategy<Value = FuzzStep> {
         3 => (node(), name(), 0..3_u8).prop_map(|(node, name, restart)| FuzzStep::Spawn(node, name, restart)),
         1 => (node(), name()).prop_map(|(node, name)| FuzzStep::Stop(node, name)),
         3 => (node(), name(), any::<bool>()).prop_map(|(node, name, panics)| FuzzStep::End(node, name, panics)),
-        4 => node().prop_map(FuzzStep::Make),
+        4 => node().prop_map(FuzzStep::StartActors),
         2 => node().prop_map(FuzzStep::Unlink),
         4 => node().prop_map(FuzzStep::Link),
         1 => node().prop_map(FuzzStep::Down),
-        4 => (0..6_000_000_u64).prop_map(FuzzStep::Pass),
+        4 => (0..6_000_000_u64).prop_map(FuzzStep::AdvanceTime),
         1 => any::<bool>().prop_map(FuzzStep::Quorum),
         1 => node().prop_map(FuzzStep::NewLeader),
     ]
@@ -518,12 +521,12 @@ proptest! {
         let name = |number: u8| format!("name-{number}");
         for step in steps {
             match step {
-                FuzzStep::Claim(node, number) if !env.nodes[&node].held.contains_key(&name(number)) => {
+                FuzzStep::Claim(node, number) if !env.nodes[&node].held_names.contains_key(&name(number)) => {
                     env.claim(node, &name(number));
                 }
                 FuzzStep::Claim(..) => {}
                 FuzzStep::Spawn(node, number, restart) => {
-                    let restart = [Restart::Never, TWICE, Restart::Always][usize::from(restart)];
+                    let restart = [Restart::Never, RESTART_TWICE, Restart::Always][usize::from(restart)];
                     let id = env.now.0;
                     env.spawn(node, ActorSpec { id, ..spec(&name(number), restart) });
                 }
@@ -531,11 +534,11 @@ proptest! {
                 FuzzStep::End(node, number, panics) => {
                     env.end(node, &name(number), if panics { End::Panicked } else { End::Stopped });
                 }
-                FuzzStep::Make(node) => env.start_actors(node),
+                FuzzStep::StartActors(node) => env.start_actors(node),
                 FuzzStep::Unlink(node) => env.unlink(node),
                 FuzzStep::Link(node) => env.link(node),
                 FuzzStep::Down(node) => env.down(node),
-                FuzzStep::Pass(us) => env.advance_time(us),
+                FuzzStep::AdvanceTime(us) => env.advance_time(us),
                 FuzzStep::Quorum(has_quorum) => env.has_quorum = has_quorum,
                 FuzzStep::NewLeader(term) => {
                     let numbers: Vec<u8> = env.nodes.keys().copied().collect();
@@ -560,7 +563,7 @@ proptest! {
         }
         for number in 0..3 {
             let name = name(number);
-            let spawned = env.holders(&name).iter().any(|node| env.nodes[node].held[&name].spawned.is_some());
+            let spawned = env.holders(&name).iter().any(|node| env.nodes[node].held_names[&name].spawned.is_some());
             prop_assert_eq!(spawned, env.ledger.contains_key(&name));
         }
     }

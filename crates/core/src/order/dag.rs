@@ -1,7 +1,7 @@
 //! A DAG in compressed sparse row form, with edges in both directions. Tasks are numbered topologically from 0.
 
 /// The fan-in above which a task's inputs are assumed to be small, since they all fit into one task.
-const INPUTS_FEW: usize = 32;
+const LARGE_FAN_IN: usize = 32;
 
 /// The inputs and dependents of each task. Duplicate edges count once.
 pub(super) struct Dag {
@@ -29,10 +29,10 @@ impl Dag {
         let mut inputs = AdjacencyLists { starts: Vec::with_capacity(len + 1), tasks: Vec::new() };
         let mut last_dependent = vec![usize::MAX; len];
         let mut starts = vec![0; len + 1];
-        for at in 0..len {
+        for task in 0..len {
             inputs.starts.push(inputs.tasks.len());
-            for input in inputs_of(at).iter().filter_map(|input| input.checked_sub(first)) {
-                if (input as usize) < at && std::mem::replace(&mut last_dependent[input as usize], at) != at {
+            for input in inputs_of(task).iter().filter_map(|input| input.checked_sub(first)) {
+                if (input as usize) < task && std::mem::replace(&mut last_dependent[input as usize], task) != task {
                     inputs.tasks.push(input);
                     starts[input as usize] += 1;
                 }
@@ -40,8 +40,8 @@ impl Dag {
         }
         inputs.starts.push(inputs.tasks.len());
         // Turn the counts into end offsets. Filling the lists backwards then turns these into start offsets.
-        for at in 0..len {
-            starts[at + 1] += starts[at];
+        for task in 0..len {
+            starts[task + 1] += starts[task];
         }
         let mut tasks = vec![0; inputs.tasks.len()];
         for dependent in (0..len as u32).rev() {
@@ -72,10 +72,10 @@ impl Dag {
 
     /// The summed lifetime of all outputs except small ones, measured in tasks that run until an output's last use.
     pub(super) fn total_lifetime(&self, position_of: impl Fn(u32) -> u32) -> u64 {
-        let waits = |task| {
+        let lifetime = |task| {
             Some(self.dependents(task).iter().map(|dependent| position_of(*dependent)).max()? - position_of(task))
         };
-        let is_small = |task| matches!(self.dependents(task), [only] if self.inputs(*only).len() > INPUTS_FEW);
-        self.tasks().filter(|task| !is_small(*task)).filter_map(waits).map(u64::from).sum()
+        let is_small = |task| matches!(self.dependents(task), [only] if self.inputs(*only).len() > LARGE_FAN_IN);
+        self.tasks().filter(|task| !is_small(*task)).filter_map(lifetime).map(u64::from).sum()
     }
 }

@@ -8,48 +8,48 @@ use smallvec::SmallVec;
 /// Returns each task's position in the order, counted from 0. Returns `None` if no task depends on another, because
 /// then the submission order is as good as any.
 ///
-/// Task number `at` has the index `first + at`, and `inputs(at)` are the indices of its inputs. Inputs below `first`
+/// Task number `task` has the index `first + at`, and `inputs(at)` are the indices of its inputs. Inputs below `first`
 /// count as done. The cost is one pass over tasks and edges. Every input precedes its dependents.
 pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u32]) -> Option<Vec<u32>> {
-    let inside =
-        |at: usize| inputs(at).iter().filter_map(move |input| input.checked_sub(first).map(|input| input as usize));
-    if (0..len).all(|at| inside(at).next().is_none()) {
+    let local_inputs =
+        |task: usize| inputs(task).iter().filter_map(move |input| input.checked_sub(first).map(|input| input as usize));
+    if (0..len).all(|task| local_inputs(task).next().is_none()) {
         return None;
     }
     // The size of each task's subtree. Shared ancestors are counted twice.
     let mut weights = vec![1_u32; len];
     // The lowest task number in each subtree.
-    let mut firsts: Vec<usize> = (0..len).collect();
+    let mut subtree_min: Vec<usize> = (0..len).collect();
     let mut is_input = vec![false; len];
-    for at in 0..len {
+    for task in 0..len {
         // An input precedes its dependents, so its weight is known. Any other input is invalid and is ignored.
-        for input in inside(at).filter(|input| *input < at) {
-            weights[at] = weights[at].saturating_add(weights[input]);
-            firsts[at] = firsts[at].min(firsts[input]);
+        for input in local_inputs(task).filter(|input| *input < task) {
+            weights[task] = weights[task].saturating_add(weights[input]);
+            subtree_min[task] = subtree_min[task].min(subtree_min[input]);
             is_input[input] = true;
         }
     }
-    let mut sinks: Vec<usize> = (0..len).filter(|at| !is_input[*at]).collect();
-    sinks.sort_by_key(|sink| firsts[*sink]);
-    let mut positions = vec![UNSEEN; len];
+    let mut sinks: Vec<usize> = (0..len).filter(|task| !is_input[*task]).collect();
+    sinks.sort_by_key(|sink| subtree_min[*sink]);
+    let mut positions = vec![UNVISITED; len];
     let mut next = 0;
     let mut stack: Vec<usize> = Vec::new();
     for sink in sinks {
         stack.push(sink);
-        while let Some(&at) = stack.last() {
-            match positions[at] {
-                UNSEEN => {
-                    positions[at] = OPEN;
-                    let mut open: SmallVec<[usize; 8]> =
-                        inside(at).filter(|input| *input < at && positions[*input] == UNSEEN).collect();
+        while let Some(&task) = stack.last() {
+            match positions[task] {
+                UNVISITED => {
+                    positions[task] = IN_PROGRESS;
+                    let mut unvisited_inputs: SmallVec<[usize; 8]> =
+                        local_inputs(task).filter(|input| *input < task && positions[*input] == UNVISITED).collect();
                     // The task that is pushed last is placed first: the heaviest one, or of equals the one submitted
                     // first.
-                    open.sort_unstable_by_key(|input| (weights[*input], std::cmp::Reverse(*input)));
-                    stack.extend(open);
+                    unvisited_inputs.sort_unstable_by_key(|input| (weights[*input], std::cmp::Reverse(*input)));
+                    stack.extend(unvisited_inputs);
                 }
-                OPEN => {
+                IN_PROGRESS => {
                     stack.pop();
-                    positions[at] = next;
+                    positions[task] = next;
                     next += 1;
                 }
                 _ => {
@@ -62,19 +62,19 @@ pub fn depth_first<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u3
 }
 
 /// Marks an unvisited task. No position is this high, since no task has the highest index.
-const UNSEEN: u32 = u32::MAX;
+const UNVISITED: u32 = u32::MAX;
 /// Marks a task whose inputs are being placed.
-const OPEN: u32 = u32::MAX - 1;
+const IN_PROGRESS: u32 = u32::MAX - 1;
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::tests::alive_max;
+    use super::super::tests::peak_live_outputs;
     use super::*;
 
     fn order(first: u32, graph: &[Vec<u32>]) -> Option<Vec<u32>> {
-        depth_first(first, graph.len(), |at| graph[at].as_slice())
+        depth_first(first, graph.len(), |task| graph[task].as_slice())
     }
 
     #[test]
@@ -92,9 +92,9 @@ mod tests {
         graph.extend([vec![8, 9], vec![10, 11], vec![12, 13]]);
         let positions = order(0, &graph).unwrap();
         assert_eq!(positions, [0, 1, 3, 4, 7, 8, 10, 11, 2, 5, 9, 12, 6, 13, 14]);
-        assert_eq!(alive_max(&graph, &positions), 4 + 1);
+        assert_eq!(peak_live_outputs(&graph, &positions), 4 + 1);
         let by_index: Vec<u32> = (0..15).collect();
-        assert_eq!(alive_max(&graph, &by_index), 9);
+        assert_eq!(peak_live_outputs(&graph, &by_index), 9);
     }
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn long_chain_does_not_overflow_the_stack() {
-        let graph: Vec<Vec<u32>> = (0..1_000_000_u32).map(|at| at.checked_sub(1).into_iter().collect()).collect();
+        let graph: Vec<Vec<u32>> = (0..1_000_000_u32).map(|task| task.checked_sub(1).into_iter().collect()).collect();
         assert_eq!(order(0, &graph).unwrap(), (0..1_000_000).collect::<Vec<u32>>());
     }
 
@@ -125,9 +125,9 @@ mod tests {
                 let mut sorted = positions.clone();
                 sorted.sort_unstable();
                 prop_assert_eq!(sorted, (0..graph.len() as u32).collect::<Vec<_>>());
-                for (at, inputs) in graph.iter().enumerate() {
+                for (task, inputs) in graph.iter().enumerate() {
                     for input in inputs.iter().filter_map(|input| input.checked_sub(first)) {
-                        prop_assert!(positions[input as usize] < positions[at]);
+                        prop_assert!(positions[input as usize] < positions[task]);
                     }
                 }
             } else {

@@ -20,11 +20,11 @@ use self::sweep::{DemandPolicy, sweep};
 
 /// A new order must save at least `1 / GAIN_MIN_PART` of the total lifetime to replace the given one. The graph may be
 /// a subgraph of one that is already ordered, where a locally better order can be globally worse.
-const GAIN_MIN_PART: u64 = 8;
+const GAIN_MIN_DIVISOR: u64 = 8;
 
 /// Returns each task's position in the order, counted from 0. Returns `None` if the tasks should keep their order.
 ///
-/// Task number `at` has the index `first + at`, and `inputs(at)` are the indices of its inputs. Inputs below `first`
+/// Task number `task` has the index `first + at`, and `inputs(at)` are the indices of its inputs. Inputs below `first`
 /// count as done. Every input precedes its dependents. The cost is O(E log E) for E tasks and edges.
 ///
 /// ```
@@ -35,7 +35,7 @@ const GAIN_MIN_PART: u64 = 8;
 /// assert!(positions[3] < positions[1] && positions[6] < positions[1]);
 /// ```
 pub fn low_memory<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u32]) -> Option<Vec<u32>> {
-    if (0..len).all(|at| inputs(at).iter().all(|input| *input < first)) {
+    if (0..len).all(|task| inputs(task).iter().all(|input| *input < first)) {
         return None;
     }
     let dag = Dag::new(first, len, &inputs);
@@ -43,9 +43,9 @@ pub fn low_memory<'a>(first: u32, len: usize, inputs: impl Fn(usize) -> &'a [u32
         true => vec![sweep(&dag, DemandPolicy::AllDependents), sweep(&dag, DemandPolicy::LastDependent)],
         false => vec![depth_first(first, len, inputs)?],
     };
-    let given = dag.total_lifetime(|task| task);
-    let timed =
+    let original_lifetime = dag.total_lifetime(|task| task);
+    let scored =
         candidates.into_iter().map(|positions| (dag.total_lifetime(|task| positions[task as usize]), positions));
-    let (time, positions) = timed.min_by_key(|(time, _)| *time)?;
-    (time < given - given / GAIN_MIN_PART).then_some(positions)
+    let (lifetime, positions) = scored.min_by_key(|(lifetime, _)| *lifetime)?;
+    (lifetime < original_lifetime - original_lifetime / GAIN_MIN_DIVISOR).then_some(positions)
 }

@@ -15,7 +15,7 @@ const DEPENDENTS_MAX: u32 = 32;
 
 /// The number of missing inputs up to which each finished input updates a task's priority. Above it, the priority is
 /// updated whenever the number has halved.
-const MISSING_FEW: u32 = 32;
+const EAGER_UPDATE_MISSING_MAX: u32 = 32;
 
 /// Which dependents a finished output demands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +59,11 @@ struct Sweep<'a> {
 pub(super) fn sweep(dag: &Dag, demand: DemandPolicy) -> Vec<u32> {
     let mut tasks: Vec<TaskProgress> = Vec::with_capacity(dag.tasks().len());
     // The lowest task number in each subtree.
-    let mut firsts: Vec<u32> = Vec::with_capacity(dag.tasks().len());
+    let mut subtree_min: Vec<u32> = Vec::with_capacity(dag.tasks().len());
     for task in dag.tasks() {
         let inputs = dag.inputs(task);
         let work_left = inputs.iter().fold(0, |sum: u64, input| sum.saturating_add(tasks[*input as usize].weight));
-        firsts.push(inputs.iter().map(|input| firsts[*input as usize]).min().unwrap_or(task));
+        subtree_min.push(inputs.iter().map(|input| subtree_min[*input as usize]).min().unwrap_or(task));
         tasks.push(TaskProgress {
             weight: work_left.saturating_add(1),
             work_left,
@@ -73,7 +73,7 @@ pub(super) fn sweep(dag: &Dag, demand: DemandPolicy) -> Vec<u32> {
         });
     }
     let mut sinks: Vec<u32> = dag.tasks().filter(|task| dag.dependents(*task).is_empty()).collect();
-    sinks.sort_by_key(|sink| firsts[*sink as usize]);
+    sinks.sort_by_key(|sink| subtree_min[*sink as usize]);
     let to_demand = vec![Vec::new(); tasks.len()];
     let mut sweep = Sweep { dag, demand, tasks, heap: BinaryHeap::new(), to_demand, clock: 0, placed: 0 };
     for sink in sinks {
@@ -145,8 +145,9 @@ impl Sweep<'_> {
             let progress = &mut self.tasks[dependent as usize];
             progress.inputs_missing -= 1;
             progress.work_left = progress.work_left.saturating_sub(weight);
-            let is_nearer = progress.inputs_missing <= MISSING_FEW || progress.inputs_missing.is_power_of_two();
-            if progress.demanded_at > 0 && is_nearer {
+            let needs_update =
+                progress.inputs_missing <= EAGER_UPDATE_MISSING_MAX || progress.inputs_missing.is_power_of_two();
+            if progress.demanded_at > 0 && needs_update {
                 self.demand(dependent, u64::MAX);
             }
         }

@@ -5,21 +5,21 @@ use proptest::prelude::*;
 use super::low_memory;
 
 /// The peak number of live outputs if the tasks run in this order and each output is freed after its last dependent.
-pub(super) fn alive_max(graph: &[Vec<u32>], positions: &[u32]) -> usize {
-    let mut by_place: Vec<usize> = (0..graph.len()).collect();
-    by_place.sort_by_key(|at| positions[*at]);
+pub(super) fn peak_live_outputs(graph: &[Vec<u32>], positions: &[u32]) -> usize {
+    let mut order: Vec<usize> = (0..graph.len()).collect();
+    order.sort_by_key(|index| positions[*index]);
     let mut dependents = vec![0; graph.len()];
     graph.iter().flatten().for_each(|input| dependents[*input as usize] += 1);
-    let (mut alive, mut most) = (0, 0);
-    for at in by_place {
-        alive += 1;
-        most = most.max(alive);
-        for input in &graph[at] {
+    let (mut live, mut peak) = (0, 0);
+    for index in order {
+        live += 1;
+        peak = peak.max(live);
+        for input in &graph[index] {
             dependents[*input as usize] -= 1;
-            alive -= usize::from(dependents[*input as usize] == 0);
+            live -= usize::from(dependents[*input as usize] == 0);
         }
     }
-    most
+    peak
 }
 
 /// A graph that is built level by level, which is the worst order.
@@ -33,7 +33,7 @@ impl Levels {
     }
 
     fn level(&mut self, count: usize, inputs: impl Fn(usize) -> Vec<u32>) -> Vec<u32> {
-        (0..count).map(|at| self.add(&inputs(at))).collect()
+        (0..count).map(|index| self.add(&inputs(index))).collect()
     }
 
     fn reduce(&mut self, mut level: Vec<u32>) -> u32 {
@@ -45,11 +45,11 @@ impl Levels {
 
     fn positions(&self) -> Vec<u32> {
         let graph = &self.0;
-        low_memory(0, graph.len(), |at| &graph[at]).unwrap_or_else(|| (0..graph.len() as u32).collect())
+        low_memory(0, graph.len(), |index| &graph[index]).unwrap_or_else(|| (0..graph.len() as u32).collect())
     }
 
     /// The maximum number of these outputs that exist at a time.
-    fn alive_max_of(&self, outputs: &[u32]) -> usize {
+    fn peak_live_among(&self, outputs: &[u32]) -> usize {
         let positions = self.positions();
         let mut ends = positions.clone();
         for (inputs, position) in self.0.iter().zip(&positions) {
@@ -70,10 +70,10 @@ fn reductions_over_shared_blocks_advance_together() {
     let mut graph = Levels::default();
     let [u, v] = [(); 2].map(|()| graph.level(256, |_| vec![]));
     for (left, right) in [(&u, &u), (&v, &v), (&u, &v)] {
-        let products = graph.level(256, |at| vec![left[at], right[at]]);
+        let products = graph.level(256, |index| vec![left[index], right[index]]);
         graph.reduce(products);
     }
-    assert_eq!(graph.alive_max_of(&[u, v].concat()), 2);
+    assert_eq!(graph.peak_live_among(&[u, v].concat()), 2);
 }
 
 #[test]
@@ -81,10 +81,10 @@ fn flat_sums_advance_together() {
     let mut graph = Levels::default();
     let [u, v] = [(); 2].map(|()| graph.level(60, |_| vec![]));
     for (left, right) in [(&u, &u), (&v, &v), (&u, &v)] {
-        let products = graph.level(60, |at| vec![left[at], right[at]]);
+        let products = graph.level(60, |index| vec![left[index], right[index]]);
         graph.add(&products);
     }
-    assert_eq!(graph.alive_max_of(&[u, v].concat()), 2);
+    assert_eq!(graph.peak_live_among(&[u, v].concat()), 2);
 }
 
 #[test]
@@ -92,19 +92,19 @@ fn a_stencil_is_swept_whatever_the_order_of_its_results() {
     let mut graph = Levels::default();
     let blocks = graph.level(211, |_| vec![]);
     // 211 is a prime, so this is a permutation.
-    let centre = |at: usize| at * 97 % 211;
-    graph.level(211, |at| blocks[centre(at).saturating_sub(1)..(centre(at) + 2).min(211)].to_vec());
-    assert_eq!(graph.alive_max_of(&blocks), 3);
+    let centre = |index: usize| index * 97 % 211;
+    graph.level(211, |index| blocks[centre(index).saturating_sub(1)..(centre(index) + 2).min(211)].to_vec());
+    assert_eq!(graph.peak_live_among(&blocks), 3);
 }
 
 #[test]
 fn a_matrix_product_finishes_each_sum_before_the_next() {
     let mut graph = Levels::default();
     let [a, b] = [(); 2].map(|()| graph.level(64, |_| vec![]));
-    let products = graph.level(512, |at| vec![a[at / 64 * 8 + at % 8], b[at % 8 * 8 + at / 8 % 8]]);
-    let sums = graph.level(64, |at| products[at * 8..][..8].to_vec());
+    let products = graph.level(512, |index| vec![a[index / 64 * 8 + index % 8], b[index % 8 * 8 + index / 8 % 8]]);
+    let sums = graph.level(64, |index| products[index * 8..][..8].to_vec());
     graph.reduce(sums);
-    assert!(graph.alive_max_of(&products) <= 32, "{}", graph.alive_max_of(&products));
+    assert!(graph.peak_live_among(&products) <= 32, "{}", graph.peak_live_among(&products));
 }
 
 #[test]
@@ -114,14 +114,14 @@ fn blocks_with_a_shared_constant_are_not_all_loaded_together() {
         let file = graph.add(&[]);
         let blocks = graph.level(count, |_| vec![file]);
         graph.reduce(blocks.clone());
-        assert_eq!(graph.alive_max_of(&blocks), 4, "{count}");
+        assert_eq!(graph.peak_live_among(&blocks), 4, "{count}");
     }
 }
 
 #[test]
 fn good_order_is_kept() {
     let graph: [&[u32]; 5] = [&[], &[0], &[0], &[], &[3]];
-    assert_eq!(low_memory(0, graph.len(), |at| graph[at]), None);
+    assert_eq!(low_memory(0, graph.len(), |index| graph[index]), None);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn long_ladder_does_not_overflow_the_stack() {
     for _ in 0..100_000 {
         rung = graph.level(2, |_| rung.clone());
     }
-    assert_eq!(alive_max(&graph.0, &graph.positions()), 4);
+    assert_eq!(peak_live_outputs(&graph.0, &graph.positions()), 4);
 }
 
 proptest! {

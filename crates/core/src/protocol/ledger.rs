@@ -1,8 +1,8 @@
 //! The entries and the snapshot that voters store and send to each other.
 //!
-//! A voter's log has no protocol of its own, and one log has entries of several. So both types are encoded as
-//! extensions of the released ones: [`LedgerEntry`] starts with the variants of `Entry`, and [`LedgerState`] with the
-//! fields of `Ledger`.
+//! A voter's log is not versioned, and may mix entries of several protocols. Both types are therefore encoded as
+//! extensions of those of protocol 10: [`LedgerEntry`] starts with the variants of `Entry`, and [`LedgerState`] with
+//! the fields of `Ledger`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -34,7 +34,7 @@ pub enum LedgerEntry {
     Label(Arc<KeptLabels>),
     /// As `Label`, for a job with this weight.
     WeightedLabel(Arc<KeptLabels>, Weight),
-    /// The client of a job has left, and the `wanted` tasks have to run to their end. Replaces the job's earlier entry.
+    /// Fire-and-forget: a job's client has left, and the `wanted` tasks must still run. Replaces its earlier entry.
     Fired(Arc<KeptEntry>),
     /// The fire-and-forget tasks with these indices have ended. With the last one, the ledger forgets the job.
     FiredEnded(JobId, Vec<u32>),
@@ -81,12 +81,12 @@ impl LedgerState {
             self.protocol = entry.protocol();
         }
         match entry {
-            LedgerEntry::Fired(fired) => drop(self.fired.insert(fired.job, fired)),
-            LedgerEntry::FiredEnded(job, ended) => {
-                let Some(fired) = self.fired.get_mut(&job).map(Arc::make_mut) else { return };
-                let ended = BTreeSet::from_iter(ended);
-                fired.wanted.retain(|index| !ended.contains(index));
-                if fired.wanted.is_empty() {
+            LedgerEntry::Fired(tasks) => drop(self.fired.insert(tasks.job, tasks)),
+            LedgerEntry::FiredEnded(job, completed) => {
+                let Some(tasks) = self.fired.get_mut(&job).map(Arc::make_mut) else { return };
+                let completed = BTreeSet::from_iter(completed);
+                tasks.wanted.retain(|index| !completed.contains(index));
+                if tasks.wanted.is_empty() {
                     self.fired.remove(&job);
                 }
             }
@@ -94,12 +94,12 @@ impl LedgerState {
         }
     }
 
-    /// The protocol that every node has spoken, as the entries show.
+    /// The latest protocol that all nodes are known to support, judging by the applied entries.
     pub fn protocol(&self) -> u32 {
         self.protocol.max(10)
     }
 
-    /// The inputs that tell a new scheduler what the ledger keeps.
+    /// The inputs that restore the ledger's contents in a new scheduler.
     pub fn restored(&self) -> Vec<Input> {
         let kept = self.released.kept.values().cloned().map(Input::Restored);
         let labels = self.released.labels.values().cloned().map(v10::restored_labels);

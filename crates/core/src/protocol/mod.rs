@@ -1,4 +1,5 @@
 //! The current protocol: envelopes for the messages, ledger entries, and state machine inputs and outputs.
+//! "Released" types are those of the previous release's public API, which uses protocol 10.
 //!
 //! Programs may match the enums of [`wire`](crate::wire), [`ledger`](crate::ledger) and the machines exhaustively, so
 //! these cannot grow. The types here wrap them, and `starling` does not export this module: a new message is a new
@@ -45,7 +46,7 @@ pub trait Envelope: Sized {
     type V10;
 
     /// Converts a value of protocol 10.
-    fn from_v10(released: Self::V10) -> Self;
+    fn from_v10(value: Self::V10) -> Self;
 
     /// The same in protocol 10, or `None` if that cannot express it. A link to a peer of protocol 10 drops such a
     /// message, so a sender that depends on it checks the peer's protocol first.

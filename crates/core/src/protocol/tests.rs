@@ -1,3 +1,5 @@
+//! Tests of the conversions between protocols 10 and 11, and of the encoding of the ledger.
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -58,8 +60,8 @@ fn the_messages_of_clients_convert_both_ways() {
     let query = Query::demand(4_000);
     assert_converts(ClientMessage::Demand { token, target_us: 4_000 }, FromClient::Query { token, query });
     assert_converts(ClientMessage::OfferResend { job }, FromClient::Scattered { job, values: Vec::new() });
-    let plain = FromClient::Replicate { token, tasks: vec![TASK], copies: 2 };
-    assert_converts(ClientMessage::Base(plain.clone()), plain);
+    let base_message = FromClient::Replicate { token, tasks: vec![TASK], copies: 2 };
+    assert_converts(ClientMessage::Base(base_message.clone()), base_message);
     assert_eq!(ClientMessage::FireAndForget { tasks: vec![TASK] }.into_v10(), None);
 }
 

@@ -28,11 +28,11 @@ use super::{
     WorkerEffect, WorkerMessage, WorkerObstacle, WorkerOrder,
 };
 
-/// No job has so many tasks.
+/// A sentinel that no real task has: no job has this many tasks.
 const RESERVED_TASK: TaskId = TaskId::new(JobId(u32::MAX), u32::MAX);
-/// Clients count their tokens from 0.
+/// A sentinel that no real request has: clients count their tokens from 0.
 const RESERVED_TOKEN: u64 = u64::MAX;
-/// The ids of functions are hashes.
+/// A sentinel that no real function is expected to have: function ids are hashes.
 const RESERVED_KIND: KindId = KindId(u64::MAX);
 /// The `resource` of an [`ObstacleKind::InUse`] that needs none of it, for [`ObstacleReason::Avoided`].
 const AVOIDED: &str = "avoided";

@@ -10,9 +10,9 @@
 //! record:  microseconds since the record before, entry  (postcard)
 //! ```
 //!
-//! A block is written whole. If a file was cut or damaged, it is read up to the first incomplete or damaged block, and
-//! the error gives that position. Ids are written as differences, and functions as their position in the header, so
-//! that a task takes some 25 bytes from its submission to its release.
+//! Only complete blocks are written. A truncated or corrupt file is read up to the first bad block, and the error
+//! gives its offset. Ids are delta-encoded, and functions are written as their index in the header, so that a task
+//! takes about 25 bytes from its submission to its release.
 //!
 //! Nothing here touches a file: [`Encoder`] produces bytes, and [`Reader`] takes them from any `Read`.
 
@@ -55,7 +55,7 @@ const BLOCK_BYTES: usize = 64 * 1024;
 const BLOCK_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The size of a block's length and checksum, in bytes.
-const BLOCK_HEAD_BYTES: usize = 8;
+const BLOCK_HEADER_BYTES: usize = 8;
 
 /// The number of bytes below the limit that are reserved for the final entry.
 const ENDING_BYTES_MAX: u64 = 64;
@@ -119,9 +119,9 @@ pub enum Item {
     Ended(Time, Ending),
 }
 
-/// An item in the form in which it was written.
-enum WrittenItem {
-    Released(Item),
+/// An item as it was decoded, before conversion to the protocol that the caller wants.
+enum DecodedItem {
+    V10(Item),
     Input(Time, Input),
 }
 
@@ -169,9 +169,9 @@ pub struct Encoder {
     /// The closed blocks, then the open one, which starts with space for its header.
     bytes: Vec<u8>,
     /// The position in `bytes` at which the open block starts.
-    open_at: usize,
-    /// The number of bytes that the caller has taken.
-    taken: u64,
+    open_block_start: usize,
+    /// The number of bytes that [`Encoder::take`] has returned.
+    flushed_bytes: u64,
     /// The maximum number of bytes in all.
     limit: u64,
     has_ended: bool,
@@ -187,8 +187,8 @@ impl Encoder {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes.extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
-        let open_at = bytes.len();
-        bytes.extend_from_slice(&[0; BLOCK_HEAD_BYTES]);
+        let open_block_start = bytes.len();
+        bytes.extend_from_slice(&[0; BLOCK_HEADER_BYTES]);
         let positions = (0..).zip(&header.config.kinds);
         let mut kinds = FixedMap::default();
         for (position, info) in positions {
@@ -196,8 +196,8 @@ impl Encoder {
         }
         let mut encoder = Encoder {
             bytes,
-            open_at,
-            taken: 0,
+            open_block_start,
+            flushed_bytes: 0,
             limit,
             has_ended: false,
             previous: Time(0),
@@ -214,12 +214,12 @@ impl Encoder {
     /// appended after an end.
     pub fn record(&mut self, now: Time, event: &Event) -> Option<Ending> {
         self.append_entry(now, |encoder| {
-            let short = match event {
+            let compact_entry = match event {
                 Event::FromClient { client, message } => encoder.client_entry(*client, message),
                 Event::FromWorker { worker, message } => encoder.worker_entry(*worker, message),
                 _ => None,
             };
-            short.unwrap_or(RecordEntry::Other(Cow::Borrowed(event)))
+            compact_entry.unwrap_or(RecordEntry::Other(Cow::Borrowed(event)))
         })
     }
 
@@ -227,7 +227,7 @@ impl Encoder {
     #[doc(hidden)]
     pub fn record_input(&mut self, now: Time, input: &Input) -> Option<Ending> {
         self.append_entry(now, |encoder| {
-            let short = match input {
+            let compact_entry = match input {
                 Input::FromClient { client, message: ClientMessage::Base(message) } => {
                     encoder.client_entry(*client, message)
                 }
@@ -236,7 +236,7 @@ impl Encoder {
                 }
                 _ => None,
             };
-            short.unwrap_or(RecordEntry::Input(Cow::Borrowed(input)))
+            compact_entry.unwrap_or(RecordEntry::Input(Cow::Borrowed(input)))
         })
     }
 
@@ -244,21 +244,21 @@ impl Encoder {
         if self.has_ended {
             return None;
         }
-        let before = self.bytes.len();
+        let len_before = self.bytes.len();
         let entry = entry(self);
         append(&mut self.bytes, &(now.0.wrapping_sub(self.previous.0), entry));
-        let ending = if self.bytes.len() - before > BLOCK_BYTES_MAX - BLOCK_BYTES {
+        let ending = if self.bytes.len() - len_before > BLOCK_BYTES_MAX - BLOCK_BYTES {
             Ending::TooLarge
         } else if self.total() + ENDING_BYTES_MAX > self.limit {
             Ending::LimitReached
         } else {
             self.previous = now;
-            if self.bytes.len() - self.open_at >= BLOCK_BYTES {
+            if self.bytes.len() - self.open_block_start >= BLOCK_BYTES {
                 self.close_block();
             }
             return None;
         };
-        self.bytes.truncate(before);
+        self.bytes.truncate(len_before);
         self.end(now, ending);
         Some(ending)
     }
@@ -284,7 +284,7 @@ impl Encoder {
 
     /// The number of bytes that [`Encoder::take`] would give.
     pub fn pending_bytes(&self) -> usize {
-        self.bytes.len() - if self.is_open_block_empty() { BLOCK_HEAD_BYTES } else { 0 }
+        self.bytes.len() - if self.is_open_block_empty() { BLOCK_HEADER_BYTES } else { 0 }
     }
 
     /// Closes the open block and moves all bytes since the last call to `into`. The memory of `into` is used for the
@@ -293,29 +293,29 @@ impl Encoder {
         if !self.is_open_block_empty() {
             self.close_block();
         }
-        self.bytes.truncate(self.open_at);
-        self.taken += self.bytes.len() as u64;
+        self.bytes.truncate(self.open_block_start);
+        self.flushed_bytes += self.bytes.len() as u64;
         into.clear();
         std::mem::swap(&mut self.bytes, into);
-        self.open_at = 0;
-        self.bytes.extend_from_slice(&[0; BLOCK_HEAD_BYTES]);
+        self.open_block_start = 0;
+        self.bytes.extend_from_slice(&[0; BLOCK_HEADER_BYTES]);
     }
 
     /// The number of bytes so far, those that were taken included.
     fn total(&self) -> u64 {
-        self.taken + self.bytes.len() as u64
+        self.flushed_bytes + self.bytes.len() as u64
     }
 
     fn is_open_block_empty(&self) -> bool {
-        self.bytes.len() == self.open_at + BLOCK_HEAD_BYTES
+        self.bytes.len() == self.open_block_start + BLOCK_HEADER_BYTES
     }
 
     fn close_block(&mut self) {
-        let (head, records) = self.bytes[self.open_at..].split_at_mut(BLOCK_HEAD_BYTES);
+        let (head, records) = self.bytes[self.open_block_start..].split_at_mut(BLOCK_HEADER_BYTES);
         head[..4].copy_from_slice(&(records.len() as u32).to_le_bytes());
         head[4..].copy_from_slice(&crc32fast::hash(records).to_le_bytes());
-        self.open_at = self.bytes.len();
-        self.bytes.extend_from_slice(&[0; BLOCK_HEAD_BYTES]);
+        self.open_block_start = self.bytes.len();
+        self.bytes.extend_from_slice(&[0; BLOCK_HEADER_BYTES]);
     }
 
     /// The short form of a frequent message, without bytes that no decision depends on.
@@ -369,8 +369,8 @@ impl Encoder {
 
 /// Appends a value's encoding. All types that are written here can be encoded.
 fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
-    struct Appending<'a>(&'a mut Vec<u8>);
-    impl postcard::ser_flavors::Flavor for Appending<'_> {
+    struct VecSink<'a>(&'a mut Vec<u8>);
+    impl postcard::ser_flavors::Flavor for VecSink<'_> {
         type Output = ();
 
         fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
@@ -387,8 +387,8 @@ fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
             Ok(())
         }
     }
-    let encoded = postcard::serialize_with_flavor(value, Appending(bytes));
-    debug_assert!(encoded.is_ok(), "sequences have lengths and memory takes bytes: {encoded:?}");
+    let encoded = postcard::serialize_with_flavor(value, VecSink(bytes));
+    debug_assert!(encoded.is_ok(), "encoding into memory cannot fail: {encoded:?}");
 }
 
 /// One entry as it is written.
@@ -507,26 +507,26 @@ pub struct Reader<R> {
     previous: Time,
     /// The version of an earlier protocol, until it is given as the first event.
     earlier_protocol: Option<u32>,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<R: Read> Reader<R> {
     /// Reads and checks the header.
     pub fn open(mut bytes: R) -> Result<Reader<R>, ReadError> {
         let mut start = [0; 16];
-        let mut so_far = 0;
-        while so_far < start.len() {
-            match bytes.read(&mut start[so_far..]) {
+        let mut filled = 0;
+        while filled < start.len() {
+            match bytes.read(&mut start[filled..]) {
                 Ok(0) => break,
-                Ok(count) => so_far += count,
+                Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        if so_far < MAGIC.len() || start[..8] != MAGIC {
+        if filled < MAGIC.len() || start[..8] != MAGIC {
             return Err(ReadError::NotARecording);
         }
-        if so_far < start.len() {
+        if filled < start.len() {
             return Err(ReadError::Cut { at: 0 });
         }
         let number = |at: usize| u32::from_le_bytes([start[at], start[at + 1], start[at + 2], start[at + 3]]);
@@ -551,7 +551,7 @@ impl<R: Read> Reader<R> {
             next_offset,
             previous: Time(0),
             earlier_protocol: (protocol < PROTOCOL_VERSION).then_some(protocol),
-            is_over: false,
+            is_finished: false,
         })
     }
 
@@ -563,25 +563,25 @@ impl<R: Read> Reader<R> {
     /// As the iterator, in the current protocol.
     #[doc(hidden)]
     pub fn next_input(&mut self) -> Option<Result<InputItem, ReadError>> {
-        Some(self.next_written()?.map(|item| match item {
-            WrittenItem::Released(Item::Event(now, event)) => InputItem::Input(now, Input::from_v10(event)),
-            WrittenItem::Released(Item::Ended(now, ending)) => InputItem::Ended(now, ending),
-            WrittenItem::Input(now, input) => InputItem::Input(now, input),
+        Some(self.next_decoded()?.map(|item| match item {
+            DecodedItem::V10(Item::Event(now, event)) => InputItem::Input(now, Input::from_v10(event)),
+            DecodedItem::V10(Item::Ended(now, ending)) => InputItem::Ended(now, ending),
+            DecodedItem::Input(now, input) => InputItem::Input(now, input),
         }))
     }
 
-    fn next_written(&mut self) -> Option<Result<WrittenItem, ReadError>> {
-        if self.is_over {
+    fn next_decoded(&mut self) -> Option<Result<DecodedItem, ReadError>> {
+        if self.is_finished {
             return None;
         }
         let item = self.read().transpose();
-        self.is_over = !matches!(item, Some(Ok(WrittenItem::Released(Item::Event(..)) | WrittenItem::Input(..))));
+        self.is_finished = !matches!(item, Some(Ok(DecodedItem::V10(Item::Event(..)) | DecodedItem::Input(..))));
         item
     }
 
-    fn read(&mut self) -> Result<Option<WrittenItem>, ReadError> {
+    fn read(&mut self) -> Result<Option<DecodedItem>, ReadError> {
         if let Some(version) = self.earlier_protocol.take() {
-            return Ok(Some(WrittenItem::Released(Item::Event(Time(0), Event::OfProtocol(version)))));
+            return Ok(Some(DecodedItem::V10(Item::Event(Time(0), Event::OfProtocol(version)))));
         }
         if self.at == self.block.len() {
             match read_block(&mut self.bytes, &mut self.block, self.next_offset)? {
@@ -592,22 +592,22 @@ impl<R: Read> Reader<R> {
                 }
             }
         }
-        let left = &self.block[self.at..];
-        let ((passed, entry), rest) = postcard::take_from_bytes::<(u64, RecordEntry<'_>)>(left)
+        let unread = &self.block[self.at..];
+        let ((elapsed_us, entry), rest) = postcard::take_from_bytes::<(u64, RecordEntry<'_>)>(unread)
             .map_err(|_| self.corruption_error("an entry cannot be decoded"))?;
         self.at = self.block.len() - rest.len();
-        let now = Time(self.previous.0.wrapping_add(passed));
+        let now = Time(self.previous.0.wrapping_add(elapsed_us));
         self.previous = now;
         self.item(now, entry).map(Some)
     }
 
     /// Converts an entry back to its item.
-    fn item(&self, now: Time, entry: RecordEntry<'_>) -> Result<WrittenItem, ReadError> {
+    fn item(&self, now: Time, entry: RecordEntry<'_>) -> Result<DecodedItem, ReadError> {
         let first_job = self.header.first_job;
         let job_at = |job: u32| JobId(first_job.0.wrapping_add(job));
         let event = match entry {
-            RecordEntry::Ended(ending) => return Ok(WrittenItem::Released(Item::Ended(now, ending))),
-            RecordEntry::Input(input) => return Ok(WrittenItem::Input(now, input.into_owned())),
+            RecordEntry::Ended(ending) => return Ok(DecodedItem::V10(Item::Ended(now, ending))),
+            RecordEntry::Input(input) => return Ok(DecodedItem::Input(now, input.into_owned())),
             RecordEntry::Other(event) => event.into_owned(),
             RecordEntry::Submit { client, job, token, kinds, tasks } => {
                 let job = job_at(job);
@@ -627,7 +627,7 @@ impl<R: Read> Reader<R> {
                 Event::FromWorker { worker, message: FromWorker::Finished { task, attempt, nbytes, run_us, inline } }
             }
         };
-        Ok(WrittenItem::Released(Item::Event(now, event)))
+        Ok(DecodedItem::V10(Item::Event(now, event)))
     }
 
     fn spec(&self, ids: &mut TaskIdCoder, spec: RecordedTask) -> Result<TaskSpec, ReadError> {
@@ -643,7 +643,7 @@ impl<R: Read> Reader<R> {
             task,
             kind,
             payload: Bytes::new(),
-            inputs: spec.inputs.iter().map(|back| task.index.wrapping_sub(*back)).collect(),
+            inputs: spec.inputs.iter().map(|distance| task.index.wrapping_sub(*distance)).collect(),
             options: spec.options.unwrap_or_default(),
         })
     }
@@ -658,9 +658,9 @@ impl<R: Read> Iterator for Reader<R> {
 
     fn next(&mut self) -> Option<Result<Item, ReadError>> {
         loop {
-            match self.next_written()? {
-                Ok(WrittenItem::Released(item)) => return Some(Ok(item)),
-                Ok(WrittenItem::Input(now, input)) => {
+            match self.next_decoded()? {
+                Ok(DecodedItem::V10(item)) => return Some(Ok(item)),
+                Ok(DecodedItem::Input(now, input)) => {
                     if let Some(event) = input.into_v10() {
                         return Some(Ok(Item::Event(now, event)));
                     }
@@ -675,11 +675,11 @@ impl<R: Read> Iterator for Reader<R> {
 /// buffer grows with the bytes that are really there, not with the length that the block claims.
 fn read_block(bytes: &mut impl Read, block: &mut Vec<u8>, offset: u64) -> Result<Option<u64>, ReadError> {
     block.clear();
-    bytes.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(block)?;
+    bytes.by_ref().take(BLOCK_HEADER_BYTES as u64).read_to_end(block)?;
     if block.is_empty() {
         return Ok(None);
     }
-    let Ok([l0, l1, l2, l3, c0, c1, c2, c3]) = <[u8; BLOCK_HEAD_BYTES]>::try_from(block.as_slice()) else {
+    let Ok([l0, l1, l2, l3, c0, c1, c2, c3]) = <[u8; BLOCK_HEADER_BYTES]>::try_from(block.as_slice()) else {
         return Err(ReadError::Cut { at: offset });
     };
     let (length, checksum) = (u32::from_le_bytes([l0, l1, l2, l3]), u32::from_le_bytes([c0, c1, c2, c3]));
@@ -694,5 +694,5 @@ fn read_block(bytes: &mut impl Read, block: &mut Vec<u8>, offset: u64) -> Result
     if crc32fast::hash(block) != checksum {
         return Err(ReadError::Damaged { at: offset, what: "its checksum is wrong" });
     }
-    Ok(Some(offset + (BLOCK_HEAD_BYTES as u64) + u64::from(length)))
+    Ok(Some(offset + (BLOCK_HEADER_BYTES as u64) + u64::from(length)))
 }

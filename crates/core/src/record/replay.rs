@@ -85,7 +85,7 @@ pub struct JobSummary {
     pub tasks: u64,
 }
 
-/// An event that concerns the watched task.
+/// One event in the story of the watched task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Moment {
@@ -97,9 +97,9 @@ pub struct Moment {
     pub state: TaskState,
     /// True if the event changed the task's state or worker.
     pub is_change: bool,
-    /// The worker that has the task after the event, and the number of the attempt.
+    /// The task's placement after the event: its worker and attempt.
     pub place: Option<(String, Attempt)>,
-    /// The messages about the task that the scheduler sent because of the event, in words.
+    /// Descriptions of the messages about the task that the scheduler sent in response.
     pub said: Vec<String>,
 }
 
@@ -166,9 +166,9 @@ impl Replay {
     #[doc(hidden)]
     pub fn step_input(&mut self, now: Time, event: Input) -> Option<Moment> {
         let position = self.watched.as_ref().map(|watched| self.position(watched.task));
-        let cause = self.watched.as_ref().map(|watched| (event.names(watched.task), self.describe(&event)));
-        self.note_event(now, &event);
-        self.note_spec(&event);
+        let cause = self.watched.as_ref().map(|watched| (event.mentions(watched.task), self.describe(&event)));
+        self.count_event(now, &event);
+        self.record_kind_name(&event);
         let opened = opened_job(&event);
         if matches!(event, Input::ClientLost { .. }) {
             // The client's jobs are closed with it.
@@ -178,17 +178,17 @@ impl Replay {
         self.effects.to_clients.clear();
         self.scheduler.apply(now, event, &mut self.outputs);
         self.outputs.drain_into_v10(&mut self.effects);
-        self.note_effects(opened);
-        let (before, (is_named, cause)) = (position?, cause?);
-        self.moment(now, before, is_named, cause)
+        self.count_effects(opened);
+        let (before, (is_mentioned, cause)) = (position?, cause?);
+        self.moment(now, before, is_mentioned, cause)
     }
 
-    fn moment(&self, at: Time, before: TaskPosition, is_named: bool, cause: String) -> Option<Moment> {
+    fn moment(&self, at: Time, before: TaskPosition, is_mentioned: bool, cause: String) -> Option<Moment> {
         let task = self.watched.as_ref()?.task;
         let after = self.position(task);
         let said = self.describe_effects(task);
         let is_change = before != after;
-        if !is_change && !is_named && said.is_empty() {
+        if !is_change && !is_mentioned && said.is_empty() {
             return None;
         }
         let place = after.1.map(|(worker, attempt)| (self.worker_name(worker), attempt));
@@ -207,7 +207,7 @@ impl Replay {
     }
 
     /// Counts the event, while the scheduler is still in the state before it.
-    fn note_event(&mut self, now: Time, event: &Input) {
+    fn count_event(&mut self, now: Time, event: &Input) {
         let summary = &mut self.summary;
         summary.events += u64::from(!matches!(event, Input::OfProtocol(_)));
         summary.last = now;
@@ -254,7 +254,7 @@ impl Replay {
     }
 
     /// Remembers the name of the watched task's function.
-    fn note_spec(&mut self, event: &Input) {
+    fn record_kind_name(&mut self, event: &Input) {
         let Some(watched) = &mut self.watched else { return };
         let Input::FromClient { message: ClientMessage::Base(FromClient::Submit { tasks, .. }), .. } = event else {
             return;
@@ -265,7 +265,7 @@ impl Replay {
         }
     }
 
-    fn note_effects(&mut self, mut opened: Option<(ClientId, String)>) {
+    fn count_effects(&mut self, mut opened: Option<(ClientId, String)>) {
         let summary = &mut self.summary;
         for (_, message) in &self.effects.to_workers {
             if matches!(message, ToWorker::Compute(_)) {
@@ -311,15 +311,15 @@ impl Replay {
             let name = || self.worker_name(*worker);
             Some(match message {
                 ToWorker::Compute(assignment) if assignment.task == task => {
-                    format!("{} is given attempt {}", name(), assignment.attempt.number())
+                    format!("{} is assigned attempt {}", name(), assignment.attempt.number())
                 }
-                ToWorker::Cancel { task: named, attempt } if *named == task => {
+                ToWorker::Cancel { task: id, attempt } if *id == task => {
                     format!("{} is told to cancel attempt {}", name(), attempt.number())
                 }
-                ToWorker::Steal { task: named, attempt } if *named == task => {
-                    format!("{} is asked to give attempt {} back", name(), attempt.number())
+                ToWorker::Steal { task: id, attempt } if *id == task => {
+                    format!("{} is sent a steal request for attempt {}", name(), attempt.number())
                 }
-                ToWorker::Free { task: named } if *named == task => format!("{} is told to free its output", name()),
+                ToWorker::Free { task: id } if *id == task => format!("{} is told to free its output", name()),
                 ToWorker::Acquire { inputs } if inputs.iter().any(|input| input.task == task) => {
                     format!("{} is told to fetch a replica", name())
                 }
@@ -329,13 +329,13 @@ impl Replay {
         let to_clients = self.effects.to_clients.iter().filter_map(|(client, message)| {
             let client = client.0;
             Some(match message {
-                ToClient::Finished { task: named, .. } if *named == task => {
+                ToClient::Finished { task: id, .. } if *id == task => {
                     format!("client {client} is notified that it has finished")
                 }
-                ToClient::Failed { task: named, failure } if *named == task => {
+                ToClient::Failed { task: id, failure } if *id == task => {
                     format!("client {client} is notified that it has failed: {failure}")
                 }
-                ToClient::Recomputing { task: named } if *named == task => {
+                ToClient::Recomputing { task: id } if *id == task => {
                     format!("client {client} is notified that it is computed again")
                 }
                 _ => return None,
@@ -349,8 +349,8 @@ impl Replay {
         match event {
             Input::Tick => "time passed".to_owned(),
             Input::OfProtocol(version) => format!("the record is of protocol {version}"),
-            Input::Restored(kept) => format!("the ledger keeps {}", kept.name),
-            Input::RestoredFired(fired) => format!("the ledger has fire-and-forget tasks of {}", fired.name),
+            Input::Restored(entry) => format!("the ledger keeps {}", entry.name),
+            Input::RestoredFired(entry) => format!("the ledger has fire-and-forget tasks of {}", entry.name),
             Input::Recovered => "the recovery is over".to_owned(),
             Input::Logged(_) => "the ledger has recorded an entry".to_owned(),
             Input::NotLogged { problem, .. } => format!("the ledger has not recorded an entry: {problem}"),
@@ -375,23 +375,23 @@ impl Replay {
 
 impl Input {
     /// True if the event names this task.
-    fn names(&self, task: TaskId) -> bool {
+    fn mentions(&self, task: TaskId) -> bool {
         match self {
             Input::FromWorker {
-                message: WorkerMessage::Pin { task: named, .. } | WorkerMessage::ProcessEnded { task: named, .. },
+                message: WorkerMessage::Pin { task: id, .. } | WorkerMessage::ProcessEnded { task: id, .. },
                 ..
-            } => *named == task,
+            } => *id == task,
             Input::FromWorker { message: WorkerMessage::Base(message), .. } => match message {
-                FromWorker::Finished { task: named, .. }
-                | FromWorker::Failed { task: named, .. }
-                | FromWorker::InputsMissing { task: named, .. }
-                | FromWorker::Replica { task: named, .. }
-                | FromWorker::StealAnswer { task: named, .. }
-                | FromWorker::Suspended { task: named, .. }
-                | FromWorker::Resumed { task: named, .. }
-                | FromWorker::NotAcquired { task: named } => *named == task,
+                FromWorker::Finished { task: id, .. }
+                | FromWorker::Failed { task: id, .. }
+                | FromWorker::InputsMissing { task: id, .. }
+                | FromWorker::Replica { task: id, .. }
+                | FromWorker::StealAnswer { task: id, .. }
+                | FromWorker::Suspended { task: id, .. }
+                | FromWorker::Resumed { task: id, .. }
+                | FromWorker::NotAcquired { task: id } => *id == task,
                 FromWorker::Inventory(inventory) => {
-                    inventory.outputs.iter().any(|(named, ..)| *named == task)
+                    inventory.outputs.iter().any(|(id, ..)| *id == task)
                         || inventory.running.iter().any(|running| running.task == task)
                 }
                 FromWorker::Status(_) | FromWorker::Leaving | FromWorker::Stopping { .. } => false,
@@ -414,7 +414,7 @@ impl Input {
                 | FromClient::Retry { tasks, .. }
                 | FromClient::Replicate { tasks, .. } => tasks.contains(&task),
                 FromClient::CancelJob { job } => *job == task.job,
-                FromClient::Explain { task: named, .. } | FromClient::Unreachable { task: named, .. } => *named == task,
+                FromClient::Explain { task: id, .. } | FromClient::Unreachable { task: id, .. } => *id == task,
                 FromClient::OpenJob { .. }
                 | FromClient::Resume { .. }
                 | FromClient::Forget { .. }
@@ -442,8 +442,8 @@ impl Input {
             Input::RestoredLabels { labels, .. } => {
                 labels.job == task.job && labels.tasks.iter().any(|(index, _)| *index == task.index)
             }
-            Input::Restored(kept) | Input::RestoredFired(kept) => {
-                kept.job == task.job && kept.tasks.iter().any(|spec| spec.task.index == task.index)
+            Input::Restored(entry) | Input::RestoredFired(entry) => {
+                entry.job == task.job && entry.tasks.iter().any(|spec| spec.task.index == task.index)
             }
         }
     }
@@ -465,7 +465,7 @@ fn opened_job(event: &Input) -> Option<(ClientId, String)> {
 
 fn describe_from_worker(message: &WorkerMessage) -> String {
     match message {
-        WorkerMessage::Base(message) => describe_released_report(message),
+        WorkerMessage::Base(message) => describe_base_worker_message(message),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
             format!("{task} was given up: {message}, attempt {}", attempt.number())
@@ -473,7 +473,7 @@ fn describe_from_worker(message: &WorkerMessage) -> String {
     }
 }
 
-fn describe_released_report(message: &FromWorker) -> String {
+fn describe_base_worker_message(message: &FromWorker) -> String {
     match message {
         FromWorker::Finished { task, attempt, nbytes, run_us, .. } => {
             let millis = Millis(*run_us);
@@ -491,10 +491,10 @@ fn describe_released_report(message: &FromWorker) -> String {
         }
         FromWorker::Replica { task, .. } => format!("it holds a copy of {task}"),
         FromWorker::StealAnswer { task, attempt, given: true } => {
-            format!("{task} is given back, attempt {}", attempt.number())
+            format!("{task} is stolen, attempt {}", attempt.number())
         }
         FromWorker::StealAnswer { task, attempt, given: false } => {
-            format!("{task} has begun and is not given back, attempt {}", attempt.number())
+            format!("{task} has started and cannot be stolen, attempt {}", attempt.number())
         }
         FromWorker::Suspended { task, attempt } => {
             format!("{task} waits for tasks that it has submitted, attempt {}", attempt.number())
@@ -502,8 +502,8 @@ fn describe_released_report(message: &FromWorker) -> String {
         FromWorker::Resumed { task, attempt } => format!("{task} continues, attempt {}", attempt.number()),
         FromWorker::NotAcquired { task } => format!("it could not get a copy of {task}"),
         FromWorker::Status(status) if status.paused => "its memory is low".to_owned(),
-        FromWorker::Status(_) => "its memory and threads".to_owned(),
-        FromWorker::Leaving => "it wants to leave".to_owned(),
+        FromWorker::Status(_) => "its memory and thread status".to_owned(),
+        FromWorker::Leaving => "it requests its retirement".to_owned(),
         FromWorker::Stopping { slots } => {
             format!("cancelled tasks have not released {}", pluralize(*slots as usize, "thread"))
         }
@@ -512,18 +512,20 @@ fn describe_released_report(message: &FromWorker) -> String {
 
 fn describe_from_client(message: &ClientMessage) -> String {
     match message {
-        ClientMessage::Base(message) => describe_released_message(message),
+        ClientMessage::Base(message) => describe_base_client_message(message),
         ClientMessage::Shrink { nodes } => format!("scales down by {}", pluralize(nodes.len(), "worker")),
         ClientMessage::SetWeight { job, weight } => format!("gave job {} the weight {}", job.0, weight.get()),
         ClientMessage::CancelAnyJob { job, .. } => format!("cancelled job {}", job.0),
         ClientMessage::Shares { .. } => "asked for the shares of jobs".to_owned(),
         ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
-        ClientMessage::FireAndForget { tasks } => format!("fired and forgot {}", pluralize(tasks.len(), "task")),
+        ClientMessage::FireAndForget { tasks } => {
+            format!("marked {} as fire-and-forget", pluralize(tasks.len(), "task"))
+        }
     }
 }
 
-fn describe_released_message(message: &FromClient) -> String {
+fn describe_base_client_message(message: &FromClient) -> String {
     match message {
         FromClient::OpenJob { name, .. } => format!("opened a job, {name}"),
         FromClient::Submit { job, tasks, .. } => {
@@ -541,7 +543,7 @@ fn describe_released_message(message: &FromClient) -> String {
         FromClient::Watch { tasks } => format!("watches {}", pluralize(tasks.len(), "task")),
         FromClient::Scattered { job, values } => format!("put {} into job {}", pluralize(values.len(), "value"), job.0),
         FromClient::Release { tasks } => format!("released {}", pluralize(tasks.len(), "result")),
-        FromClient::WhoHas { .. } => "asked who has some outputs".to_owned(),
+        FromClient::WhoHas { .. } => "requested the holders of outputs".to_owned(),
         FromClient::Cancel { tasks } => format!("cancelled {}", pluralize(tasks.len(), "task")),
         FromClient::Retry { tasks, .. } => format!("wants {} to run again", pluralize(tasks.len(), "task")),
         FromClient::Query { query, .. } => format!("asked: {query:?}"),
@@ -550,7 +552,7 @@ fn describe_released_message(message: &FromClient) -> String {
         FromClient::Replicate { tasks, copies, .. } => {
             format!("wants {} to be on {}", pluralize(tasks.len(), "output"), pluralize(*copies as usize, "worker"))
         }
-        FromClient::Rebalance { .. } => "wants outputs moved from full workers to empty ones".to_owned(),
+        FromClient::Rebalance { .. } => "requested a rebalance".to_owned(),
         FromClient::Retire { workers, .. } => format!("wants {} to leave", pluralize(workers.len(), "worker")),
         FromClient::TaskStream { .. } => "asked for its task stream".to_owned(),
         FromClient::EndTaskStream => "ended its task stream".to_owned(),

@@ -38,7 +38,7 @@ struct History {
     events: Vec<(Time, Event)>,
     effects: Vec<Effects>,
     /// The assignments that have not ended.
-    under_way: Vec<(WorkerId, TaskId, Attempt)>,
+    in_flight: Vec<(WorkerId, TaskId, Attempt)>,
     submitted: u32,
 }
 
@@ -53,7 +53,7 @@ impl History {
             now: Time(10),
             events: Vec::new(),
             effects: Vec::new(),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
             submitted: 0,
         };
         history.event(Event::ClientJoined { client: ClientId(0) });
@@ -68,7 +68,7 @@ impl History {
         self.scheduler.handle(self.now, event, &mut effects);
         for (worker, message) in &effects.to_workers {
             if let ToWorker::Compute(assignment) = message {
-                self.under_way.push((*worker, assignment.task, assignment.attempt));
+                self.in_flight.push((*worker, assignment.task, assignment.attempt));
             }
         }
         self.effects.push(effects);
@@ -123,23 +123,23 @@ impl History {
     }
 
     fn pick(&mut self, choice: u8) -> Option<(WorkerId, TaskId, Attempt)> {
-        let count = self.under_way.len();
-        (count > 0).then(|| self.under_way.swap_remove(usize::from(choice) % count))
+        let count = self.in_flight.len();
+        (count > 0).then(|| self.in_flight.swap_remove(usize::from(choice) % count))
     }
 
-    fn choose(&mut self, (what, choice): (u8, u8)) {
+    fn choose(&mut self, (action, choice): (u8, u8)) {
         self.now.0 += u64::from(choice) * u64::from(choice);
-        let some = task(u32::from(choice) % self.submitted.max(1));
+        let chosen_task = task(u32::from(choice) % self.submitted.max(1));
         let client = ClientId(u32::from(choice % 2));
-        match what % 13 {
+        match action % 13 {
             0 | 1 => self.submit(u32::from(choice % 7), choice),
             2..=5 => self.finish(choice),
             6 => self.fail(choice),
-            7 => self.client(FromClient::Release { tasks: vec![some, task(some.index + 1), task(1)] }),
+            7 => self.client(FromClient::Release { tasks: vec![chosen_task, task(chosen_task.index + 1), task(1)] }),
             8 => self.event(Event::WorkerLost { worker: WorkerId(u32::from(choice % 3)) }),
             9 => self.join(u32::from(choice % 3)),
-            10 => self.send_worker_message(some, choice),
-            11 => self.send_client_message(some, choice),
+            10 => self.send_worker_message(chosen_task, choice),
+            11 => self.send_client_message(chosen_task, choice),
             _ if choice % 3 == 0 => self.event(Event::ClientLost { client }),
             _ => self.event(Event::Tick),
         }
@@ -295,17 +295,17 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let recording = encode_events(&history.events, events_per_block);
-        let (whole, _) = read(&recording);
+        let (all_items, _) = read(&recording);
         let cut = cut.index(recording.len());
         let (items, error) = read(&recording[..cut]);
-        prop_assert!(whole.starts_with(&items));
-        prop_assert!(items.len() < whole.len());
+        prop_assert!(all_items.starts_with(&items));
+        prop_assert!(items.len() < all_items.len());
         match error {
             Some(ReadError::NotARecording) => prop_assert!(cut < MAGIC.len()),
             Some(ReadError::Cut { at }) => prop_assert!(at <= cut as u64, "cut at {cut}, said {at}"),
             Some(error) => prop_assert!(false, "{error:?}"),
             // The cut lies between two blocks.
-            None => prop_assert!(items.len().is_multiple_of(events_per_block) || items.len() + 1 == whole.len()),
+            None => prop_assert!(items.len().is_multiple_of(events_per_block) || items.len() + 1 == all_items.len()),
         }
     }
 
@@ -316,13 +316,13 @@ proptest! {
         flip in 1..=u8::MAX,
     ) {
         let recording = encode_events(&history.events, 3);
-        let (whole, _) = read(&recording);
+        let (all_items, _) = read(&recording);
         let mut damaged = recording.clone();
         let at = at.index(recording.len());
         damaged[at] ^= flip;
         let (items, error) = read(&damaged);
-        prop_assert!(error.is_some(), "byte {at} was not missed");
-        prop_assert!(whole.starts_with(&items));
+        prop_assert!(error.is_some(), "the corruption of byte {at} was not detected");
+        prop_assert!(all_items.starts_with(&items));
         let start = encode_events(&[], 1);
         if at >= start.len() {
             prop_assert!(read(&recording[..at]).0.len() == items.len());
@@ -330,16 +330,16 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_read_or_rejected(bytes in vec(any::<u8>(), 0..300), is_headed in any::<bool>()) {
+    fn arbitrary_bytes_are_read_or_rejected(bytes in vec(any::<u8>(), 0..300), has_header in any::<bool>()) {
         let (items, error) = read(&bytes);
         prop_assert!(items.is_empty() && error.is_some());
 
         // The header and the checksum are valid, so that the entries themselves are decoded.
         let mut recording = encode_events(&[], 1);
-        if !is_headed {
+        if !has_header {
             recording.truncate(16);
         }
-        recording.truncate(recording.len() - if is_headed { ending_block().len() } else { 0 });
+        recording.truncate(recording.len() - if has_header { ending_block().len() } else { 0 });
         recording.extend_from_slice(&block(&bytes));
         if let Ok(reader) = Reader::open(recording.as_slice()) {
             let mut replay = Replay::new(reader.header());
@@ -368,15 +368,17 @@ fn ending_block() -> Vec<u8> {
 #[test]
 fn missing_block_is_truncation_and_oversized_block_is_corruption() {
     let mut recording = encode_events(&[], 1);
-    let begins = recording.len() - ending_block().len();
-    recording.truncate(begins);
+    let block_start = recording.len() - ending_block().len();
+    recording.truncate(block_start);
     for (length, is_cut) in [(BLOCK_BYTES_MAX as u32, true), (BLOCK_BYTES_MAX as u32 + 1, false), (0, false)] {
         let mut hostile = recording.clone();
         hostile.extend_from_slice(&length.to_le_bytes());
         hostile.extend_from_slice(&[0; 20]);
         match read(&hostile) {
-            (items, Some(ReadError::Cut { at })) => assert!(is_cut && items.is_empty() && at == begins as u64),
-            (items, Some(ReadError::Damaged { at, .. })) => assert!(!is_cut && items.is_empty() && at == begins as u64),
+            (items, Some(ReadError::Cut { at })) => assert!(is_cut && items.is_empty() && at == block_start as u64),
+            (items, Some(ReadError::Damaged { at, .. })) => {
+                assert!(!is_cut && items.is_empty() && at == block_start as u64)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -415,7 +417,7 @@ fn earlier_protocol_is_the_first_event() {
 fn size_limit_ends_the_recording_with_its_reason() {
     let mut history = History::start();
     history.submit(50, 6);
-    while !history.under_way.is_empty() {
+    while !history.in_flight.is_empty() {
         history.finish(4);
     }
     let unlimited = encode_events(&history.events, usize::MAX).len() as u64;
@@ -464,7 +466,7 @@ fn a_task_takes_few_bytes() {
     let mut history = History::start_with(Config { tasks_max: 0, ..header().config });
     // Each task has the one before it as its input.
     history.submit(TASKS, 1);
-    while !history.under_way.is_empty() {
+    while !history.in_flight.is_empty() {
         history.now.0 += 100;
         history.finish(4);
         let done = history.events.len() as u32;
@@ -483,7 +485,7 @@ fn story_lists_every_transition_with_worker_and_attempt() {
     history.submit(1, 1);
     at(&mut history, 1_500_000);
     history.event(Event::WorkerLost { worker: WorkerId(0) });
-    history.under_way.clear();
+    history.in_flight.clear();
     at(&mut history, 1_600_000);
     history.join(1);
     at(&mut history, 1_700_000);
@@ -509,15 +511,15 @@ fn story_lists_every_transition_with_worker_and_attempt() {
     assert_eq!(replay.kind_name(), "other");
     let expected = "     1.000000 s  client 0 submitted 1 task of job 4294967295
                 -> processing on w0 (worker 0), attempt 1
-                   w0 (worker 0) is given attempt 1
+                   w0 (worker 0) is assigned attempt 1
      1.500000 s  w0 (worker 0) was lost
                 -> no-worker
      1.600000 s  w1 (worker 1) joined
                 -> processing on w1 (worker 1), attempt 2
-                   w1 (worker 1) is given attempt 2
+                   w1 (worker 1) is assigned attempt 2
      1.700000 s  w1 (worker 1) says: 4294967295.0 failed: it broke, attempt 2
                 -> processing on w1 (worker 1), attempt 3
-                   w1 (worker 1) is given attempt 3
+                   w1 (worker 1) is assigned attempt 3
      2.345678 s  w1 (worker 1) says: 4294967295.0 failed: it broke, attempt 3
                 -> erred
                    client 0 is notified that it has failed: task work (4294967295.0) on node 000000000000 failed: it broke

@@ -13,7 +13,7 @@
 //! A registry keeps the last [`WITHDRAWN_MAX`] tombstones (withdrawn entries) of each node. A peer that lacks older
 //! ones gets a full snapshot of that node's entries instead of a delta.
 
-mod own;
+mod local;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,13 +25,13 @@ use smallvec::SmallVec;
 use crate::ids::{Attempt, NodeId, TaskId};
 use crate::wire::KeptSet;
 
-use self::own::{OwnChange, OwnOutputs};
+use self::local::{LocalChange, LocalOutputs};
 pub use self::view::{DataName, DataPartition, DataSet};
 
 /// The number of withdrawn entries that a registry remembers of each node.
 pub const WITHDRAWN_MAX: usize = 4096;
 
-/// The maximum number of outputs that one node lists.
+/// The maximum number of outputs that one node publishes (lists) in the registry.
 pub const TOLD_MAX: usize = 10_000;
 
 /// The approximate number of outputs that all nodes together list.
@@ -55,7 +55,7 @@ pub struct Delta {
     pub after: u64,
     /// The number of the last change in this delta. Later changes may follow in another one.
     pub upto: u64,
-    /// True if the delta starts a full list of the node's entries, so that all others are withdrawn.
+    /// True if the delta is a full snapshot of the node's entries, which replaces all earlier ones.
     pub is_whole: bool,
     /// The number of outputs that the node holds and does not list.
     pub left_out: u64,
@@ -65,7 +65,7 @@ pub struct Delta {
     pub changes: Vec<Change>,
 }
 
-/// A node has an output, has it under other names, or has dropped it.
+/// One update of a node's entries: an output was added, renamed or dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Change {
@@ -81,7 +81,7 @@ pub struct Change {
     pub places: SmallVec<[(u32, u32); 1]>,
 }
 
-/// An output that a node holds.
+/// A registry entry: one output on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Holding {
@@ -107,7 +107,7 @@ pub struct KeptPlace {
 #[derive(Debug)]
 pub struct Registry {
     id: NodeId,
-    own: OwnOutputs,
+    local: LocalOutputs,
     /// All and only the nodes that are up, this one included.
     nodes: BTreeMap<NodeId, OriginState>,
     /// All and only the entries that are not withdrawn.
@@ -134,12 +134,12 @@ struct OriginState {
 impl Registry {
     /// Creates an empty registry. `first` must exceed every change number from an earlier incarnation of this node, for
     /// example the current time; 0 is fine for a new node.
-    pub fn new(own: NodeId, first: u64) -> Registry {
+    pub fn new(node: NodeId, first: u64) -> Registry {
         let origin = OriginState { version: first, forgotten: first, ..OriginState::default() };
         Registry {
-            id: own,
-            own: OwnOutputs::default(),
-            nodes: BTreeMap::from([(own, origin)]),
+            id: node,
+            local: LocalOutputs::default(),
+            nodes: BTreeMap::from([(node, origin)]),
             holders: BTreeMap::new(),
         }
     }
@@ -151,14 +151,14 @@ impl Registry {
 
     /// Lists an output of this node.
     pub fn hold(&mut self, task: TaskId, holding: Holding) {
-        let changes = self.own.hold(task, holding, self.quota());
-        self.apply_own(changes);
+        let changes = self.local.insert(task, holding, self.quota());
+        self.apply_local(changes);
     }
 
     /// Withdraws an output that this node no longer holds. Does nothing if the output was not listed.
     pub fn withdraw(&mut self, task: TaskId) {
-        let changes = self.own.drop(task, self.quota());
-        self.apply_own(changes);
+        let changes = self.local.remove(task, self.quota());
+        self.apply_local(changes);
     }
 
     /// The number of outputs that this node lists. Rounding the number of nodes keeps it the same while a few nodes
@@ -168,12 +168,12 @@ impl Registry {
     }
 
     fn apply_quota(&mut self) {
-        let changes = self.own.enforce_quota(self.quota());
-        self.apply_own(changes);
+        let changes = self.local.enforce_quota(self.quota());
+        self.apply_local(changes);
     }
 
-    fn apply_own(&mut self, changes: Vec<OwnChange>) {
-        let left_out = self.own.left_out();
+    fn apply_local(&mut self, changes: Vec<LocalChange>) {
+        let left_out = self.local.left_out();
         let Some(origin) = self.nodes.get_mut(&self.id) else { return };
         let mut number = origin.version;
         // A different number of left out outputs is a change too.
@@ -242,31 +242,36 @@ impl Registry {
         self.nodes.len()
     }
 
-    /// The changes that the sender of a digest lacks, about `changes_max` at most. Where forgotten withdrawals are
-    /// lacking, all entries of that node are sent, whatever their number.
+    /// The deltas that the sender of a digest is missing, with about `changes_max` changes at most. If it is missing
+    /// dropped tombstones of a node, it gets a full snapshot of that node, regardless of the limit.
     pub fn lacking(&self, digest: &Digest, changes_max: usize) -> Vec<Delta> {
         let mut deltas = Vec::new();
         let mut budget = changes_max;
-        for (&origin, known) in &self.nodes {
+        for (&origin, origin_state) in &self.nodes {
             let version = digest.get(&origin).copied().unwrap_or(0);
-            if version >= known.version || budget == 0 {
+            if version >= origin_state.version || budget == 0 {
                 continue;
             }
             // The receiver lacks forgotten withdrawals, so it needs all entries, in one delta.
-            let is_whole = version < known.forgotten;
+            let is_whole = version < origin_state.forgotten;
             let (after, limit) = if is_whole { (0, usize::MAX) } else { (version, budget) };
             let mut sets = SetTable::default();
-            let changes: Vec<Change> = known
+            let changes: Vec<Change> = origin_state
                 .changes
                 .range(after + 1..)
                 .take(limit)
                 .map(|(&number, &(task, _))| self.change(origin, task, number, &mut sets))
                 .collect();
-            let is_all = changes.last().is_none_or(|last| known.changes.keys().next_back() == Some(&last.number));
-            let upto = if is_all { known.version } else { changes.last().map_or(known.version, |last| last.number) };
+            let is_complete =
+                changes.last().is_none_or(|last| origin_state.changes.keys().next_back() == Some(&last.number));
+            let upto = if is_complete {
+                origin_state.version
+            } else {
+                changes.last().map_or(origin_state.version, |last| last.number)
+            };
             budget = budget.saturating_sub(changes.len());
-            let left_out = known.left_out;
-            deltas.push(Delta { origin, after, upto, is_whole, left_out, sets: sets.all, changes });
+            let left_out = origin_state.left_out;
+            deltas.push(Delta { origin, after, upto, is_whole, left_out, sets: sets.sets, changes });
         }
         deltas
     }
@@ -333,13 +338,13 @@ impl Registry {
             return;
         }
         // A node that keeps to its share never lists this many outputs.
-        if holding.is_some() && !origin.latest.contains_key(&task) && origin.held() >= ACCEPTED_MAX {
+        if holding.is_some() && !origin.latest.contains_key(&task) && origin.output_count() >= ACCEPTED_MAX {
             return;
         }
-        if let Some(before) = origin.latest.insert(task, number)
-            && origin.changes.remove(&before).is_some()
+        if let Some(previous) = origin.latest.insert(task, number)
+            && origin.changes.remove(&previous).is_some()
         {
-            origin.withdrawn.remove(&before);
+            origin.withdrawn.remove(&previous);
         }
         origin.changes.insert(number, (task, holding.is_some()));
         match holding {
@@ -368,18 +373,18 @@ impl Registry {
     /// # Panics
     /// Panics if an invariant is broken, which is a fault of this module.
     pub fn check_invariants(&self) {
-        self.own.check();
+        self.local.check();
         for (node, origin) in &self.nodes {
             assert_eq!(origin.latest.len(), origin.changes.len(), "each task has one change");
             let withdrawn = origin.changes.iter().filter(|(_, (_, is_held))| !is_held).map(|(&number, _)| number);
             assert!(withdrawn.eq(origin.withdrawn.iter().copied()), "withdrawn entries are listed");
             assert!(origin.withdrawn.len() <= WITHDRAWN_MAX, "withdrawn entries are bounded");
-            assert!(origin.held() <= ACCEPTED_MAX, "entries are bounded");
+            assert!(origin.output_count() <= ACCEPTED_MAX, "entries are bounded");
             assert!(origin.changes.keys().all(|&number| number <= origin.version), "no change is from the future");
             for (number, (task, is_held)) in &origin.changes {
                 assert_eq!(origin.latest.get(task), Some(number));
-                let held = self.holders.get(task).is_some_and(|holders| holders.contains_key(node));
-                assert_eq!(held, *is_held, "holders are the entries that are not withdrawn");
+                let is_holder = self.holders.get(task).is_some_and(|holders| holders.contains_key(node));
+                assert_eq!(is_holder, *is_held, "holders are the entries that are not withdrawn");
             }
         }
     }
@@ -387,7 +392,7 @@ impl Registry {
 
 impl OriginState {
     /// The number of outputs that the node is known to hold.
-    fn held(&self) -> usize {
+    fn output_count(&self) -> usize {
         self.changes.len() - self.withdrawn.len()
     }
 
@@ -406,7 +411,7 @@ impl OriginState {
 /// The sets that a delta refers to, each once.
 #[derive(Debug, Default)]
 struct SetTable {
-    all: Vec<Arc<KeptSet>>,
+    sets: Vec<Arc<KeptSet>>,
     numbers: BTreeMap<Arc<KeptSet>, u32>,
 }
 
@@ -415,8 +420,8 @@ impl SetTable {
         if let Some(number) = self.numbers.get(set) {
             return *number;
         }
-        let number = self.all.len() as u32;
-        self.all.push(Arc::clone(set));
+        let number = self.sets.len() as u32;
+        self.sets.push(Arc::clone(set));
         self.numbers.insert(Arc::clone(set), number);
         number
     }

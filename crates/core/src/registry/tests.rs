@@ -116,7 +116,7 @@ fn restarted_node_is_accepted_with_new_change_numbers() {
     assert_eq!(registries[1].who_has(task(3)), [(node(0), 1)]);
 }
 
-fn kept(attempt: u32, name: &str, partition: u32) -> Holding {
+fn kept_holding(attempt: u32, name: &str, partition: u32) -> Holding {
     let set = Arc::new(KeptSet { name: KeptName::DataSet(name.to_owned()), partitions: 3 });
     Holding { attempt: Attempt(attempt), nbytes: 10, places: smallvec![KeptPlace { set, partition }] }
 }
@@ -126,13 +126,13 @@ fn quota_prefers_named_then_largest_outputs_and_refills() {
     let mut registries = mesh(2);
     let count = TOLD_MAX as u32 + 10;
     (0..count).for_each(|index| registries[0].publish(task(index), u64::from(index) + 100));
-    registries[0].hold(task(count), kept(1, "a", 0));
+    registries[0].hold(task(count), kept_holding(1, "a", 0));
     converge(&mut registries, 1_000);
     assert_same(&registries);
-    let known = &registries[1];
-    assert_eq!((known.len(), known.left_out()), (TOLD_MAX, [(node(0), 11)].into()));
-    assert_eq!((known.who_has(task(10)), known.who_has(task(11))), (vec![], vec![(node(0), 111)]));
-    assert_eq!(known.who_has(task(count)), [(node(0), 10)]);
+    let peer = &registries[1];
+    assert_eq!((peer.len(), peer.left_out()), (TOLD_MAX, [(node(0), 11)].into()));
+    assert_eq!((peer.who_has(task(10)), peer.who_has(task(11))), (vec![], vec![(node(0), 111)]));
+    assert_eq!(peer.who_has(task(count)), [(node(0), 10)]);
     (20..31).for_each(|index| registries[0].withdraw(task(index)));
     converge(&mut registries, 1_000);
     assert_same(&registries);
@@ -186,10 +186,10 @@ fn entries_beyond_the_per_peer_limit_are_ignored() {
 #[test]
 fn data_sets_converge_and_the_later_attempt_wins() {
     let mut registries = mesh(3);
-    registries[0].hold(task(4), kept(1, "a", 0));
-    registries[0].hold(task(5), kept(3, "a", 2));
-    registries[1].hold(task(5), kept(3, "a", 2));
-    registries[2].hold(task(5), kept(2, "a", 2));
+    registries[0].hold(task(4), kept_holding(1, "a", 0));
+    registries[0].hold(task(5), kept_holding(3, "a", 2));
+    registries[1].hold(task(5), kept_holding(3, "a", 2));
+    registries[2].hold(task(5), kept_holding(2, "a", 2));
     registries[2].publish(task(9), 100);
     converge(&mut registries, 10);
     let sets = registries[1].data_sets();
@@ -209,9 +209,9 @@ proptest! {
         steps in proptest::collection::vec((0..4_usize, 0..4_usize, 0..12_u32, 0..4_u8, 1..4_usize), 1..200)
     ) {
         let mut registries = mesh(4);
-        let mut kept: Vec<(usize, Delta)> = Vec::new();
-        for (one, other, index, what, changes_max) in steps {
-            match what {
+        let mut delayed_deltas: Vec<(usize, Delta)> = Vec::new();
+        for (one, other, index, action, changes_max) in steps {
+            match action {
                 0 => registries[one].publish(task(index), u64::from(index)),
                 1 => registries[one].withdraw(task(index)),
                 2 => {
@@ -220,14 +220,15 @@ proptest! {
                 // The message is sent now, and arrives late and twice.
                 _ => {
                     let digest = registries[one].digest();
-                    kept.extend(registries[other].lacking(&digest, changes_max).into_iter().map(|delta| (one, delta)));
+                    let deltas = registries[other].lacking(&digest, changes_max);
+                    delayed_deltas.extend(deltas.into_iter().map(|delta| (one, delta)));
                 }
             }
             registries.iter().for_each(Registry::check_invariants);
         }
-        for (to, delta) in kept.iter().rev().chain(&kept) {
+        for (to, delta) in delayed_deltas.iter().rev().chain(&delayed_deltas) {
             registries[*to].merge(delta);
-            prop_assert!(!registries[*to].merge(delta), "hearing it again changes nothing");
+            prop_assert!(!registries[*to].merge(delta), "a duplicate delta must change nothing");
             registries[*to].check_invariants();
         }
         converge(&mut registries, 3);

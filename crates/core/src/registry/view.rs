@@ -60,8 +60,12 @@ impl Registry {
                     set.len = set.len.max(len);
                     set.add(number, partition.clone());
                 };
-                for place in &holding.places {
-                    add(DataName::Kept(place.set.name.clone()), place.set.partitions, place.partition);
+                for kept_partition in &holding.places {
+                    add(
+                        DataName::Kept(kept_partition.set.name.clone()),
+                        kept_partition.set.partitions,
+                        kept_partition.partition,
+                    );
                 }
                 if holding.places.is_empty() {
                     add(DataName::OfJob(task.job), 0, task.index);
@@ -86,10 +90,10 @@ impl DataSet {
             self.len += u32::from(!self.partitions.contains_key(&number));
         }
         match self.partitions.get_mut(&number) {
-            Some(known) if (known.task, known.attempt) == (partition.task, partition.attempt) => {
-                known.holders.extend(partition.holders);
+            Some(existing) if (existing.task, existing.attempt) == (partition.task, partition.attempt) => {
+                existing.holders.extend(partition.holders);
             }
-            Some(known) if (known.attempt, known.task) > (partition.attempt, partition.task) => {}
+            Some(existing) if (existing.attempt, existing.task) > (partition.attempt, partition.task) => {}
             _ => drop(self.partitions.insert(number, partition)),
         }
     }

@@ -164,7 +164,7 @@ impl Autoscaler {
         let headroom = self.policy.capacity.saturating_sub(self.groups.len());
         match self.groups_for(demand.threads, demand, &members).saturating_sub(self.size()).min(headroom) {
             0 => self.shrink(now, demand, peak, members, &mut plan),
-            lacking => self.grow(now, lacking, &mut plan),
+            shortfall => self.grow(now, shortfall, &mut plan),
         }
         plan
     }
@@ -310,46 +310,49 @@ impl Autoscaler {
         let cooldown = self.cooldown();
         if self.peaks.is_empty() {
             // The earlier demand is unknown, so all workers count as having been needed.
-            self.peaks.push_back((now, threads_of(demand.staying())));
+            self.peaks.push_back((now, threads_of(demand.active_workers())));
         }
-        let remembered = self.policy.cooldown.saturating_mul(NOISE_COOLDOWNS);
-        self.peaks.retain(|(at, threads)| *threads > demand.threads && elapsed(now, *at) < remembered);
+        let history_window = self.policy.cooldown.saturating_mul(NOISE_COOLDOWNS);
+        self.peaks.retain(|(at, threads)| *threads > demand.threads && elapsed(now, *at) < history_window);
         self.peaks.push_back((now, demand.threads));
         if elapsed(now, self.factor_changed_at) > self.policy.cooldown.saturating_mul(DECAY_COOLDOWNS) {
             self.factor_changed_at = now;
             self.cooldown_factor = self.cooldown_factor.div_ceil(2);
         }
         // Short tasks may start and end between two decisions.
-        let was_used = demand.staying().any(|worker| Duration::from_micros(worker.idle_us) < cooldown);
+        let was_used = demand.active_workers().any(|worker| Duration::from_micros(worker.idle_us) < cooldown);
         let peak_within =
-            |time| self.peaks.iter().find(|(at, _)| elapsed(now, *at) < time).map_or(demand.threads, |it| it.1);
-        peak_within(remembered).min(peak_within(cooldown).saturating_mul(NOISE_FACTOR)).max(was_used.into())
+            |time| self.peaks.iter().find(|(at, _)| elapsed(now, *at) < time).map_or(demand.threads, |peak| peak.1);
+        peak_within(history_window).min(peak_within(cooldown).saturating_mul(NOISE_FACTOR)).max(was_used.into())
     }
 
     /// The number of groups that give the cluster this many threads, within the bounds.
     fn groups_for(&self, threads: u64, demand: &Demand, members: &Members<'_>) -> usize {
-        let own = threads.saturating_sub(threads_of(self.unmanaged_workers(demand)));
-        let groups = own.div_ceil(self.policy.group_threads.or(self.seen_threads).unwrap_or(own).max(1));
+        let managed_threads = threads.saturating_sub(threads_of(self.unmanaged_workers(demand)));
+        let groups =
+            managed_threads.div_ceil(self.policy.group_threads.or(self.seen_threads).unwrap_or(managed_threads).max(1));
         // Workers that retire on their own need a successor.
-        let needs_successor = demand.staying().next().is_none() && !demand.workers.iter().all(WorkerLoad::is_empty);
-        let least = self
+        let needs_successor =
+            demand.active_workers().next().is_none() && !demand.workers.iter().all(WorkerLoad::is_empty);
+        let groups_min = self
             .policy
             .minimum
             .max((demand.lacks_worker || needs_successor).into())
             .max(self.successor_groups(demand, members));
-        usize::try_from(groups).unwrap_or(usize::MAX).max(least).min(self.policy.maximum)
+        usize::try_from(groups).unwrap_or(usize::MAX).max(groups_min).min(self.policy.maximum)
     }
 
     fn unmanaged_workers<'a>(&self, demand: &'a Demand) -> impl Iterator<Item = &'a WorkerLoad> {
-        demand.staying().filter(|worker| self.number_in(&worker.name).is_none())
+        demand.active_workers().filter(|worker| self.number_in(&worker.name).is_none())
     }
 
     /// The number of groups needed to hold all outputs while an ended group still has some. It is capped at the number
     /// of groups that hold outputs or are handing them over.
     fn successor_groups(&self, demand: &Demand, members: &Members<'_>) -> usize {
         let has_ended = |number| self.groups.get(number) == Some(&GroupState::Ended);
-        let holding =
-            || members.iter().filter(|(_, workers)| workers.is_empty() || workers.iter().any(|it| it.outputs > 0));
+        let holding = || {
+            members.iter().filter(|(_, workers)| workers.is_empty() || workers.iter().any(|worker| worker.outputs > 0))
+        };
         let Some((_, workers)) = holding().find(|(number, workers)| has_ended(*number) && !workers.is_empty()) else {
             return 0;
         };
@@ -357,7 +360,7 @@ impl Autoscaler {
         nbytes.div_ceil(capacity_of(workers.iter().copied()).max(1)).min(holding().count() as u128) as usize
     }
 
-    fn grow(&mut self, now: Time, lacking: usize, plan: &mut ScalingPlan) {
+    fn grow(&mut self, now: Time, shortfall: usize, plan: &mut ScalingPlan) {
         if self.backoff.is_some_and(|(failed, pause)| elapsed(now, failed) < pause) {
             return;
         }
@@ -365,7 +368,7 @@ impl Autoscaler {
             self.factor_changed_at = now;
             self.cooldown_factor = COOLDOWN_FACTOR_MAX.min(self.cooldown_factor * 2);
         }
-        for _ in 0..lacking.min(STARTS_MAX) {
+        for _ in 0..shortfall.min(STARTS_MAX) {
             self.groups.insert(self.next_number, GroupState::Pending { since: now });
             plan.start.push(self.name_of(self.next_number));
             self.next_number += 1;
@@ -375,9 +378,9 @@ impl Autoscaler {
     /// Cancels the newest pending groups, then retires the cheapest running ones. Busy groups retire only to enforce
     /// the maximum. Ended groups whose outputs do not fit elsewhere wait for the pending ones.
     fn shrink(&mut self, now: Time, demand: &Demand, peak: u64, members: Members<'_>, plan: &mut ScalingPlan) {
-        let wanted = self.groups_for(peak, demand, &members);
+        let target_size = self.groups_for(peak, demand, &members);
         let mut size = self.count(|state| matches!(state, GroupState::Pending { .. } | GroupState::Running));
-        for number in self.pending_numbers().into_iter().rev().take(size.saturating_sub(wanted)) {
+        for number in self.pending_numbers().into_iter().rev().take(size.saturating_sub(target_size)) {
             self.stop(number, plan);
             size -= 1;
         }
@@ -395,7 +398,7 @@ impl Autoscaler {
             let is_over_maximum = size > self.policy.maximum;
             let is_retired = match is_over_maximum {
                 true => remaining.release_if_safe(&workers),
-                false => size > wanted && remaining.release_if_spare(&workers, peak),
+                false => size > target_size && remaining.release_if_spare(&workers, peak),
             };
             if is_retired {
                 self.groups.insert(number, GroupState::Retiring);

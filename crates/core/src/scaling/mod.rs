@@ -71,7 +71,7 @@ impl Demand {
     /// The number of workers that the cluster could use, if new ones are like the average present one. Without any, a
     /// worker is taken to have one thread.
     pub fn desired_workers(&self) -> u64 {
-        let (count, threads) = (self.staying().count() as u64, threads_of(self.staying()));
+        let (count, threads) = (self.active_workers().count() as u64, threads_of(self.active_workers()));
         if self.threads > threads {
             return self.threads.saturating_mul(count.max(1)).div_ceil(threads.max(1));
         }
@@ -81,7 +81,7 @@ impl Demand {
     /// The idle workers that the cluster can do without, the cheapest first.
     pub fn surplus(&self) -> Vec<&WorkerLoad> {
         let mut remaining = RemainingCapacity::of(self);
-        self.staying().filter(|worker| remaining.release_if_spare(&[worker], self.threads)).collect()
+        self.active_workers().filter(|worker| remaining.release_if_spare(&[worker], self.threads)).collect()
     }
 
     /// Marks the workers of these nodes as having to stay.
@@ -94,7 +94,7 @@ impl Demand {
         self.workers.sort_by_key(|worker| retirement_cost(&[worker]));
     }
 
-    fn staying(&self) -> impl Iterator<Item = &WorkerLoad> {
+    fn active_workers(&self) -> impl Iterator<Item = &WorkerLoad> {
         self.workers.iter().filter(|worker| !worker.is_retiring)
     }
 }
@@ -128,8 +128,8 @@ struct RemainingCapacity {
 impl RemainingCapacity {
     fn of(demand: &Demand) -> RemainingCapacity {
         RemainingCapacity {
-            threads: threads_of(demand.staying()),
-            capacity_bytes: capacity_of(demand.staying()),
+            threads: threads_of(demand.active_workers()),
+            capacity_bytes: capacity_of(demand.active_workers()),
             needed_bytes: demand.nbytes.into(),
             is_cluster_empty: demand.workers.iter().all(WorkerLoad::is_empty),
             are_outputs_moving: demand.workers.iter().any(|worker| worker.is_retiring && worker.outputs > 0),

@@ -157,8 +157,8 @@ fn idle_groups_that_end_together_retire_as_successors_join() {
     assert_eq!(env.run(100), NOTHING);
     env.demand.workers.iter().for_each(|worker| env.autoscaler.group_ended(env.now, &worker.name));
     assert_eq!(env.run(100), ["start g-3", "start g-4", "start g-5"]);
-    for (heir, effect) in [("g-3", "retire g-2"), ("g-4", "retire g-1"), ("g-5", "retire g-0")] {
-        env.join(heir);
+    for (successor, effect) in [("g-3", "retire g-2"), ("g-4", "retire g-1"), ("g-5", "retire g-0")] {
+        env.join(successor);
         env.demand.workers.last_mut().unwrap().memory_limit = 100;
         assert_eq!(env.run(5), [effect]);
     }

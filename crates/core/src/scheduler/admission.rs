@@ -58,7 +58,7 @@ fn tasks_in(message: &ClientMessage) -> usize {
 }
 
 /// The inputs that belong to earlier submissions. An input that is named twice appears twice.
-fn earlier_inputs(message: &ClientMessage) -> impl Iterator<Item = TaskId> + '_ {
+fn external_inputs(message: &ClientMessage) -> impl Iterator<Item = TaskId> + '_ {
     let submission = match message {
         Base(FromClient::Submit { job, tasks, .. }) => tasks.first().map(|first| (*job, first.task.index, tasks)),
         _ => None,
@@ -80,7 +80,7 @@ impl ClientBacklog {
 
     fn push(&mut self, message: ClientMessage) {
         self.tasks += tasks_in(&message);
-        for input in earlier_inputs(&message) {
+        for input in external_inputs(&message) {
             *self.inputs.entry(input).or_default() += 1;
         }
         self.messages.push_back(message);
@@ -89,7 +89,7 @@ impl ClientBacklog {
     fn pop(&mut self) -> Option<ClientMessage> {
         let message = self.messages.pop_front()?;
         self.tasks -= tasks_in(&message);
-        for input in earlier_inputs(&message) {
+        for input in external_inputs(&message) {
             if let Some(count) = self.inputs.get_mut(&input) {
                 *count -= 1;
                 if *count == 0 {
@@ -119,8 +119,8 @@ impl ClientBacklog {
     fn contains_task(&self, task: TaskId) -> bool {
         self.messages.iter().any(|message| match message {
             Base(FromClient::Submit { tasks, .. }) => {
-                let ends = tasks.first().zip(tasks.last());
-                ends.is_some_and(|(first, last)| (first.task..=last.task).contains(&task))
+                let bounds = tasks.first().zip(tasks.last());
+                bounds.is_some_and(|(first, last)| (first.task..=last.task).contains(&task))
             }
             _ => false,
         })
@@ -139,15 +139,20 @@ pub(super) struct AdmissionControl {
     pub(super) tasks_max: u64,
     /// The messages beyond the limit, by client.
     backlogs: BTreeMap<ClientId, ClientBacklog>,
-    /// The client whose backlog had its turn last.
-    last: ClientId,
+    /// The client whose backlog was served last.
+    last_served: ClientId,
     /// The clients that submit on behalf of tasks.
-    pub(super) for_tasks: BTreeSet<ClientId>,
+    pub(super) nested_clients: BTreeSet<ClientId>,
 }
 
 impl AdmissionControl {
     pub(super) fn new(tasks_max: u64) -> AdmissionControl {
-        AdmissionControl { tasks_max, backlogs: BTreeMap::new(), last: ClientId(u32::MAX), for_tasks: BTreeSet::new() }
+        AdmissionControl {
+            tasks_max,
+            backlogs: BTreeMap::new(),
+            last_served: ClientId(u32::MAX),
+            nested_clients: BTreeSet::new(),
+        }
     }
 
     /// True if this task is in any client's backlog.
@@ -157,11 +162,16 @@ impl AdmissionControl {
 }
 
 impl Scheduler {
-    /// True if `more` additional tasks of this client would exceed the limit.
-    fn is_full(&self, client: ClientId, more: usize) -> bool {
-        let live =
-            if self.admission.for_tasks.contains(&client) { self.known_task_count(client) } else { self.cluster.live };
-        self.admission.tasks_max > 0 && live > 0 && live.saturating_add(more as u64) > self.admission.tasks_max
+    /// True if `new_tasks` additional tasks of this client would exceed the limit.
+    fn is_full(&self, client: ClientId, new_tasks: usize) -> bool {
+        let known_tasks = if self.admission.nested_clients.contains(&client) {
+            self.known_task_count(client)
+        } else {
+            self.cluster.live
+        };
+        self.admission.tasks_max > 0
+            && known_tasks > 0
+            && known_tasks.saturating_add(new_tasks as u64) > self.admission.tasks_max
     }
 
     /// The number of known tasks of this client.
@@ -170,19 +180,20 @@ impl Scheduler {
         jobs.filter_map(|job| self.cluster.jobs.job(*job)).map(|job| job.counts.total()).sum()
     }
 
-    /// True if a message with `more` tasks of this client cannot be accepted at the moment.
-    fn must_wait(&self, client: ClientId, more: usize) -> bool {
-        self.is_full(client, more) && self.cluster.has_progress() && !self.is_below_fair_share(client)
+    /// True if a message with `new_tasks` tasks of this client cannot be accepted at the moment.
+    fn must_wait(&self, client: ClientId, new_tasks: usize) -> bool {
+        self.is_full(client, new_tasks) && self.cluster.has_progress() && !self.is_below_fair_share(client)
     }
 
     /// True if this client has too few unfinished tasks to compete with the others for all threads.
     fn is_below_fair_share(&self, client: ClientId) -> bool {
-        if !self.cluster.rules.admits_by_share || self.admission.for_tasks.contains(&client) {
+        if !self.cluster.rules.admits_by_share || self.admission.nested_clients.contains(&client) {
             return false;
         }
         let jobs = self.clients.get(&client).into_iter().flatten();
-        let own: u64 = jobs.filter_map(|job| self.cluster.jobs.job(*job)).map(|job| unfinished(&job.counts)).sum();
-        own < self.cluster.pool.nthreads() && own < unfinished(&self.cluster.counts())
+        let client_unfinished: u64 =
+            jobs.filter_map(|job| self.cluster.jobs.job(*job)).map(|job| unfinished(&job.counts)).sum();
+        client_unfinished < self.cluster.pool.nthreads() && client_unfinished < unfinished(&self.cluster.counts())
     }
 
     /// Appends a message to its client's backlog, or returns it if it can be admitted immediately.
@@ -192,14 +203,14 @@ impl Scheduler {
         message: ClientMessage,
         effects: &mut Outputs,
     ) -> Option<ClientMessage> {
-        let more = new_tasks_in(&message);
-        let must_wait = self.must_wait(client, more);
+        let new_tasks = new_tasks_in(&message);
+        let must_wait = self.must_wait(client, new_tasks);
         let backlog = self.admission.backlogs.entry(client).or_default();
         if backlog.is_empty() && !must_wait {
             self.admission.backlogs.remove(&client);
             return Some(message);
         }
-        if !backlog.has_capacity_for(more) {
+        if !backlog.has_capacity_for(new_tasks) {
             if backlog.is_empty() {
                 self.admission.backlogs.remove(&client);
             }
@@ -222,12 +233,12 @@ impl Scheduler {
             return tasks;
         };
         let jobs = &self.cluster.jobs;
-        let is_later = |task: &TaskId| is_upcoming(jobs, *task) || backlog.inputs.contains_key(task);
-        let (later, now): (Vec<TaskId>, Vec<TaskId>) = tasks.into_iter().partition(is_later);
-        if !later.is_empty() {
-            backlog.push(Base(FromClient::Release { tasks: later }));
+        let must_defer = |task: &TaskId| is_not_yet_submitted(jobs, *task) || backlog.inputs.contains_key(task);
+        let (deferred, immediate): (Vec<TaskId>, Vec<TaskId>) = tasks.into_iter().partition(must_defer);
+        if !deferred.is_empty() {
+            backlog.push(Base(FromClient::Release { tasks: deferred }));
         }
-        now
+        immediate
     }
 
     /// Marks backlogged tasks to be cancelled on admission. Returns the tasks that can be cancelled immediately.
@@ -236,7 +247,7 @@ impl Scheduler {
             self.admission.backlogs.get_mut(&client).filter(|backlog| backlog.has_capacity_for(tasks.len()))
         {
             let jobs = &self.cluster.jobs;
-            backlog.cancelled.extend(tasks.extract_if(.., |task| is_upcoming(jobs, *task)));
+            backlog.cancelled.extend(tasks.extract_if(.., |task| is_not_yet_submitted(jobs, *task)));
         }
         tasks
     }
@@ -246,9 +257,10 @@ impl Scheduler {
         if let Some(backlog) =
             self.admission.backlogs.get_mut(&client).filter(|backlog| backlog.has_capacity_for(tasks.len()))
         {
-            let later: Vec<TaskId> = tasks.extract_if(.., |task| is_upcoming(&self.cluster.jobs, *task)).collect();
-            if !later.is_empty() {
-                backlog.push(ClientMessage::FireAndForget { tasks: later });
+            let deferred: Vec<TaskId> =
+                tasks.extract_if(.., |task| is_not_yet_submitted(&self.cluster.jobs, *task)).collect();
+            if !deferred.is_empty() {
+                backlog.push(ClientMessage::FireAndForget { tasks: deferred });
             }
         }
         tasks
@@ -257,8 +269,8 @@ impl Scheduler {
     /// Admits the entire backlog of a disconnected client if it contains fire-and-forget tasks. Its other tasks are
     /// released in the same event.
     pub(super) fn admit_fire_and_forget_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
-        let fires = |message: &ClientMessage| matches!(message, ClientMessage::FireAndForget { .. });
-        if self.admission.backlogs.get(&client).is_some_and(|backlog| backlog.messages.iter().any(fires))
+        let is_fire_and_forget = |message: &ClientMessage| matches!(message, ClientMessage::FireAndForget { .. });
+        if self.admission.backlogs.get(&client).is_some_and(|backlog| backlog.messages.iter().any(is_fire_and_forget))
             && let Some(backlog) = self.admission.backlogs.remove(&client)
         {
             backlog.messages.into_iter().for_each(|message| self.admit_message(client, message, effects));
@@ -268,8 +280,8 @@ impl Scheduler {
 
     /// Admits backlogged messages while they fit under the limit, or while nothing else can make progress.
     pub(super) fn admit_backlogs(&mut self, effects: &mut Outputs) {
-        while let Some((client, more)) = self.next_to_admit() {
-            if more > 0 && self.must_wait(client, more) {
+        while let Some((client, new_tasks)) = self.next_to_admit() {
+            if new_tasks > 0 && self.must_wait(client, new_tasks) {
                 return;
             }
             let Some(backlog) = self.admission.backlogs.get_mut(&client) else { return };
@@ -278,7 +290,7 @@ impl Scheduler {
             // A message that adds no tasks belongs to the one before it, so no other client has its turn in between.
             let continues_turn = backlog.continues_turn();
             if !continues_turn {
-                self.admission.last = client;
+                self.admission.last_served = client;
             }
             if backlog.is_empty() {
                 self.admission.backlogs.remove(&client);
@@ -287,7 +299,8 @@ impl Scheduler {
                 self.admit_message(client, message, effects);
                 // The next submission reuses the indices of one that was refused, so cancelled tasks with these indices
                 // stay marked.
-                let (upcoming, known) = cancelled.into_iter().partition(|task| is_upcoming(&self.cluster.jobs, *task));
+                let (upcoming, known) =
+                    cancelled.into_iter().partition(|task| is_not_yet_submitted(&self.cluster.jobs, *task));
                 self.on_cancel(client, known, effects);
                 if let Some(backlog) = self.admission.backlogs.get_mut(&client) {
                     backlog.cancelled.extend::<Vec<TaskId>>(upcoming);
@@ -324,19 +337,19 @@ impl Scheduler {
             let message = self.admission.backlogs.get(&client)?.messages.front()?;
             Some((client, new_tasks_in(message)))
         };
-        let mut for_tasks = self.admission.for_tasks.iter().filter_map(|client| next_of(*client));
-        if let Some(next) = for_tasks.find(|(client, more)| !self.is_full(*client, *more)) {
+        let mut nested_clients = self.admission.nested_clients.iter().filter_map(|client| next_of(*client));
+        if let Some(next) = nested_clients.find(|(client, new_tasks)| !self.is_full(*client, *new_tasks)) {
             return Some(next);
         }
         if self.cluster.rules.admits_by_share {
             let waiting = || self.admission.backlogs.keys().filter_map(|client| next_of(*client));
             // A message that adds no tasks belongs to the one that was just accepted.
-            let next = waiting().find(|(_, more)| *more == 0);
+            let next = waiting().find(|(_, new_tasks)| *new_tasks == 0);
             if let Some(next) = next.or_else(|| waiting().find(|(client, _)| self.is_below_fair_share(*client))) {
                 return Some(next);
             }
         }
-        let after_last = (std::ops::Bound::Excluded(self.admission.last), std::ops::Bound::Unbounded);
+        let after_last = (std::ops::Bound::Excluded(self.admission.last_served), std::ops::Bound::Unbounded);
         let (client, _) =
             self.admission.backlogs.range(after_last).next().or_else(|| self.admission.backlogs.iter().next())?;
         next_of(*client)
@@ -349,7 +362,7 @@ impl Scheduler {
             let Base(FromClient::Scattered { job, values }) = message else { continue };
             for (index, _, workers) in values {
                 let task = TaskId::new(job, index);
-                if !self.cluster.is_owned_by(client, job) || !is_upcoming(&self.cluster.jobs, task) {
+                if !self.cluster.is_owned_by(client, job) || !is_not_yet_submitted(&self.cluster.jobs, task) {
                     continue;
                 }
                 for slot in workers.into_iter().filter_map(|worker| self.cluster.pool.slot(worker)).collect::<Vec<_>>()
@@ -364,21 +377,21 @@ impl Scheduler {
     /// become orphans until then.
     pub(super) fn remove_job_from_backlog(&mut self, client: ClientId, job_id: JobId) {
         let Some(backlog) = self.admission.backlogs.remove(&client) else { return };
-        let mut others = ClientBacklog::default();
+        let mut remaining_backlog = ClientBacklog::default();
         for message in backlog.messages {
             match message {
                 Base(FromClient::Submit { job, .. }) if job == job_id => {}
                 Base(FromClient::Scattered { job, values }) if job == job_id => self.orphan_values(job_id, values),
                 Base(FromClient::Release { mut tasks }) => {
                     tasks.retain(|task| task.job != job_id);
-                    others.push(Base(FromClient::Release { tasks }));
+                    remaining_backlog.push(Base(FromClient::Release { tasks }));
                 }
-                other => others.push(other),
+                other => remaining_backlog.push(other),
             }
         }
-        others.cancelled = backlog.cancelled.into_iter().filter(|task| task.job != job_id).collect();
-        if !others.is_empty() {
-            self.admission.backlogs.insert(client, others);
+        remaining_backlog.cancelled = backlog.cancelled.into_iter().filter(|task| task.job != job_id).collect();
+        if !remaining_backlog.is_empty() {
+            self.admission.backlogs.insert(client, remaining_backlog);
         }
     }
 
@@ -403,7 +416,8 @@ impl ClusterState {
     /// for exactly those messages, and so may tasks that were sent ahead of it, or that are queued for its resources.
     fn has_progress(&self) -> bool {
         let in_flight = self.pool.iter().any(|(_, worker)| worker.in_flight() > 0);
-        in_flight || (self.counts().get(TaskState::Queued) > 0 && self.pool.iter().all(|(_, it)| it.phases().1 == 0))
+        in_flight
+            || (self.counts().get(TaskState::Queued) > 0 && self.pool.iter().all(|(_, worker)| worker.phases().1 == 0))
     }
 }
 
@@ -413,6 +427,6 @@ fn unfinished(counts: &StateCounts) -> u64 {
 }
 
 /// True if the job has not reached this index yet.
-fn is_upcoming(jobs: &JobTable, task: TaskId) -> bool {
+fn is_not_yet_submitted(jobs: &JobTable, task: TaskId) -> bool {
     jobs.job(task.job).is_some_and(|job| task.index >= job.next_index)
 }

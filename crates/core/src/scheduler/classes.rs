@@ -29,7 +29,7 @@ impl ClassId {
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) requirements: Arc<Requirements>,
-    /// The workers that are excluded whatever the requirements say, in ascending order.
+    /// The workers that are excluded regardless of the requirements, in ascending order.
     pub(super) avoided: Vec<WorkerId>,
     /// The worker restrictions to match as node id prefixes: no worker had that name when the class was created.
     id_prefixes: Vec<String>,
@@ -37,8 +37,8 @@ pub(super) struct Class {
     tasks: u64,
     /// The workers that the requirements name and that have the resources, in ascending order.
     named: Vec<PoolSlot>,
-    /// The workers that have the resources and are not named, in ascending order.
-    others: Vec<PoolSlot>,
+    /// The workers that have the resources but are not named, in ascending order.
+    unnamed: Vec<PoolSlot>,
     /// All and only the tasks in state queued here.
     pub(super) queue: JobQueues,
 }
@@ -46,9 +46,9 @@ pub(super) struct Class {
 impl Class {
     /// The workers that may run tasks of this class, whatever their load.
     pub(super) fn eligible(&self) -> &[PoolSlot] {
-        let is_open = self.requirements.workers.is_empty();
-        if is_open || (self.requirements.allow_other_workers && self.named.is_empty()) {
-            &self.others
+        let is_unrestricted = self.requirements.workers.is_empty();
+        if is_unrestricted || (self.requirements.allow_other_workers && self.named.is_empty()) {
+            &self.unnamed
         } else {
             &self.named
         }
@@ -57,9 +57,9 @@ impl Class {
     /// The workers that would be eligible if the cluster consisted only of those that pass the filter.
     pub(super) fn eligible_among(&self, is_present: impl Fn(PoolSlot) -> bool) -> impl Iterator<Item = PoolSlot> {
         let has_named = self.named.iter().any(|slot| is_present(*slot));
-        let takes_others =
+        let uses_unnamed =
             self.requirements.workers.is_empty() || (self.requirements.allow_other_workers && !has_named);
-        let workers = if takes_others { &self.others } else { &self.named };
+        let workers = if uses_unnamed { &self.unnamed } else { &self.named };
         workers.iter().copied().filter(move |slot| is_present(*slot))
     }
 
@@ -70,7 +70,7 @@ impl Class {
 
     /// True if the requirements do not forbid this worker, even if they prefer others.
     pub(super) fn allows(&self, slot: PoolSlot) -> bool {
-        self.is_eligible(slot) || (self.requirements.allow_other_workers && self.others.binary_search(&slot).is_ok())
+        self.is_eligible(slot) || (self.requirements.allow_other_workers && self.unnamed.binary_search(&slot).is_ok())
     }
 
     /// True if this worker meets the requirements and is excluded only because of failures.
@@ -84,16 +84,16 @@ impl Class {
 
     fn has_resources(&self, info: &WorkerInfo) -> bool {
         let needs = &self.requirements.resources;
-        needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed))
+        needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|offered| offered >= needed))
     }
 
-    fn is_open_to(&self, workers: usize) -> bool {
-        self.others.len() == workers && self.requirements.are_only_capabilities()
+    fn is_met_by_all(&self, workers: usize) -> bool {
+        self.unnamed.len() == workers && self.requirements.are_only_capabilities()
     }
 
     fn add_worker(&mut self, slot: PoolSlot, PoolWorker { id, info, .. }: &PoolWorker) {
         if self.has_resources(info) && !self.avoided.contains(id) {
-            let list = if self.is_named(info) { &mut self.named } else { &mut self.others };
+            let list = if self.is_named(info) { &mut self.named } else { &mut self.unnamed };
             if let Err(position) = list.binary_search(&slot) {
                 list.insert(position, slot);
             }
@@ -101,7 +101,7 @@ impl Class {
     }
 
     fn remove_worker(&mut self, slot: PoolSlot) {
-        for list in [&mut self.named, &mut self.others] {
+        for list in [&mut self.named, &mut self.unnamed] {
             if let Ok(position) = list.binary_search(&slot) {
                 list.remove(position);
             }
@@ -139,7 +139,7 @@ pub(super) fn check(requirements: &Requirements) -> Result<(), String> {
 pub(super) struct ClassTable {
     /// The classes, indexed by id minus 1.
     classes: Vec<Option<Box<Class>>>,
-    free: Vec<ClassId>,
+    free_ids: Vec<ClassId>,
     index: BTreeMap<(Arc<Requirements>, Vec<WorkerId>), ClassId>,
     /// The classes whose queue is not empty.
     waiting: BTreeSet<ClassId>,
@@ -155,13 +155,13 @@ impl ClassTable {
     }
 
     /// True if this class needs only capabilities, and all of the cluster's `workers` have them.
-    pub(super) fn is_open_to(&self, id: ClassId, workers: usize) -> bool {
-        self.get(id).is_none_or(|class| class.is_open_to(workers))
+    pub(super) fn is_met_by_all(&self, id: ClassId, workers: usize) -> bool {
+        self.get(id).is_none_or(|class| class.is_met_by_all(workers))
     }
 
     /// The number of classes that need only capabilities which all of the cluster's `workers` have.
-    pub(super) fn count_open_to(&self, workers: usize) -> usize {
-        self.iter().filter(|(_, class)| class.is_open_to(workers)).count()
+    pub(super) fn count_met_by_all(&self, workers: usize) -> usize {
+        self.iter().filter(|(_, class)| class.is_met_by_all(workers)).count()
     }
 
     /// True if no task has requirements.
@@ -175,7 +175,7 @@ impl ClassTable {
     }
 
     /// Returns the class of these requirements, creating it if necessary, and increments its task count.
-    pub(super) fn enter(
+    pub(super) fn retain(
         &mut self,
         requirements: &Option<Arc<Requirements>>,
         rules: Rules,
@@ -183,11 +183,11 @@ impl ClassTable {
     ) -> ClassId {
         requirements
             .clone()
-            .map_or(ClassId::ANY, |requirements| self.enter_avoiding(requirements, Vec::new(), rules, pool))
+            .map_or(ClassId::ANY, |requirements| self.retain_avoiding(requirements, Vec::new(), rules, pool))
     }
 
-    /// As [`ClassTable::enter`], for a task that must not run on these workers, which are in ascending order.
-    pub(super) fn enter_avoiding(
+    /// As [`ClassTable::retain`], for a task that must not run on these workers, which are in ascending order.
+    pub(super) fn retain_avoiding(
         &mut self,
         requirements: Arc<Requirements>,
         avoided: Vec<WorkerId>,
@@ -210,19 +210,20 @@ impl ClassTable {
 
     fn add(&mut self, key: (Arc<Requirements>, Vec<WorkerId>), rules: Rules, pool: &WorkerPool) -> ClassId {
         let (requirements, avoided) = &key;
-        let is_taken = |name: &str| rules.prefers_names && pool.iter().any(|(_, worker)| has_name(&worker.info, name));
-        let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_taken(name));
+        let is_worker_name =
+            |name: &str| rules.prefers_exact_names && pool.iter().any(|(_, worker)| has_name(&worker.info, name));
+        let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_worker_name(name));
         let mut class = Class {
             requirements: Arc::clone(requirements),
             avoided: avoided.clone(),
             id_prefixes: id_prefixes.cloned().collect(),
             tasks: 0,
             named: Vec::new(),
-            others: Vec::new(),
+            unnamed: Vec::new(),
             queue: JobQueues::default(),
         };
         pool.iter().for_each(|(slot, worker)| class.add_worker(slot, worker));
-        let id = self.free.pop().unwrap_or_else(|| {
+        let id = self.free_ids.pop().unwrap_or_else(|| {
             self.classes.push(None);
             ClassId(self.classes.len() as u32)
         });
@@ -234,7 +235,7 @@ impl ClassTable {
     }
 
     /// Decrements a class's task count, and removes the class at zero.
-    pub(super) fn leave(&mut self, id: ClassId) {
+    pub(super) fn release(&mut self, id: ClassId) {
         let Some(class) = self.get_mut(id) else { return };
         class.tasks -= 1;
         if class.tasks > 0 {
@@ -246,7 +247,7 @@ impl ClassTable {
         if let Some(entry) = self.classes.get_mut(id.0 as usize - 1) {
             *entry = None;
         }
-        self.free.push(id);
+        self.free_ids.push(id);
     }
 
     pub(super) fn add_worker(&mut self, slot: PoolSlot, worker: &PoolWorker) {

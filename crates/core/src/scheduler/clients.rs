@@ -16,7 +16,7 @@ use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClien
 use super::classes;
 use super::cluster_state::ClusterState;
 use super::pool::{NBYTES_MAX, PoolSlot};
-use super::record::{Job, QueuedAt, SchedulerTask, StateData};
+use super::record::{Job, QueueId, SchedulerTask, StateData};
 use super::recovery::JobContents;
 use super::send_ahead;
 use super::{Scheduler, TaskState};
@@ -38,11 +38,11 @@ impl Scheduler {
         self.transfers.drop_requests(client);
         self.kept_outputs.stop_watching(client);
         self.stream.end(client);
-        self.admission.for_tasks.remove(&client);
+        self.admission.nested_clients.remove(&client);
         self.resending.clients.remove(&client);
         self.recovery.forget_client(client);
         for job in self.clients.remove(&client).unwrap_or_default() {
-            self.leave_job(job, effects);
+            self.detach_client(job, effects);
         }
         self.drop_labels_of(client);
     }
@@ -58,7 +58,7 @@ impl Scheduler {
             self.transition(TaskId::new(job_id, index), StateData::Released, effects);
             if let Some(record) = self.cluster.jobs.get(TaskId::new(job_id, index)) {
                 self.cluster.attempts.closed = self.cluster.attempts.closed.max(record.attempt);
-                self.cluster.classes.leave(record.class);
+                self.cluster.classes.release(record.class);
             }
             self.cluster.failures.forget_task(TaskId::new(job_id, index));
             self.cluster.live -= 1;
@@ -75,10 +75,10 @@ impl Scheduler {
         if !self.clients.contains_key(&client) {
             return;
         }
-        let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
-        let Some(message) = now else { return };
+        let immediate = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
+        let Some(message) = immediate else { return };
         match message {
-            ClientMessage::Base(message) => self.on_released_message(client, message, effects),
+            ClientMessage::Base(message) => self.on_base_client_message(client, message, effects),
             ClientMessage::Shrink { nodes } => self.on_shrink(nodes, effects),
             ClientMessage::SetWeight { job, weight } => self.on_set_weight(client, job, weight),
             ClientMessage::CancelAnyJob { token, job } => self.on_cancel_any_job(client, token, job, effects),
@@ -97,7 +97,7 @@ impl Scheduler {
         }
     }
 
-    fn on_released_message(&mut self, client: ClientId, message: FromClient, effects: &mut Outputs) {
+    fn on_base_client_message(&mut self, client: ClientId, message: FromClient, effects: &mut Outputs) {
         match message {
             FromClient::OpenJob { name, token } => {
                 let job = self.cluster.jobs.open(Job::new(client, name));
@@ -155,7 +155,7 @@ impl Scheduler {
                 self.stream.on_request((client, token), since, self.term, &self.cluster, effects);
             }
             FromClient::EndTaskStream => self.stream.end(client),
-            FromClient::ForTasks => drop(self.admission.for_tasks.insert(client)),
+            FromClient::ForTasks => drop(self.admission.nested_clients.insert(client)),
             FromClient::Labels { labels } => self.on_labels(client, &labels),
             FromClient::Explain { token, task } => {
                 let explanation = self.explain_task(task);
@@ -205,8 +205,8 @@ impl Scheduler {
     }
 
     fn on_set_weight(&mut self, client: ClientId, job: JobId, weight: Weight) {
-        let is_own = self.cluster.is_owned_by(client, job) || self.recovery.client_of(job) == Some(client);
-        if let Some(job) = self.cluster.jobs.job_mut(job).filter(|_| is_own) {
+        let is_owner = self.cluster.is_owned_by(client, job) || self.recovery.client_of(job) == Some(client);
+        if let Some(job) = self.cluster.jobs.job_mut(job).filter(|_| is_owner) {
             job.usage.weight = weight;
         }
     }
@@ -256,21 +256,22 @@ impl Scheduler {
 
     /// Records the tasks of a checked submission.
     fn add_submission(&mut self, job_id: JobId, tasks: Vec<TaskSpec>, kinds: &[u32], effects: &mut Outputs) {
-        kinds.chunk_by(|one, next| one == next).for_each(|same| self.cluster.retain_job_label(job_id, same[0]));
+        kinds.chunk_by(|left, right| left == right).for_each(|group| self.cluster.retain_job_label(job_id, group[0]));
         let submission = self.submission;
         self.submission = self.submission.wrapping_add(1);
         let first = tasks.first().map_or(0, |spec| spec.task.index);
-        let inputs = |at: usize| tasks.get(at).map_or(&[][..], |spec| spec.inputs.as_slice());
+        let inputs = |offset: usize| tasks.get(offset).map_or(&[][..], |spec| spec.inputs.as_slice());
         let positions = match self.cluster.rules.orders_for_memory {
             true => low_memory(first, tasks.len(), inputs),
             false => depth_first(first, tasks.len(), inputs),
         };
-        let position_of =
-            |at: usize| positions.as_ref().and_then(|positions| positions.get(at).copied()).unwrap_or(at as u32);
+        let position_of = |offset: usize| {
+            positions.as_ref().and_then(|positions| positions.get(offset).copied()).unwrap_or(offset as u32)
+        };
         let mut unwanted = Vec::new();
-        for ((at, spec), kind) in tasks.into_iter().enumerate().zip(kinds) {
+        for ((offset, spec), kind) in tasks.into_iter().enumerate().zip(kinds) {
             let priority =
-                Priority { user: spec.options.priority.saturating_neg(), submission, order: position_of(at) };
+                Priority { user: spec.options.priority.saturating_neg(), submission, order: position_of(offset) };
             let priority = self.cluster.chained_priority(&spec, priority).unwrap_or(priority);
             if !spec.options.wanted {
                 unwanted.push(spec.task);
@@ -289,7 +290,7 @@ impl Scheduler {
         let mut unfinished = 0;
         let mut failure = None;
         let mut released: SmallVec<[u32; 4]> = SmallVec::new();
-        let mut processed_at = None;
+        let mut processing_input = None;
         let may_be_sent_ahead = spec.inputs.len() <= send_ahead::INPUTS_MAX;
         for input in &spec.inputs {
             let Some(record) = job.get_mut(*input) else { continue };
@@ -301,16 +302,16 @@ impl Scheduler {
                 StateData::Memory { .. } => continue,
                 StateData::Erred { failure: cause } => failure = Some(Arc::clone(cause)),
                 StateData::Released => released.push(*input),
-                StateData::Processing { worker, .. } => processed_at = Some((TaskId::new(job_id, *input), *worker)),
+                StateData::Processing { worker, .. } => processing_input = Some((TaskId::new(job_id, *input), *worker)),
                 _ => {}
             }
             unfinished += 1;
         }
-        let class = self.cluster.classes.enter(&spec.options.requirements, self.cluster.rules, &self.cluster.pool);
-        let is_root = spec.inputs.is_empty() && self.cluster.classes.is_open_to(class, self.cluster.pool.len());
+        let class = self.cluster.classes.retain(&spec.options.requirements, self.cluster.rules, &self.cluster.pool);
+        let is_root = spec.inputs.is_empty() && self.cluster.classes.is_met_by_all(class, self.cluster.pool.len());
         let state = match (is_root, self.cluster.pool.is_empty()) {
             (false, _) => StateData::Waiting { unfinished },
-            (true, false) => StateData::Queued { at: QueuedAt::Roots },
+            (true, false) => StateData::Queued { queue_id: QueueId::Roots },
             (true, true) => StateData::NoWorker,
         };
         match state {
@@ -318,7 +319,7 @@ impl Scheduler {
             StateData::NoWorker => self.cluster.unrunnable.push(priority, task),
             _ if unfinished == 0 => self.cluster.pending.ready.push(task),
             // The task may be sent ahead of its inputs immediately.
-            _ => self.cluster.pending.ahead.extend(processed_at.filter(|_| may_be_sent_ahead)),
+            _ => self.cluster.pending.ahead.extend(processing_input.filter(|_| may_be_sent_ahead)),
         }
         self.cluster.live += 1;
         job.push(SchedulerTask::new(spec, kind, class, priority, state));
@@ -345,10 +346,10 @@ impl Scheduler {
         effects: &mut Outputs,
     ) {
         let Some(job) = self.cluster.jobs.job_mut(job_id).filter(|job| job.client == client) else { return };
-        let fits = (u64::from(job.next_index)..)
+        let is_contiguous = (u64::from(job.next_index)..)
             .zip(&values)
             .all(|(expected_index, value)| u64::from(value.0) == expected_index);
-        if !fits || u64::from(job.next_index) + values.len() as u64 > u64::from(u32::MAX) {
+        if !is_contiguous || u64::from(job.next_index) + values.len() as u64 > u64::from(u32::MAX) {
             return;
         }
         let submission = self.submission;
@@ -360,11 +361,11 @@ impl Scheduler {
             for worker in workers {
                 if let Some(slot) = self.holder_of_scattered(worker).filter(|slot| !holders.contains(slot)) {
                     holders.push(slot);
-                    self.cluster.pool.hold(slot, task, nbytes);
+                    self.cluster.pool.add_output(slot, task, nbytes);
                 }
             }
             let is_lost = holders.is_empty();
-            let put_at = holders.clone();
+            let initial_holders = holders.clone();
             let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
             self.cluster.live += 1;
             let mut record = SchedulerTask::scattered(
@@ -376,7 +377,7 @@ impl Scheduler {
             if is_lost {
                 self.recompute_lost(&[task], effects);
             }
-            for slot in put_at {
+            for slot in initial_holders {
                 self.evacuate_if_retiring(slot, task, effects);
             }
             self.schedule_listing(task);
@@ -391,17 +392,22 @@ impl ClusterState {
 
     /// The priority that a task inherits from its last unfinished input, if it is the first dependent of each of them
     /// and they all belong to earlier submissions.
-    fn chained_priority(&self, spec: &TaskSpec, own: Priority) -> Option<Priority> {
+    fn chained_priority(&self, spec: &TaskSpec, own_priority: Priority) -> Option<Priority> {
         if !self.rules.orders_for_memory || spec.inputs.is_empty() {
             return None;
         }
         let job = self.jobs.job(spec.task.job)?;
         let mut last = None;
-        for input in spec.inputs.iter().filter_map(|input| job.get(*input)).filter(|it| it.state.is_pending()) {
-            if input.dependents_live > 0 || input.priority.submission == own.submission {
+        for input in spec
+            .inputs
+            .iter()
+            .filter_map(|input| job.get(*input))
+            .filter(|input_record| input_record.state.is_pending())
+        {
+            if input.dependents_live > 0 || input.priority.submission == own_priority.submission {
                 return None;
             }
-            last = last.max(Some(Priority { user: own.user, ..input.priority }));
+            last = last.max(Some(Priority { user: own_priority.user, ..input.priority }));
         }
         last
     }
@@ -428,7 +434,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks a whole submission. Returns the position of each task's function among the kinds.
+    /// Validates a submission. Returns each task's index in the kind table.
     fn check_submission(
         &self,
         client: ClientId,
@@ -437,28 +443,28 @@ impl ClusterState {
         tasks: &[TaskSpec],
     ) -> Result<Vec<u32>, SubmitError> {
         let job = self.jobs.job(job_id).filter(|job| job.client == client).ok_or(SubmitError::UnknownJob(job_id))?;
-        let mut found = Vec::with_capacity(tasks.len());
+        let mut kind_indices = Vec::with_capacity(tasks.len());
         let mut unknown: Vec<KindId> = Vec::new();
         // Neighbouring tasks mostly have the same function.
-        let mut last: Option<(KindId, u32)> = None;
+        let mut previous: Option<(KindId, u32)> = None;
         for (expected_index, spec) in (u64::from(job.next_index)..).zip(tasks) {
             check_index_and_inputs(job, job_id, expected_index, spec)?;
             self.check_options(spec)?;
-            let kind = match last {
-                Some((kind, at)) if kind == spec.kind => Some(at),
+            let kind = match previous {
+                Some((kind, kind_index)) if kind == spec.kind => Some(kind_index),
                 _ => self.kinds.find(spec.kind),
             };
             match kind {
-                Some(at) => {
-                    last = Some((spec.kind, at));
-                    found.push(at);
+                Some(kind_index) => {
+                    previous = Some((spec.kind, kind_index));
+                    kind_indices.push(kind_index);
                 }
                 None if !unknown.contains(&spec.kind) && unknown.len() < 100 => unknown.push(spec.kind),
                 None => {}
             }
         }
         if unknown.is_empty() {
-            return Ok(found);
+            return Ok(kind_indices);
         }
         let name = |kind: KindId| {
             kinds.iter().find(|info| info.kind == kind).cloned().unwrap_or_else(|| unknown_kind_info(kind))

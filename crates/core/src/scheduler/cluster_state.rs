@@ -14,7 +14,7 @@ use super::pins::PinTable;
 use super::placement::PlacementScratch;
 use super::pool::{PoolSlot, WorkerPool};
 use super::queue::ReadyQueue;
-use super::record::{JobTable, QueuedAt};
+use super::record::{JobTable, QueueId};
 use super::rules::Rules;
 use super::stealing::WorkStealing;
 
@@ -49,7 +49,7 @@ pub(super) struct ClusterState {
 pub(super) struct PendingWork {
     /// Tasks that have become ready.
     pub(super) ready: Vec<TaskId>,
-    /// Tasks that were queued while their jobs were idle.
+    /// The first queued tasks of idle jobs, which may [overtake](super::fair_share) the tasks of other jobs.
     pub(super) overtaking: Vec<TaskId>,
     /// Tasks that may not be needed any more.
     pub(super) unneeded: Vec<TaskId>,
@@ -71,7 +71,7 @@ pub(super) struct AttemptNumbers {
 }
 
 impl ClusterState {
-    /// Creates a board without tasks and workers.
+    /// Creates the state of a cluster without tasks or workers.
     pub(super) fn new(config: Config) -> ClusterState {
         ClusterState {
             now: Time::default(),
@@ -95,27 +95,27 @@ impl ClusterState {
     }
 
     /// A queue, and the job table that is needed to recognize its stale entries.
-    pub(super) fn queue_mut(&mut self, at: QueuedAt) -> Option<(&mut JobQueues, &JobTable)> {
-        let queue = match at {
-            QueuedAt::Roots => &mut self.roots,
-            QueuedAt::Worker(slot) => &mut self.pool.get_mut(slot)?.queue,
-            QueuedAt::Class(class) => &mut self.classes.get_mut(class)?.queue,
+    pub(super) fn queue_mut(&mut self, queue_id: QueueId) -> Option<(&mut JobQueues, &JobTable)> {
+        let queue = match queue_id {
+            QueueId::Roots => &mut self.roots,
+            QueueId::Worker(slot) => &mut self.pool.get_mut(slot)?.queue,
+            QueueId::Class(class) => &mut self.classes.get_mut(class)?.queue,
         };
         Some((queue, &self.jobs))
     }
 
     /// Updates the lists of queues with tasks. Call this after a change of the queue.
-    pub(super) fn queue_changed(&mut self, at: QueuedAt) {
-        match at {
-            QueuedAt::Roots => {}
-            QueuedAt::Worker(slot) => self.pool.queue_changed(slot),
-            QueuedAt::Class(class) => self.classes.queue_changed(class),
+    pub(super) fn queue_changed(&mut self, queue_id: QueueId) {
+        match queue_id {
+            QueueId::Roots => {}
+            QueueId::Worker(slot) => self.pool.queue_changed(slot),
+            QueueId::Class(class) => self.classes.queue_changed(class),
         }
     }
 
     /// True if every worker may run any number of tasks of this class.
     pub(super) fn runs_anywhere(&self, class: ClassId) -> bool {
-        self.classes.is_open_to(class, self.pool.len())
+        self.classes.is_met_by_all(class, self.pool.len())
     }
 
     /// True if this worker may run any number of tasks of this class.

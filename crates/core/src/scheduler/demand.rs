@@ -91,7 +91,7 @@ impl DemandEstimate {
         for record in job.sample((job.counts.total() / SAMPLE_TASKS) as usize | 1) {
             match record.state {
                 StateData::Queued { .. } | StateData::NoWorker => ready.add(self.work_of(cluster, record)),
-                StateData::Waiting { .. } | StateData::AtClient => blocked.add(self.work_of(cluster, record)),
+                StateData::Waiting { .. } | StateData::AwaitingResend => blocked.add(self.work_of(cluster, record)),
                 StateData::Memory { nbytes, .. } => {
                     (outputs, sum_bytes) = (outputs + 1, sum_bytes.saturating_add(nbytes))
                 }
@@ -123,16 +123,18 @@ fn is_restricted(class: &Class) -> bool {
 }
 
 impl ClusterState {
-    /// What the cluster needs to finish the known tasks within `target_us`.
+    /// Estimates the resources needed to finish the known tasks within `target_us`.
     pub(super) fn demand(&self, target_us: u64) -> Demand {
         let mut estimate = DemandEstimate { target_us: target_us.max(1), ..DemandEstimate::default() };
         self.pool.iter().for_each(|(_, worker)| estimate.add_worker(self, worker));
         self.jobs.iter().for_each(|(_, job)| estimate.add_job(self, job));
         let pinned = self.pinned_workers();
-        let workers: Vec<_> = self.pool.iter().map(|(slot, it)| self.load_of(it, pinned.contains(&slot))).collect();
+        let workers: Vec<_> =
+            self.pool.iter().map(|(slot, worker)| self.load_of(worker, pinned.contains(&slot))).collect();
         // A sample may miss a few large outputs, or consist of them.
-        let held = || workers.iter().map(|worker| worker.nbytes);
-        let nbytes = estimate.nbytes.clamp(held().max().unwrap_or(0), held().fold(0, u64::saturating_add));
+        let worker_bytes = || workers.iter().map(|worker| worker.nbytes);
+        let nbytes =
+            estimate.nbytes.clamp(worker_bytes().max().unwrap_or(0), worker_bytes().fold(0, u64::saturating_add));
         let lacks_worker = !self.unrunnable.is_empty() || (self.pool.is_empty() && estimate.blocked.tasks > 0);
         let mut demand = Demand { threads: estimate.threads(), nbytes, lacks_worker, workers };
         demand.sort_workers();
@@ -181,7 +183,7 @@ impl ClusterState {
             nthreads: worker.nthreads(),
             memory_limit: worker.info.memory_limit,
             tasks,
-            outputs: worker.held_live as u64,
+            outputs: worker.output_count as u64,
             nbytes: worker.nbytes,
             idle_us: if tasks == 0 { self.now.micros_since(worker.progress_at) } else { 0 },
             is_pinned,

@@ -9,7 +9,7 @@ use super::classes::ClassId;
 use super::cluster_state::ClusterState;
 use super::job_queues::JobQueues;
 use super::pool::{LoadLevel, PoolSlot, PoolWorker};
-use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
+use super::record::{ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::transitions::is_queued;
 
 impl Scheduler {
@@ -38,14 +38,14 @@ impl ClusterState {
     fn state_reason(&self, task: TaskId, record: &SchedulerTask) -> StateReason {
         StateReason::Base(match &record.state {
             StateData::Released => Why::Released,
-            StateData::Waiting { .. } | StateData::AtClient => {
+            StateData::Waiting { .. } | StateData::AwaitingResend => {
                 let (inputs, more) = self.missing_inputs(task, record);
                 Why::Waiting { inputs, more }
             }
-            StateData::Queued { at } => {
+            StateData::Queued { queue_id } => {
                 let (obstacles, more) = self.obstacles(record);
-                let queue_len = self.queue(*at).map_or(0, |queue| queue.len() as u32);
-                return StateReason::Queued { queue_len, next: self.next_in(*at, task.job), obstacles, more };
+                let queue_len = self.queue(*queue_id).map_or(0, |queue| queue.len() as u32);
+                return StateReason::Queued { queue_len, next: self.queue_head(*queue_id, task.job), obstacles, more };
             }
             StateData::NoWorker => {
                 let (obstacles, more) = self.obstacles(record);
@@ -74,7 +74,7 @@ impl ClusterState {
         }
     }
 
-    fn awaited(&self, task: TaskId) -> Option<Awaited> {
+    fn describe_task(&self, task: TaskId) -> Option<Awaited> {
         let record = self.jobs.get(task)?;
         Some(Awaited { task, name: self.kinds.name(record.kind), state: record.state.view() })
     }
@@ -87,20 +87,21 @@ impl ClusterState {
         let is_missing =
             |index: &u32| self.jobs.get(TaskId::new(task.job, *index)).is_none_or(|record| !record.state.is_memory());
         missing.retain(is_missing);
-        let named = missing.iter().take(NAMED_MAX).filter_map(|index| self.awaited(TaskId::new(task.job, *index)));
-        (named.collect(), missing.len().saturating_sub(NAMED_MAX) as u32)
+        let listed =
+            missing.iter().take(NAMED_MAX).filter_map(|index| self.describe_task(TaskId::new(task.job, *index)));
+        (listed.collect(), missing.len().saturating_sub(NAMED_MAX) as u32)
     }
 
-    fn queue(&self, at: QueuedAt) -> Option<&JobQueues> {
-        match at {
-            QueuedAt::Roots => Some(&self.roots),
-            QueuedAt::Worker(slot) => self.pool.get(slot).map(|worker| &worker.queue),
-            QueuedAt::Class(class) => self.classes.get(class).map(|class| &class.queue),
+    fn queue(&self, queue_id: QueueId) -> Option<&JobQueues> {
+        match queue_id {
+            QueueId::Roots => Some(&self.roots),
+            QueueId::Worker(slot) => self.pool.get(slot).map(|worker| &worker.queue),
+            QueueId::Class(class) => self.classes.get(class).map(|class| &class.queue),
         }
     }
 
-    fn next_in(&self, at: QueuedAt, job: JobId) -> Option<Awaited> {
-        self.awaited(self.queue(at)?.first_of(job, |task| is_queued(&self.jobs, at, task))?)
+    fn queue_head(&self, queue_id: QueueId, job: JobId) -> Option<Awaited> {
+        self.describe_task(self.queue(queue_id)?.first_of(job, |task| is_queued(&self.jobs, queue_id, task))?)
     }
 
     /// Why each worker is not assigned a ready task, and the number of workers omitted. Eligible workers come first.

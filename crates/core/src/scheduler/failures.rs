@@ -21,7 +21,7 @@ use crate::protocol::{ClientReply, Outputs};
 use super::classes::{Class, ClassId};
 use super::cluster_state::ClusterState;
 use super::pool::{LoadLevel, PoolSlot, PoolWorker, WorkerPool};
-use super::record::QueuedAt;
+use super::record::QueueId;
 use super::retry_fallback::RetryFallbacks;
 use super::transitions::is_queued;
 
@@ -36,7 +36,7 @@ const QUARANTINE_US: (u64, u64) = (1_000_000, 30_000_000);
 const AVOIDED_MAX: usize = 16;
 
 /// The maximum length of a retry queue that is placed again when the set of suspect workers changes.
-const REQUEUED_MAX: usize = 256;
+const REQUEUE_LEN_MAX: usize = 256;
 
 /// The maximum number of streaks, and of flaky functions. Beyond it, an arbitrary one is forgotten.
 const STREAKS_MAX: usize = 10_000;
@@ -98,8 +98,8 @@ impl FailureTracker {
     }
 
     fn streaks_of(&mut self, kind: KindId) -> impl Iterator<Item = (WorkerId, &mut FailureStreak)> {
-        let all = self.streaks.range_mut((kind, WorkerId(0))..=(kind, WorkerId(u32::MAX)));
-        all.map(|((_, worker), streak)| (*worker, streak))
+        let entries = self.streaks.range_mut((kind, WorkerId(0))..=(kind, WorkerId(u32::MAX)));
+        entries.map(|((_, worker), streak)| (*worker, streak))
     }
 }
 
@@ -118,7 +118,7 @@ impl ClusterState {
         self.failures.fallbacks.record_failure(task, worker);
         let failed_on = self.failures.by_task.entry(task).or_default();
         // Repeated failures of one task point to the task rather than to the worker.
-        let counts = is_retried && failed_on.is_empty();
+        let extends_streak = is_retried && failed_on.is_empty();
         failed_on.retain(|other| *other != worker);
         if failed_on.len() == AVOIDED_MAX {
             failed_on.remove(0);
@@ -138,8 +138,8 @@ impl ClusterState {
         }
         let streak = self.failures.streaks.entry((kind, worker)).or_default();
         streak.last_error = cause.to_string().chars().take(ERROR_CHARS_MAX).collect();
-        streak.retried = streak.retried.saturating_add(counts.into());
-        if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| counts)
+        streak.retried = streak.retried.saturating_add(extends_streak.into());
+        if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| extends_streak)
             && !self.failures.flaky.contains(&kind)
             && self.can_run_without(task, |other| self.failures.streaks.contains_key(&(kind, other)))
         {
@@ -244,10 +244,10 @@ impl ClusterState {
 
     /// True if a worker that is not avoided accepts tasks and may run this one. The task must not avoid workers yet.
     fn can_run_without(&self, task: TaskId, is_avoided: impl Fn(WorkerId) -> bool) -> bool {
-        let is_left = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !is_avoided(worker.id));
+        let is_candidate = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !is_avoided(worker.id));
         match self.jobs.get(task).and_then(|record| self.classes.get(record.class)) {
-            Some(class) => class.eligible_among(is_left).any(|slot| self.accepts_tasks(slot)),
-            None => self.pool.iter().any(|(slot, worker)| worker.accepts_tasks() && is_left(slot)),
+            Some(class) => class.eligible_among(is_candidate).any(|slot| self.accepts_tasks(slot)),
+            None => self.pool.iter().any(|(slot, worker)| worker.accepts_tasks() && is_candidate(slot)),
         }
     }
 
@@ -263,8 +263,8 @@ impl ClusterState {
             return;
         }
         let requirements = class.map(|class| Arc::clone(&class.requirements)).unwrap_or_default();
-        let next = self.classes.enter_avoiding(requirements, avoided, self.rules, &self.pool);
-        self.classes.leave(std::mem::replace(&mut record.class, next));
+        let next = self.classes.retain_avoiding(requirements, avoided, self.rules, &self.pool);
+        self.classes.release(std::mem::replace(&mut record.class, next));
     }
 
     fn quarantine(&mut self, slot: PoolSlot, length_us: u64, effects: &mut Outputs) {
@@ -291,15 +291,17 @@ impl ClusterState {
         if self.failures.quarantined.is_empty() && self.failures.by_task.is_empty() {
             return;
         }
-        let are_all_needed = !self.pool.iter().any(|(_, worker)| worker.accepts_tasks());
-        let over = self.failures.quarantined.iter().filter(|(_, end)| are_all_needed || **end <= self.now);
-        for slot in over.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+        let has_no_available_worker = !self.pool.iter().any(|(_, worker)| worker.accepts_tasks());
+        let expired = self.failures.quarantined.iter().filter(|(_, end)| has_no_available_worker || **end <= self.now);
+        for slot in expired.map(|(slot, _)| *slot).collect::<Vec<_>>() {
             self.end_quarantine(slot);
         }
         // A worker may have ceased to be a suspect while retries avoid it.
         self.requeue_retries(|pool, class| {
             let is_idle = |id: &WorkerId| {
-                pool.slot(*id).and_then(|slot| pool.get(slot)).is_some_and(|it| it.load_level() == LoadLevel::Idle)
+                pool.slot(*id)
+                    .and_then(|slot| pool.get(slot))
+                    .is_some_and(|worker| worker.load_level() == LoadLevel::Idle)
             };
             class.avoided.len() > 1 && class.avoided.iter().any(is_idle)
         });
@@ -318,10 +320,11 @@ impl ClusterState {
 
     /// Assigns tasks that only quarantined workers may run, rather than letting them wait out the quarantine.
     fn assign_despite_quarantine(&mut self, id: ClassId, effects: &mut Outputs) {
-        let has_capacity = |worker: &PoolWorker| worker.is_open() && worker.in_flight() <= worker.nthreads() as usize;
+        let has_capacity =
+            |worker: &PoolWorker| worker.accepts_data() && worker.in_flight() <= worker.nthreads() as usize;
         for slot in self.classes.get(id).map_or_else(Vec::new, |class| class.eligible().to_vec()) {
             while self.pool.get(slot).is_some_and(has_capacity)
-                && self.may_run_at(id, slot)
+                && self.may_run_on(id, slot)
                 && let Some(task) = self.take_from_class(id)
             {
                 self.assign(task, slot, effects);
@@ -331,8 +334,8 @@ impl ClusterState {
 
     /// Resubmits the queued tasks of a class for placement.
     fn requeue_class(&mut self, id: ClassId) {
-        let Some((queue, jobs)) = self.queue_mut(QueuedAt::Class(id)) else { return };
-        let queued = queue.drain(|task| is_queued(jobs, QueuedAt::Class(id), task));
+        let Some((queue, jobs)) = self.queue_mut(QueueId::Class(id)) else { return };
+        let queued = queue.drain(|task| is_queued(jobs, QueueId::Class(id), task));
         self.classes.queue_changed(id);
         queued.into_iter().for_each(|task| self.make_ready(task));
     }
@@ -340,7 +343,7 @@ impl ClusterState {
     /// Resubmits the queued retries of the affected classes for placement, unless their queues are long.
     fn requeue_retries(&mut self, is_affected: impl Fn(&WorkerPool, &Class) -> bool) {
         let is_selected = |class: &Class| {
-            !class.avoided.is_empty() && class.queue.len() <= REQUEUED_MAX && is_affected(&self.pool, class)
+            !class.avoided.is_empty() && class.queue.len() <= REQUEUE_LEN_MAX && is_affected(&self.pool, class)
         };
         let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_selected));
         for id in affected.take(AVOIDED_MAX).collect::<Vec<ClassId>>() {
@@ -348,16 +351,16 @@ impl ClusterState {
         }
     }
 
-    /// Panics if the failures name a task or a worker that is gone, or if a task avoids workers without a failure.
+    /// Panics if the tracker refers to an unknown task or worker, or if a task avoids workers without having failed.
     pub(super) fn check_failures(&self) {
         self.check_fallbacks();
         let FailureTracker { by_task, streaks, quarantined, .. } = &self.failures;
         assert!(by_task.keys().all(|task| self.jobs.get(*task).is_some()), "a forgotten task has failures");
         assert!(streaks.keys().all(|(_, worker)| self.pool.slot(*worker).is_some()), "a lost worker has a streak");
-        let marked = self.pool.iter().filter(|(_, worker)| worker.is_quarantined).map(|(slot, _)| slot);
-        let mut marked: Vec<PoolSlot> = marked.collect();
-        marked.sort_unstable();
-        assert!(marked.iter().eq(quarantined.keys()), "the quarantined workers are listed wrongly");
+        let flagged_slots = self.pool.iter().filter(|(_, worker)| worker.is_quarantined).map(|(slot, _)| slot);
+        let mut flagged_slots: Vec<PoolSlot> = flagged_slots.collect();
+        flagged_slots.sort_unstable();
+        assert!(flagged_slots.iter().eq(quarantined.keys()), "the quarantined workers are listed wrongly");
         for (id, job) in self.jobs.iter() {
             for (index, record) in job.iter() {
                 let avoids = self.classes.get(record.class).is_some_and(|class| !class.avoided.is_empty());

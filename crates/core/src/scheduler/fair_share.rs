@@ -22,18 +22,17 @@ use crate::wire::Priority;
 
 use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
-use super::record::{JobTable, QueuedAt, StateData};
+use super::record::{JobTable, QueueId, StateData};
 use super::transitions::is_queued;
 use super::usage::WINDOW_US;
 
-/// The maximum number of workers that are compared for a task that overtakes, and of jobs whose backlogs at other
-/// workers are looked for.
+/// The maximum number of workers compared for an overtaking task, and of jobs checked for a backlog on other workers.
 const SCAN_MAX: usize = 16;
 
 /// The first task of a job in a queue.
 #[derive(Clone, Copy, Debug)]
 struct QueueHead {
-    at: QueuedAt,
+    queue_id: QueueId,
     priority: Priority,
     task: TaskId,
 }
@@ -67,7 +66,7 @@ impl CompetingJobs {
 
     /// True if several jobs have queued tasks.
     #[inline]
-    pub(super) fn are_several(&mut self, jobs: &JobTable) -> bool {
+    pub(super) fn has_multiple(&mut self, jobs: &JobTable) -> bool {
         while self.0.len() > 1 {
             match self.0.first().copied().filter(|first| has_queued(jobs, *first)) {
                 Some(first) => return self.has_other(jobs, first),
@@ -93,7 +92,7 @@ fn has_queued(jobs: &JobTable, job: JobId) -> bool {
 impl ClusterState {
     /// Notes that a task has become the only queued one of its job.
     pub(super) fn add_competing_job(&mut self, task: TaskId) {
-        let Some(job) = self.jobs.job_mut(task.job).filter(|_| self.rules.shares_threads) else { return };
+        let Some(job) = self.jobs.job_mut(task.job).filter(|_| self.rules.uses_fair_share) else { return };
         job.usage.served_at.get_or_insert(self.now);
         self.competing_jobs.0.insert(task.job);
         if job.usage.claimed_us == 0 {
@@ -107,10 +106,10 @@ impl ClusterState {
         if !self.competing_jobs.has_other(&self.jobs, task.job) {
             return false;
         }
-        let user = self.jobs.get(task).map_or(0, |record| record.priority.user);
+        let user_priority = self.jobs.get(task).map_or(0, |record| record.priority.user);
         self.candidates(slot)
             .iter()
-            .any(|competitor| competitor.task.job != task.job && competitor.priority.user <= user)
+            .any(|competitor| competitor.task.job != task.job && competitor.priority.user <= user_priority)
     }
 
     /// Takes the next task for a worker from the job whose turn it is.
@@ -118,7 +117,7 @@ impl ClusterState {
         self.pool.rotate_queues();
         let candidates = self.candidates(slot);
         let next = self.choose(candidates, slot)?;
-        if let QueuedAt::Worker(other) = next.at
+        if let QueueId::Worker(other) = next.queue_id
             && other != slot
         {
             self.jobs.job_mut(next.task.job)?.backlog_at = Some(other);
@@ -127,18 +126,19 @@ impl ClusterState {
     }
 
     fn choose(&mut self, mut candidates: QueueHeads, slot: PoolSlot) -> Option<QueueHead> {
-        let user = candidates.iter().map(|candidate| candidate.priority.user).min()?;
-        candidates.retain(|candidate| candidate.priority.user == user);
+        let user_priority = candidates.iter().map(|candidate| candidate.priority.user).min()?;
+        candidates.retain(|candidate| candidate.priority.user == user_priority);
         let mut jobs: SmallVec<[JobId; 8]> = candidates.iter().map(|candidate| candidate.task.job).collect();
         jobs.sort_unstable();
         jobs.dedup();
         let weights =
             jobs.iter().filter_map(|job| self.jobs.job(*job)).map(|job| u64::from(job.usage.weight.get())).sum();
         let job = jobs.into_iter().min_by_key(|job| self.rank(*job, weights))?;
-        // Within the job, the order is that of a job which is alone.
+        // Within the job, use the same order as without fair sharing.
         candidates.retain(|candidate| candidate.task.job == job);
-        let local = candidates.iter().filter(|it| !matches!(it.at, QueuedAt::Worker(other) if other != slot));
-        let restricted = local.min_by_key(|it| it.priority).filter(|it| matches!(it.at, QueuedAt::Class(_)));
+        let local = candidates.iter().filter(|head| !matches!(head.queue_id, QueueId::Worker(other) if other != slot));
+        let restricted =
+            local.min_by_key(|head| head.priority).filter(|head| matches!(head.queue_id, QueueId::Class(_)));
         restricted.or(candidates.first()).copied()
     }
 
@@ -154,50 +154,51 @@ impl ClusterState {
         })
     }
 
-    /// The tasks that a worker could get, in this order: from its own queue, the roots, the classes, and the queues of
-    /// some other workers. Without the last, a job would be confined to the workers that hold its inputs.
+    /// The queue heads that a worker could take, in this order: its own queue, the root queue, the class queues, and
+    /// some other workers' queues. Without the latter, a job would be confined to the workers that hold its inputs.
     fn candidates(&mut self, slot: PoolSlot) -> QueueHeads {
-        let mut queues: SmallVec<[(QueuedAt, usize); 8]> = SmallVec::new();
-        queues.extend([(QueuedAt::Worker(slot), 0), (QueuedAt::Roots, 0)]);
-        let classes = self.classes.waiting().filter(|class| self.may_run_at(*class, slot));
-        queues.extend(classes.map(|class| (QueuedAt::Class(class), 0)));
+        let mut queues: SmallVec<[(QueueId, usize); 8]> = SmallVec::new();
+        queues.extend([(QueueId::Worker(slot), 0), (QueueId::Roots, 0)]);
+        let classes = self.classes.waiting().filter(|class| self.may_run_on(*class, slot));
+        queues.extend(classes.map(|class| (QueueId::Class(class), 0)));
         let backlogs =
             self.competing_jobs.0.iter().rev().take(SCAN_MAX).filter_map(|job| self.jobs.job(*job)?.backlog_at);
-        for other in backlogs.chain(self.pool.queue_in_turn()) {
-            let at = QueuedAt::Worker(other);
+        for other in backlogs.chain(self.pool.current_queue()) {
+            let queue_id = QueueId::Worker(other);
             if let Some(worker) = self.pool.get(other)
-                && queues.iter().all(|queue| queue.0 != at)
+                && queues.iter().all(|queue| queue.0 != queue_id)
             {
                 // That worker keeps a task for each of its threads, so that inputs move only for a backlog.
-                queues.push((at, worker.nthreads() as usize));
+                queues.push((queue_id, worker.nthreads() as usize));
             }
         }
         let mut candidates = QueueHeads::new();
-        for (at, reserved) in queues {
-            let Some((queue, jobs)) = self.queue_mut(at) else { continue };
-            let add =
-                |(priority, task), len| candidates.extend((len > reserved).then_some(QueueHead { at, priority, task }));
-            queue.heads(|task| is_queued(jobs, at, task), add);
+        for (queue_id, reserved) in queues {
+            let Some((queue, jobs)) = self.queue_mut(queue_id) else { continue };
+            let add = |(priority, task), len| {
+                candidates.extend((len > reserved).then_some(QueueHead { queue_id, priority, task }))
+            };
+            queue.heads(|task| is_queued(jobs, queue_id, task), add);
         }
         candidates
     }
 
-    fn take_candidate(&mut self, QueueHead { at, priority, task }: QueueHead) -> Option<TaskId> {
-        let (queue, jobs) = self.queue_mut(at)?;
-        let taken = queue.pop_head((priority, task), |task| is_queued(jobs, at, task));
-        self.queue_changed(at);
-        taken.map(|entry| entry.1)
+    fn take_candidate(&mut self, QueueHead { queue_id, priority, task }: QueueHead) -> Option<TaskId> {
+        let (queue, jobs) = self.queue_mut(queue_id)?;
+        let popped = queue.pop_head((priority, task), |task| is_queued(jobs, queue_id, task));
+        self.queue_changed(queue_id);
+        popped.map(|entry| entry.1)
     }
 
     /// Assigns the first task of each idle job to a saturated worker, if it is that job's turn.
     pub(super) fn overtake(&mut self, effects: &mut Outputs) {
         while let Some(queued) = self.pending.overtaking.pop() {
-            let Some(slot) = self.worker_to_overtake_at(queued) else { continue };
+            let Some(slot) = self.choose_overtake_worker(queued) else { continue };
             let mut candidates = self.candidates(slot);
             if self.jobs.job_mut(queued.job).is_some_and(|job| job.usage.total_us(self.now) == 0) {
-                // It does not wait for its turn among other jobs without usage.
-                let user = self.jobs.get(queued).map_or(0, |record| record.priority.user);
-                candidates.retain(|it| it.task.job == queued.job || it.priority.user < user);
+                // Skip the round-robin among jobs without usage.
+                let user_priority = self.jobs.get(queued).map_or(0, |record| record.priority.user);
+                candidates.retain(|head| head.task.job == queued.job || head.priority.user < user_priority);
             }
             let next = self.choose(candidates, slot).filter(|next| next.task.job == queued.job);
             let Some(task) = next.and_then(|next| self.take_candidate(next)) else { continue };
@@ -211,17 +212,17 @@ impl ClusterState {
 
     /// The worker at which a queued task of an idle job is expected to start first. A worker takes one such task for
     /// each thread.
-    fn worker_to_overtake_at(&self, task: TaskId) -> Option<PoolSlot> {
+    fn choose_overtake_worker(&self, task: TaskId) -> Option<PoolSlot> {
         let record = self.jobs.job(task.job).filter(|job| job.usage.claimed_us == 0)?.get(task.index)?;
-        let StateData::Queued { at } = record.state else { return None };
-        let slots = match &at {
-            QueuedAt::Worker(slot) => std::slice::from_ref(slot),
-            QueuedAt::Class(class) => self.classes.get(*class)?.eligible(),
-            QueuedAt::Roots => self.pool.full(),
+        let StateData::Queued { queue_id } = record.state else { return None };
+        let slots = match &queue_id {
+            QueueId::Worker(slot) => std::slice::from_ref(slot),
+            QueueId::Class(class) => self.classes.get(*class)?.eligible(),
+            QueueId::Roots => self.pool.saturated(),
         };
         let wait_us = |slot: &PoolSlot| {
             let worker =
-                self.pool.get(*slot).filter(|it| it.accepts_tasks() && self.may_run_at(record.class, *slot))?;
+                self.pool.get(*slot).filter(|worker| worker.accepts_tasks() && self.may_run_on(record.class, *slot))?;
             let overtakers = worker.overtakers.iter().filter(|task| is_processing(&self.jobs, **task)).count();
             // A task that has run for longer than expected may continue for as long again.
             let wait_us = worker.wait_us().max(self.now.micros_since(worker.progress_at));

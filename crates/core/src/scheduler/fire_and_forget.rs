@@ -33,8 +33,8 @@ pub(super) struct FireAndForgetJobs {
     /// The earliest time at which completions are logged.
     log_at: Time,
     /// The jobs whose last fire-and-forget task may have completed in this event.
-    due: Vec<JobId>,
-    /// The entries of the ledger, until the recovery is over.
+    to_close: Vec<JobId>,
+    /// The entries read from the ledger. They are restored when the recovery ends.
     pub(super) restored: Vec<Arc<KeptEntry>>,
 }
 
@@ -54,21 +54,21 @@ impl Scheduler {
         }
         record.is_fire_and_forget = true;
         if let Some(job) = self.cluster.jobs.job_mut(task.job) {
-            job.fired += 1;
+            job.fire_and_forget_tasks += 1;
         }
         self.require(task, effects);
     }
 
-    /// Stops needing a fire-and-forget task that has finished or failed.
+    /// Clears the fire-and-forget flag of a task that has finished or failed.
     pub(super) fn finish_fire_and_forget(&mut self, task: TaskId) {
         let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         let Some(record) = job.get_mut(task.index).filter(|record| record.is_fire_and_forget) else { return };
         record.is_fire_and_forget = false;
-        job.fired -= 1;
-        self.fired.due.extend((job.fired == 0).then_some(task.job));
+        job.fire_and_forget_tasks -= 1;
+        self.fire_and_forget.to_close.extend((job.fire_and_forget_tasks == 0).then_some(task.job));
         self.cluster.pending.unneeded.push(task);
-        if let Some(ended) = self.fired.in_ledger.get_mut(&task.job) {
-            ended.push(task.index);
+        if let Some(completed) = self.fire_and_forget.in_ledger.get_mut(&task.job) {
+            completed.push(task.index);
         }
     }
 
@@ -78,24 +78,26 @@ impl Scheduler {
         let Some(job) = self.cluster.jobs.job_mut(task.job).filter(|job| job.client == NO_CLIENT) else { return };
         if failure.cause != FailureCause::Cancelled && job.logged_failures < LOGGED_FAILURES_MAX {
             job.logged_failures += 1;
-            let rest = if job.logged_failures == LOGGED_FAILURES_MAX { " (later ones are not logged)" } else { "" };
-            effects.warnings.push(format!("the fire-and-forget task {task} has failed{rest}: {failure}"));
+            let suffix = if job.logged_failures == LOGGED_FAILURES_MAX { " (later ones are not logged)" } else { "" };
+            effects.warnings.push(format!("the fire-and-forget task {task} has failed{suffix}: {failure}"));
         }
     }
 
     /// Closes the jobs that stayed open only for their fire-and-forget tasks.
     pub(super) fn close_fire_and_forget_jobs(&mut self, effects: &mut Outputs) {
-        while let Some(job) = self.fired.due.pop() {
+        while let Some(job) = self.fire_and_forget.to_close.pop() {
             self.close_if_abandoned(job, effects);
         }
     }
 
     /// Sends the unfinished fire-and-forget tasks of a job to the ledger, because its client has left.
     pub(super) fn log_fire_and_forget(&self, id: JobId, effects: &mut Outputs) {
-        let Some(job) = self.cluster.jobs.job(id).filter(|job| job.fired > 0 && self.kept_outputs.has_ledger()) else {
+        let Some(job) =
+            self.cluster.jobs.job(id).filter(|job| job.fire_and_forget_tasks > 0 && self.kept_outputs.has_ledger())
+        else {
             return;
         };
-        if self.fired.in_ledger.len() >= KEPT_MAX {
+        if self.fire_and_forget.in_ledger.len() >= KEPT_MAX {
             return warn_not_logged(id, &format!("the ledger has {KEPT_MAX} such jobs already"), effects);
         }
         let wanted: Vec<u32> =
@@ -106,44 +108,45 @@ impl Scheduler {
         }
     }
 
-    /// Notes that the ledger has, or may get, these tasks. Some of them may have ended in the meantime.
+    /// Records that these tasks are, or may be, in the ledger. Some may have completed in the meantime.
     pub(super) fn on_fire_and_forget_logged(&mut self, entry: &KeptEntry) {
-        let is_fire_and_forget =
-            |index| self.cluster.jobs.get(TaskId::new(entry.job, index)).is_some_and(|it| it.is_fire_and_forget);
-        let ended = entry.wanted.iter().copied().filter(|index| !is_fire_and_forget(*index));
-        self.fired.in_ledger.entry(entry.job).or_default().extend(ended);
+        let is_fire_and_forget = |index| {
+            self.cluster.jobs.get(TaskId::new(entry.job, index)).is_some_and(|record| record.is_fire_and_forget)
+        };
+        let completed = entry.wanted.iter().copied().filter(|index| !is_fire_and_forget(*index));
+        self.fire_and_forget.in_ledger.entry(entry.job).or_default().extend(completed);
     }
 
-    pub(super) fn on_completions_not_logged(&mut self, job: JobId, ended: &[u32]) {
-        self.fired.in_ledger.entry(job).or_default().extend(ended);
-        self.fired.log_at = Time(self.cluster.now.0.saturating_add(RETRY_INTERVAL_US));
+    pub(super) fn on_completions_not_logged(&mut self, job: JobId, completed: &[u32]) {
+        self.fire_and_forget.in_ledger.entry(job).or_default().extend(completed);
+        self.fire_and_forget.log_at = Time(self.cluster.now.0.saturating_add(RETRY_INTERVAL_US));
     }
 
     /// Writes task completions to the ledger. Called on each tick.
     pub(super) fn log_fire_and_forget_completions(&mut self, effects: &mut Outputs) {
-        if self.cluster.now < self.fired.log_at {
+        if self.cluster.now < self.fire_and_forget.log_at {
             return;
         }
-        self.fired.in_ledger.retain(|id, ended| {
-            if !ended.is_empty() {
-                effects.to_log.push(LedgerEntry::FiredEnded(*id, std::mem::take(ended)));
+        self.fire_and_forget.in_ledger.retain(|id, completed| {
+            if !completed.is_empty() {
+                effects.to_log.push(LedgerEntry::FiredEnded(*id, std::mem::take(completed)));
             }
-            self.cluster.jobs.job(*id).is_some_and(|job| job.fired > 0)
+            self.cluster.jobs.job(*id).is_some_and(|job| job.fire_and_forget_tasks > 0)
         });
     }
 
     /// Restores the fire-and-forget tasks of the ledger.
     pub(super) fn restore_fire_and_forget(&mut self, effects: &mut Outputs) {
-        for entry in std::mem::take(&mut self.fired.restored) {
+        for entry in std::mem::take(&mut self.fire_and_forget.restored) {
             self.restore_entry(&entry, effects);
             entry.wanted.iter().for_each(|index| self.mark_fire_and_forget(TaskId::new(entry.job, *index), effects));
             self.on_fire_and_forget_logged(&entry);
-            self.fired.due.push(entry.job);
+            self.fire_and_forget.to_close.push(entry.job);
         }
     }
 }
 
 pub(super) fn warn_not_logged(job: JobId, problem: &str, effects: &mut Outputs) {
-    let text = format!("the fire-and-forget tasks of job {} continue, but may end with this scheduler", job.0);
+    let text = format!("the fire-and-forget tasks of job {} continue, but may be lost in a scheduler failover", job.0);
     effects.warnings.push(format!("{text}: {problem}"));
 }

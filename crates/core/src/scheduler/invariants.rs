@@ -10,7 +10,7 @@ use super::classes::ClassId;
 use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 use super::pool::{LoadLevel, PoolSlot};
-use super::record::{Job, NO_CLIENT, ProcessingPhase, QueuedAt, SchedulerTask, StateData};
+use super::record::{Job, NO_CLIENT, ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::view::{StateCounts, TaskState};
 
 /// Sums over all records, to be compared with the counts of queues and workers.
@@ -20,7 +20,7 @@ struct RecordTotals {
     unrunnable: usize,
     queued: BTreeMap<PoolSlot, usize>,
     processing: BTreeMap<PoolSlot, usize>,
-    held: BTreeMap<PoolSlot, (usize, u64)>,
+    outputs: BTreeMap<PoolSlot, (usize, u64)>,
     occupancy_us: BTreeMap<PoolSlot, u64>,
     /// The numbers of sent-ahead tasks, suspended tasks and pending steal requests.
     phases: BTreeMap<PoolSlot, (usize, usize, usize)>,
@@ -32,26 +32,27 @@ struct RecordTotals {
 impl Scheduler {
     /// Panics if the scheduler's records contradict each other. The cost is a pass over all records.
     pub fn check_invariants(&self) {
-        assert!(self.cluster.pending.is_empty(), "an event was not ended");
-        assert!(self.cluster.placement.bytes_at.iter().all(|bytes| *bytes == 0));
-        let mut sums = RecordTotals::default();
-        let kept = self.kept_outputs.jobs();
+        assert!(self.cluster.pending.is_empty(), "pending work is left after an event");
+        assert!(self.cluster.placement.bytes_by_worker.iter().all(|bytes| *bytes == 0));
+        let mut totals = RecordTotals::default();
+        let kept_jobs = self.kept_outputs.jobs();
         for (id, job) in self.cluster.jobs.iter() {
             let has_client = self.clients.get(&job.client).is_some_and(|jobs| jobs.contains(&id));
-            let is_in_between = kept.contains(&id) || job.fired > 0 || self.recovery.is_restoring(id);
-            assert!(has_client || job.client == NO_CLIENT && is_in_between, "{id:?} has no client");
-            self.check_job(id, job, &mut sums);
+            let may_lack_client =
+                kept_jobs.contains(&id) || job.fire_and_forget_tasks > 0 || self.recovery.is_restoring(id);
+            assert!(has_client || job.client == NO_CLIENT && may_lack_client, "{id:?} has no client");
+            self.check_job(id, job, &mut totals);
         }
         self.cluster.pool.check();
-        self.cluster.check_workers(&sums);
-        assert_eq!(self.cluster.roots.len(), sums.roots, "the roots' queue is counted wrongly");
-        assert_eq!(self.cluster.unrunnable.len(), sums.unrunnable, "the unrunnable tasks are counted wrongly");
+        self.cluster.check_workers(&totals);
+        assert_eq!(self.cluster.roots.len(), totals.roots, "the roots' queue is counted wrongly");
+        assert_eq!(self.cluster.unrunnable.len(), totals.unrunnable, "the unrunnable tasks are counted wrongly");
         assert_eq!(
             self.cluster.live,
             self.cluster.jobs.iter().map(|(_, job)| job.len() as u64).sum::<u64>(),
             "tasks are counted wrongly"
         );
-        if sums.roots > 0 || !sums.queued.is_empty() {
+        if totals.roots > 0 || !totals.queued.is_empty() {
             for (_, worker) in self.cluster.pool.iter() {
                 assert!(
                     worker.load_level() >= LoadLevel::Medium,
@@ -60,7 +61,7 @@ impl Scheduler {
                 );
             }
         }
-        self.cluster.check_classes(&sums);
+        self.cluster.check_classes(&totals);
         self.cluster.check_failures();
         self.transfers.check();
         self.check_replication();
@@ -74,7 +75,7 @@ impl Scheduler {
         }
     }
 
-    fn check_job(&self, id: JobId, job: &Job, sums: &mut RecordTotals) {
+    fn check_job(&self, id: JobId, job: &Job, totals: &mut RecordTotals) {
         let mut counts = StateCounts::default();
         let mut live = 0;
         // Each edge as its input, and whether the dependent has to be computed.
@@ -82,7 +83,7 @@ impl Scheduler {
         for (index, record) in job.iter() {
             live += 1;
             counts.add(record.state.view(), 1);
-            self.check_record(TaskId::new(id, index), job, record, sums);
+            self.check_record(TaskId::new(id, index), job, record, totals);
             for input in &record.inputs {
                 assert!(*input < index && job.get(*input).is_some(), "task {index}: its input {input} is not known");
                 edges.push((*input, record.state.is_pending()));
@@ -90,12 +91,18 @@ impl Scheduler {
         }
         assert_eq!(counts, job.counts, "the states are counted wrongly");
         assert_eq!(live, job.len());
-        let fired = job.iter().filter(|(_, record)| record.is_fire_and_forget).count();
-        assert_eq!(fired, job.fired as usize, "the fire-and-forget tasks are counted wrongly");
+        let fire_and_forget_count = job.iter().filter(|(_, record)| record.is_fire_and_forget).count();
+        assert_eq!(
+            fire_and_forget_count, job.fire_and_forget_tasks as usize,
+            "the fire-and-forget tasks are counted wrongly"
+        );
         let claimed_us: u64 = job.iter().map(|(_, record)| u64::from(record.state.claim_us())).sum();
         assert_eq!(claimed_us, job.usage.claimed_us, "the claims are counted wrongly");
-        let contends = self.cluster.rules.shares_threads && counts.get(TaskState::Queued) > 0;
-        assert!(!contends || self.cluster.competing_jobs.contains(id), "{id:?} has queued tasks and gets no share");
+        let is_competing = self.cluster.rules.uses_fair_share && counts.get(TaskState::Queued) > 0;
+        assert!(
+            !is_competing || self.cluster.competing_jobs.contains(id),
+            "{id:?} has queued tasks but is not a competing job"
+        );
         edges.sort_unstable();
         let mut edges = edges.into_iter().peekable();
         for (index, record) in job.iter() {
@@ -104,18 +111,18 @@ impl Scheduler {
                 dependents += 1;
                 waiters += u32::from(is_pending);
             }
-            let listed = record.dependents.iter().filter(|at| job.get(**at).is_some()).count();
+            let listed = record.dependents.iter().filter(|dependent| job.get(**dependent).is_some()).count();
             assert_eq!(record.dependents_live, dependents, "task {index}: dependents");
             assert_eq!(listed, dependents as usize, "task {index}: list of dependents");
             assert_eq!(record.waiters, waiters, "task {index}: waiters");
         }
     }
 
-    fn check_record(&self, task: TaskId, job: &Job, record: &SchedulerTask, sums: &mut RecordTotals) {
+    fn check_record(&self, task: TaskId, job: &Job, record: &SchedulerTask, totals: &mut RecordTotals) {
         assert!(record.is_needed() || record.dependents_live > 0, "{task} should have been forgotten");
         assert!(!is_label(record.kind) || job.labels.contains(&record.kind), "{task} has a label that its job lacks");
         if record.class != ClassId::ANY {
-            *sums.classes.entry(record.class).or_default() += 1;
+            *totals.classes.entry(record.class).or_default() += 1;
         }
         let missing_inputs = record
             .inputs
@@ -124,31 +131,31 @@ impl Scheduler {
             .count() as u32;
         match &record.state {
             StateData::Released => assert!(!record.is_needed(), "{task} is needed and released"),
-            StateData::AtClient => {
+            StateData::AwaitingResend => {
                 let client = self.recovery.client_of(task.job).unwrap_or(job.client);
-                let is_asked = self.resending.clients.contains(&client) || self.recovery.is_restoring(task.job);
-                assert!(is_asked && !record.is_computable(), "{task} waits for a client that does not send it");
+                let can_resend = self.resending.clients.contains(&client) || self.recovery.is_restoring(task.job);
+                assert!(can_resend && !record.is_computable(), "{task} waits for a client that does not send it");
             }
             StateData::Waiting { unfinished } => {
                 assert!(*unfinished > 0, "{task} is ready and was not placed");
-                assert_eq!(*unfinished, missing_inputs, "{task} waits for something else");
+                assert_eq!(*unfinished, missing_inputs, "{task} has a wrong count of missing inputs");
             }
-            StateData::Queued { at } => {
+            StateData::Queued { queue_id } => {
                 assert_eq!(missing_inputs, 0, "{task} is queued without its inputs");
-                let is_in_class = matches!(at, QueuedAt::Class(_));
+                let is_in_class = matches!(queue_id, QueueId::Class(_));
                 assert!(is_in_class || self.cluster.runs_anywhere(record.class), "{task} is queued for all workers");
-                let queue = match at {
-                    QueuedAt::Roots => {
-                        sums.roots += 1;
+                let queue = match queue_id {
+                    QueueId::Roots => {
+                        totals.roots += 1;
                         Some(&self.cluster.roots)
                     }
-                    QueuedAt::Worker(slot) => {
-                        *sums.queued.entry(*slot).or_default() += 1;
+                    QueueId::Worker(slot) => {
+                        *totals.queued.entry(*slot).or_default() += 1;
                         self.cluster.pool.get(*slot).map(|worker| &worker.queue)
                     }
-                    QueuedAt::Class(class) => {
+                    QueueId::Class(class) => {
                         assert_eq!(*class, record.class, "{task} is queued with another class");
-                        *sums.queued_in.entry(*class).or_default() += 1;
+                        *totals.queued_in.entry(*class).or_default() += 1;
                         self.cluster.classes.get(*class).map(|class| &class.queue)
                     }
                 };
@@ -164,19 +171,20 @@ impl Scheduler {
                     .classes
                     .get(record.class)
                     .map_or(self.cluster.pool.len(), |class| class.eligible().len());
-                assert_eq!(eligible, 0, "{task} waits for a worker and there is one");
-                sums.unrunnable += 1;
+                assert_eq!(eligible, 0, "{task} is in no-worker although a worker is eligible");
+                totals.unrunnable += 1;
             }
             StateData::Processing { worker, position, expected_us, phase, .. } => {
                 let class = self.cluster.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
                 assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is on an ineligible worker");
-                self.cluster.check_phase(task, job, record, *worker, *phase, missing_inputs, sums);
-                let at = self.cluster.pool.get(*worker).and_then(|worker| worker.processing.get(*position as usize));
-                assert_eq!(at, Some(&task), "{task} is not at its position in its worker's list");
-                *sums.processing.entry(*worker).or_default() += 1;
-                *sums.occupancy_us.entry(*worker).or_default() += u64::from(*expected_us);
+                self.cluster.check_phase(task, job, record, *worker, *phase, missing_inputs, totals);
+                let listed_task =
+                    self.cluster.pool.get(*worker).and_then(|worker| worker.processing.get(*position as usize));
+                assert_eq!(listed_task, Some(&task), "{task} is not at its position in its worker's list");
+                *totals.processing.entry(*worker).or_default() += 1;
+                *totals.occupancy_us.entry(*worker).or_default() += u64::from(*expected_us);
                 if let Some(class) = self.cluster.classes.get(record.class) {
-                    let used = sums.used.entry(*worker).or_default();
+                    let used = totals.used.entry(*worker).or_default();
                     for (name, needed) in class.requirements.used() {
                         used.entry(name.clone()).or_default().0 += needed.0;
                     }
@@ -186,11 +194,11 @@ impl Scheduler {
                 assert!(record.is_needed(), "{task} is in memory but not needed");
                 assert!(!holders.is_empty(), "{task} has no holder");
                 self.check_replicas_of(task, record);
-                for (at, slot) in holders.iter().enumerate() {
-                    assert!(!holders[..at].contains(slot), "{task} names a holder twice");
-                    let held = sums.held.entry(*slot).or_default();
-                    held.0 += 1;
-                    held.1 = held.1.saturating_add(*nbytes);
+                for (position, slot) in holders.iter().enumerate() {
+                    assert!(!holders[..position].contains(slot), "{task} names a holder twice");
+                    let outputs = totals.outputs.entry(*slot).or_default();
+                    outputs.0 += 1;
+                    outputs.1 = outputs.1.saturating_add(*nbytes);
                 }
             }
             StateData::Erred { .. } => {
@@ -199,18 +207,23 @@ impl Scheduler {
         }
         assert!(
             !record.is_fire_and_forget || record.state.is_pending(),
-            "{task} has ended and is still needed for its own sake"
+            "{task} has completed but is still marked fire-and-forget"
         );
-        assert!(!record.announced || (record.wanted && record.state.is_memory()), "{task} was announced and is gone");
-        assert!(record.is_computable() || !record.state.is_pending() || matches!(record.state, StateData::AtClient));
+        assert!(
+            !record.announced || (record.wanted && record.state.is_memory()),
+            "{task} is announced but is not wanted or not in memory"
+        );
+        assert!(
+            record.is_computable() || !record.state.is_pending() || matches!(record.state, StateData::AwaitingResend)
+        );
     }
 }
 
 impl ClusterState {
-    fn check_classes(&self, sums: &RecordTotals) {
-        self.classes.check(&sums.classes);
+    fn check_classes(&self, totals: &RecordTotals) {
+        self.classes.check(&totals.classes);
         for (id, class) in self.classes.iter() {
-            assert_eq!(class.queue.len(), sums.queued_in.get(&id).copied().unwrap_or(0), "{id:?}: queue");
+            assert_eq!(class.queue.len(), totals.queued_in.get(&id).copied().unwrap_or(0), "{id:?}: queue");
             if class.queue.is_empty() {
                 continue;
             }
@@ -234,20 +247,20 @@ impl ClusterState {
         slot: PoolSlot,
         phase: ProcessingPhase,
         missing_inputs: u32,
-        sums: &mut RecordTotals,
+        totals: &mut RecordTotals,
     ) {
-        let phases = sums.phases.entry(slot).or_default();
+        let phases = totals.phases.entry(slot).or_default();
         match phase {
             ProcessingPhase::Ahead { unfinished } => {
                 phases.0 += 1;
-                assert_eq!(missing_inputs, unfinished, "{task} was sent ahead of something else");
+                assert_eq!(missing_inputs, unfinished, "{task} was sent ahead with a wrong count of missing inputs");
                 for input in &record.inputs {
-                    let is_fit = match job.get(*input).map(|record| &record.state) {
+                    let is_available = match job.get(*input).map(|record| &record.state) {
                         Some(StateData::Memory { .. }) => true,
                         Some(StateData::Processing { worker, .. }) => *worker == slot,
                         _ => false,
                     };
-                    assert!(is_fit, "{task} was sent ahead of {input}, which is not computed there");
+                    assert!(is_available, "{task} was sent ahead of {input}, which is not computed there");
                 }
             }
             ProcessingPhase::Suspended => phases.1 += 1,
@@ -259,25 +272,29 @@ impl ClusterState {
         }
     }
 
-    fn check_workers(&self, sums: &RecordTotals) {
+    fn check_workers(&self, totals: &RecordTotals) {
         for (slot, worker) in self.pool.iter() {
             let id = worker.id;
-            assert_eq!(worker.queue.len(), sums.queued.get(&slot).copied().unwrap_or(0), "{id:?}: queue");
-            assert_eq!(worker.processing.len(), sums.processing.get(&slot).copied().unwrap_or(0), "{id:?}: processing");
-            assert_eq!(worker.occupancy_us, sums.occupancy_us.get(&slot).copied().unwrap_or(0), "{id:?}: occupancy");
-            assert_eq!(worker.phases(), sums.phases.get(&slot).copied().unwrap_or_default(), "{id:?}: phases");
-            assert_eq!(*worker.used(), sums.used.get(&slot).cloned().unwrap_or_default(), "{id:?}: resources");
-            for (name, used) in worker.used().iter().filter(|_| !self.pins.may_overbook) {
+            assert_eq!(worker.queue.len(), totals.queued.get(&slot).copied().unwrap_or(0), "{id:?}: queue");
+            assert_eq!(
+                worker.processing.len(),
+                totals.processing.get(&slot).copied().unwrap_or(0),
+                "{id:?}: processing"
+            );
+            assert_eq!(worker.occupancy_us, totals.occupancy_us.get(&slot).copied().unwrap_or(0), "{id:?}: occupancy");
+            assert_eq!(worker.phases(), totals.phases.get(&slot).copied().unwrap_or_default(), "{id:?}: phases");
+            assert_eq!(*worker.used(), totals.used.get(&slot).cloned().unwrap_or_default(), "{id:?}: resources");
+            for (name, used) in worker.used().iter().filter(|_| !self.pins.may_overcommit) {
                 assert!(worker.info.resources.get(name).is_some_and(|total| total >= used), "{id:?}: too much {name}");
             }
-            let (outputs, nbytes) = sums.held.get(&slot).copied().unwrap_or_default();
-            assert_eq!(worker.held_live, outputs, "{id:?}: outputs");
+            let (outputs, nbytes) = totals.outputs.get(&slot).copied().unwrap_or_default();
+            assert_eq!(worker.output_count, outputs, "{id:?}: outputs");
             assert_eq!(self.has_what(id).len(), outputs, "{id:?}: list of outputs");
             if nbytes < u64::MAX {
                 assert_eq!(worker.nbytes, nbytes, "{id:?}: bytes");
             }
         }
-        for slot in sums.held.keys().chain(sums.queued.keys()).chain(sums.processing.keys()) {
+        for slot in totals.outputs.keys().chain(totals.queued.keys()).chain(totals.processing.keys()) {
             assert!(self.pool.get(*slot).is_some(), "a record names a worker that is gone");
         }
     }

@@ -42,7 +42,7 @@ pub(super) struct OrphanTable {
     /// The time of the next sweep.
     next_sweep_at: Time,
     /// The end of the grace period in which reconnecting clients may claim orphans.
-    pub(super) until: Time,
+    pub(super) grace_ends_at: Time,
 }
 
 impl OrphanTable {
@@ -75,9 +75,9 @@ impl OrphanTable {
         nbytes: Option<u64>,
     ) -> bool {
         let Some(running) = self.running.get_mut(&task) else { return false };
-        let before = running.len();
-        running.retain(|(at, running)| *at != slot || running.attempt != attempt);
-        let has_ended = running.len() < before;
+        let len_before = running.len();
+        running.retain(|(holder, running)| *holder != slot || running.attempt != attempt);
+        let has_ended = running.len() < len_before;
         if running.is_empty() {
             self.running.remove(&task);
         }
@@ -89,15 +89,15 @@ impl OrphanTable {
 
     /// Records that an orphaned execution was suspended or resumed.
     pub(super) fn set_suspended(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, is_suspended: bool) {
-        for (at, running) in self.running.get_mut(&task).into_iter().flatten() {
-            if *at == slot && running.attempt == attempt {
+        for (holder, running) in self.running.get_mut(&task).into_iter().flatten() {
+            if *holder == slot && running.attempt == attempt {
                 running.is_suspended = is_suspended;
             }
         }
     }
 
     /// Removes all orphans of a worker that is gone.
-    pub(super) fn drop_at(&mut self, slot: PoolSlot) {
+    pub(super) fn remove_worker(&mut self, slot: PoolSlot) {
         self.outputs.retain(|_, orphans| {
             orphans.retain(|orphan| orphan.slot != slot);
             !orphans.is_empty()
@@ -112,14 +112,14 @@ impl OrphanTable {
 /// An orphaned output or execution that a restored task has claimed.
 #[derive(Debug)]
 pub(super) enum ClaimedWork {
-    Held { attempt: Attempt, nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
+    Output { attempt: Attempt, nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
     Running { slot: PoolSlot, attempt: Attempt, is_suspended: bool },
 }
 
 impl Scheduler {
     pub(super) fn on_inventory(&mut self, slot: PoolSlot, inventory: Inventory, effects: &mut Outputs) {
         for (task, attempt, nbytes) in inventory.outputs {
-            self.on_held(slot, task, attempt, nbytes.min(NBYTES_MAX), effects);
+            self.on_reported_output(slot, task, attempt, nbytes.min(NBYTES_MAX), effects);
         }
         for running in inventory.running {
             self.on_still_running(slot, running, effects);
@@ -137,7 +137,7 @@ impl Scheduler {
 
     /// True while clients of the previous scheduler may still reconnect.
     fn is_in_grace_period(&self) -> bool {
-        self.recovery.is_in_progress || self.cluster.now < self.orphans.until
+        self.recovery.is_in_progress || self.cluster.now < self.orphans.grace_ends_at
     }
 
     /// Adds the values that a client has scattered and will restore.
@@ -152,7 +152,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_held(
+    pub(super) fn on_reported_output(
         &mut self,
         slot: PoolSlot,
         task: TaskId,
@@ -169,7 +169,7 @@ impl Scheduler {
             StateData::Memory { nbytes, holders } if record.attempt == attempt => {
                 holders.push(slot);
                 let nbytes = *nbytes;
-                self.cluster.pool.hold(slot, task, nbytes);
+                self.cluster.pool.add_output(slot, task, nbytes);
                 self.evacuate_if_retiring(slot, task, effects);
                 self.schedule_listing(task);
             }
@@ -187,7 +187,7 @@ impl Scheduler {
             self.cluster.attempts.after = self.cluster.attempts.after.max(record.attempt);
             record.attempt = attempt;
         }
-        self.cluster.pool.hold(slot, task, nbytes);
+        self.cluster.pool.add_output(slot, task, nbytes);
         self.propagate_completion(task);
         self.cluster.announce(task, effects);
         self.notify_watchers_finished(task, effects);
@@ -208,7 +208,7 @@ impl Scheduler {
         };
         // All inputs of a queued task are in memory, and nobody else runs it.
         let is_queued = matches!(record.state, StateData::Queued { .. } | StateData::NoWorker);
-        if is_queued && record.attempt <= attempt && self.cluster.may_run_at(record.class, slot) {
+        if is_queued && record.attempt <= attempt && self.cluster.may_run_on(record.class, slot) {
             self.transition(task, StateData::Waiting { unfinished: 0 }, effects);
             self.cluster.adopt_running(task, slot, attempt, is_suspended);
         } else if !matches!(record.state, StateData::Processing { worker, .. } if worker == slot) {
@@ -238,15 +238,15 @@ impl Scheduler {
             for (slot, running) in running {
                 self.cluster.send_cancel(slot, task, running.attempt, effects);
             }
-            return Some(ClaimedWork::Held { attempt, nbytes, holders });
+            return Some(ClaimedWork::Output { attempt, nbytes, holders });
         }
-        let last = running.iter().max_by_key(|(slot, running)| (running.attempt, *slot)).copied();
+        let latest = running.iter().max_by_key(|(slot, running)| (running.attempt, *slot)).copied();
         for (slot, other) in running {
-            if last.is_some_and(|last| last.0 != slot) {
+            if latest.is_some_and(|latest| latest.0 != slot) {
                 self.cluster.send_cancel(slot, task, other.attempt, effects);
             }
         }
-        last.map(|(slot, running)| ClaimedWork::Running {
+        latest.map(|(slot, running)| ClaimedWork::Running {
             slot,
             attempt: running.attempt,
             is_suspended: running.is_suspended,
@@ -265,22 +265,22 @@ impl Scheduler {
         if self.orphans.is_empty() {
             return;
         }
-        let all = TaskId::new(job, 0)..=TaskId::new(job, u32::MAX);
-        let outputs: Vec<TaskId> = self.orphans.outputs.range(all.clone()).map(|(task, _)| *task).collect();
-        let running: Vec<TaskId> = self.orphans.running.range(all).map(|(task, _)| *task).collect();
+        let task_range = TaskId::new(job, 0)..=TaskId::new(job, u32::MAX);
+        let outputs: Vec<TaskId> = self.orphans.outputs.range(task_range.clone()).map(|(task, _)| *task).collect();
+        let running: Vec<TaskId> = self.orphans.running.range(task_range).map(|(task, _)| *task).collect();
         self.drop_orphans(outputs, running, effects);
     }
 
     /// Drops the orphans that were not claimed in time.
-    pub(super) fn drop_old_orphans(&mut self, effects: &mut Outputs) {
+    pub(super) fn drop_expired_orphans(&mut self, effects: &mut Outputs) {
         if self.orphans.is_empty() || self.is_in_grace_period() || self.cluster.now < self.orphans.next_sweep_at {
             return;
         }
         self.orphans.next_sweep_at.0 = self.cluster.now.0.saturating_add(SWEEP_INTERVAL_US);
         let recovery = &self.recovery;
-        let is_old = |task: &TaskId| !recovery.is_restoring(task.job);
-        let outputs: Vec<TaskId> = self.orphans.outputs.keys().copied().filter(is_old).collect();
-        let running: Vec<TaskId> = self.orphans.running.keys().copied().filter(is_old).collect();
+        let is_expired = |task: &TaskId| !recovery.is_restoring(task.job);
+        let outputs: Vec<TaskId> = self.orphans.outputs.keys().copied().filter(is_expired).collect();
+        let running: Vec<TaskId> = self.orphans.running.keys().copied().filter(is_expired).collect();
         self.drop_orphans(outputs, running, effects);
     }
 
@@ -302,7 +302,7 @@ impl ClusterState {
     /// Frees or cancels claimed work that cannot be used.
     pub(super) fn discard_claim(&mut self, task: TaskId, claim: Option<ClaimedWork>, effects: &mut Outputs) {
         match claim {
-            Some(ClaimedWork::Held { holders, .. }) => {
+            Some(ClaimedWork::Output { holders, .. }) => {
                 holders.into_iter().for_each(|slot| self.send_free(slot, task, effects));
             }
             Some(ClaimedWork::Running { slot, attempt, .. }) => self.send_cancel(slot, task, attempt, effects),

@@ -8,8 +8,8 @@ use crate::wire::Priority;
 use super::queue::{QueueEntry, ReadyQueue};
 use super::rules::Rules;
 
-/// The maximum number of jobs, beside the owner, that are compared when one is chosen.
-const SAMPLE: usize = 16;
+/// The maximum number of jobs, other than the owner, that are sampled to choose the next job.
+const SAMPLE_SIZE: usize = 16;
 
 /// Ready tasks by job. A single job needs no map lookup.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct JobQueues {
     owner: Option<JobId>,
     main: ReadyQueue,
     /// The tasks of the other jobs, by user priority and job. None of these queues is empty.
-    others: BTreeMap<(i32, JobId), ReadyQueue>,
+    other_jobs: BTreeMap<(i32, JobId), ReadyQueue>,
     len: usize,
     /// The first and last job of the sample window, which advances with each pop.
     cursor: JobId,
@@ -40,7 +40,7 @@ impl JobQueues {
     }
 
     pub(super) fn push(&mut self, priority: Priority, task: TaskId, rules: Rules) {
-        if self.is_empty() && rules.shares_threads && self.owner != Some(task.job) {
+        if self.is_empty() && rules.uses_fair_share && self.owner != Some(task.job) {
             // Stale entries of the previous owner must not become valid again when its tasks are requeued.
             (self.owner, self.main) = (Some(task.job), ReadyQueue::default());
         }
@@ -48,7 +48,7 @@ impl JobQueues {
         if self.is_in_main(task.job) {
             self.main.push(priority, task);
         } else {
-            self.others.entry((priority.user, task.job)).or_default().push(priority, task);
+            self.other_jobs.entry((priority.user, task.job)).or_default().push(priority, task);
         }
     }
 
@@ -64,15 +64,15 @@ impl JobQueues {
             return None;
         }
         let main = self.main.peek(&is_queued);
-        if self.others.is_empty() {
+        if self.other_jobs.is_empty() {
             return main;
         }
-        main.into_iter().chain(self.others.values_mut().next().and_then(|queue| queue.peek(is_queued))).min()
+        main.into_iter().chain(self.other_jobs.values_mut().next().and_then(|queue| queue.peek(is_queued))).min()
     }
 
     /// Removes the task that `peek` returns. The caller must change its state immediately.
     pub(super) fn pop(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
-        if self.others.is_empty() {
+        if self.other_jobs.is_empty() {
             return self.main.pop(is_queued).inspect(|_| self.len -= 1);
         }
         let head = self.peek(&is_queued)?;
@@ -91,10 +91,10 @@ impl JobQueues {
             return Some(remove(&mut self.main));
         }
         let key = (priority.user, task.job);
-        let queue = self.others.get_mut(&key)?;
+        let queue = self.other_jobs.get_mut(&key)?;
         let removed = remove(queue);
         if queue.is_empty() {
-            self.others.remove(&key);
+            self.other_jobs.remove(&key);
         }
         Some(removed)
     }
@@ -108,13 +108,13 @@ impl JobQueues {
             }
         };
         visit_head(&mut self.main);
-        let Some(&(user, _)) = self.others.keys().next() else { return };
-        let (start, mut left) = ((user, self.cursor), SAMPLE);
-        for (key, queue) in self.others.range_mut(start..=(user, JobId(u32::MAX))).take(SAMPLE) {
+        let Some(&(user, _)) = self.other_jobs.keys().next() else { return };
+        let (start, mut remaining) = ((user, self.cursor), SAMPLE_SIZE);
+        for (key, queue) in self.other_jobs.range_mut(start..=(user, JobId(u32::MAX))).take(SAMPLE_SIZE) {
             visit_head(queue);
-            (self.sampled_last, left) = (key.1, left - 1);
+            (self.sampled_last, remaining) = (key.1, remaining - 1);
         }
-        for (key, queue) in self.others.range_mut(..start).take(left) {
+        for (key, queue) in self.other_jobs.range_mut(..start).take(remaining) {
             visit_head(queue);
             self.sampled_last = key.1;
         }
@@ -122,19 +122,19 @@ impl JobQueues {
 
     /// The first task of a job. This searches the whole queue and drops nothing.
     pub(super) fn first_of(&self, job: JobId, is_queued: impl Fn(TaskId) -> bool) -> Option<TaskId> {
-        let other = self.others.iter().find(|(key, _)| key.1 == job);
+        let other = self.other_jobs.iter().find(|(key, _)| key.1 == job);
         other.map_or(&self.main, |(_, queue)| queue).first(is_queued)
     }
 
     /// Empties the queue and returns its tasks, in order of priority.
     pub(super) fn drain(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Vec<TaskId> {
         self.len = 0;
-        std::mem::take(&mut self.others).into_values().for_each(|queue| self.main.append(queue));
+        std::mem::take(&mut self.other_jobs).into_values().for_each(|queue| self.main.append(queue));
         self.main.drain(is_queued)
     }
 
     /// True if `task` has an entry. This searches the queue, and is meant for checks.
     pub(super) fn contains(&self, priority: Priority, task: TaskId) -> bool {
-        self.others.get(&(priority.user, task.job)).unwrap_or(&self.main).contains(priority, task)
+        self.other_jobs.get(&(priority.user, task.job)).unwrap_or(&self.main).contains(priority, task)
     }
 }

@@ -1,5 +1,6 @@
 //! Kept outputs: detached jobs and published data sets, whose results stay in memory without a client. They are
-//! recorded in the ledger, so they survive a scheduler failover.
+//! recorded in the ledger, so they survive a scheduler failover. "Keep" and "forget" correspond to Dask's
+//! `publish_dataset` and `unpublish_dataset`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ struct KeptTasks {
     job: JobId,
     wanted: Vec<u32>,
     partitions: KeptPartitions,
-    /// The name and size of the set, as workers know it.
+    /// The set's name and partition count, as sent to workers.
     set: Arc<KeptSet>,
     /// Scattered values that are kept with the tasks, since they cannot be recomputed.
     values: Vec<u32>,
@@ -45,7 +46,7 @@ struct KeptTasks {
 
 impl KeptTasks {
     /// The indices of all kept tasks, each once.
-    fn distinct(&self) -> BTreeSet<u32> {
+    fn distinct_indices(&self) -> BTreeSet<u32> {
         self.wanted.iter().chain(&self.values).copied().collect()
     }
 }
@@ -64,8 +65,8 @@ impl KeptPartitions {
     /// The partitions of a task: usually one, but a set may list a task several times.
     pub(super) fn of(&self, index: u32) -> impl Iterator<Item = u32> {
         let first = self.0.partition_point(|entry| entry.0 < index);
-        let found = self.0.iter().skip(first).take_while(move |entry| entry.0 == index);
-        found.map(|entry| entry.1)
+        let matching = self.0.iter().skip(first).take_while(move |entry| entry.0 == index);
+        matching.map(|entry| entry.1)
     }
 }
 
@@ -103,14 +104,14 @@ impl KeptOutputs {
     }
 
     pub(super) fn sets_of(&self, job: JobId) -> SetsOfJob<'_> {
-        let of_job = self.kept.values().filter(|kept| kept.job == job);
-        of_job.map(|kept| (Arc::clone(&kept.set), &kept.partitions)).collect()
+        let job_entries = self.kept.values().filter(|kept| kept.job == job);
+        job_entries.map(|kept| (Arc::clone(&kept.set), &kept.partitions)).collect()
     }
 
     /// Sends an entry to the ledger, and lets the client wait for the result.
     fn propose_entry(&mut self, waiter: LedgerWaiter, entry: Option<LedgerEntry>, effects: &mut Outputs) {
         if self.waiters.len() >= WAITERS_MAX {
-            let problem = format!("{WAITERS_MAX} requests wait for the ledger: try again later");
+            let problem = format!("{WAITERS_MAX} requests are waiting for the ledger: try again later");
             return effects.send_to_client(waiter.client, done_reply(waiter.token, problem));
         }
         self.waiters.push(waiter);
@@ -132,7 +133,7 @@ impl KeptOutputs {
         self.propose_entry(waiter, Some(LedgerEntry::Forget(name)), effects);
     }
 
-    fn answer(&mut self, name: &KeptName, is_forget: bool, problem: &str, effects: &mut Outputs) {
+    fn reply_to_waiters(&mut self, name: &KeptName, is_forget: bool, problem: &str, effects: &mut Outputs) {
         let is_selected = |waiter: &mut LedgerWaiter| waiter.name == *name && waiter.is_forget == is_forget;
         for waiter in self.waiters.extract_if(.., is_selected) {
             effects.send_to_client(waiter.client, done_reply(waiter.token, problem.to_owned()));
@@ -184,8 +185,8 @@ impl Scheduler {
         effects: &mut Outputs,
     ) {
         // A client whose connection was lost before the answer sends the request again.
-        let same = self.kept_outputs.kept.get(&name).filter(|kept| kept.job == job && kept.wanted == wanted);
-        match same.filter(|_| self.cluster.is_owned_by(client, job)).map(|kept| kept.is_logged) {
+        let duplicate = self.kept_outputs.kept.get(&name).filter(|kept| kept.job == job && kept.wanted == wanted);
+        match duplicate.filter(|_| self.cluster.is_owned_by(client, job)).map(|kept| kept.is_logged) {
             Some(true) => return effects.send_to_client(client, done_reply(token, String::new())),
             Some(false) => {
                 return self.kept_outputs.propose_entry(
@@ -196,17 +197,17 @@ impl Scheduler {
             }
             None => {}
         }
-        match self.describe_kept(client, &name, job, &wanted) {
-            Ok(mut kept) => {
-                if self.resending.clients.contains(&client) && !kept.values.is_empty() {
-                    self.require_two_replicas(&mut kept);
+        match self.build_kept_entry(client, &name, job, &wanted) {
+            Ok(mut entry) => {
+                if self.resending.clients.contains(&client) && !entry.values.is_empty() {
+                    self.require_two_replicas(&mut entry);
                 }
-                let values = kept.values.iter().map(|(index, _)| *index).collect();
+                let values = entry.values.iter().map(|(index, _)| *index).collect();
                 let waiter = LedgerWaiter { client, token, name: name.clone(), is_forget: false };
                 if self.kept_outputs.waiters.len() < WAITERS_MAX {
                     self.keep(name, job, wanted, values, effects);
                 }
-                self.kept_outputs.propose_entry(waiter, Some(LedgerEntry::Keep(Arc::new(kept))), effects);
+                self.kept_outputs.propose_entry(waiter, Some(LedgerEntry::Keep(Arc::new(entry))), effects);
             }
             Err(problem) => effects.send_to_client(client, done_reply(token, problem)),
         }
@@ -214,23 +215,29 @@ impl Scheduler {
 
     /// Raises each kept output to two replicas. They depend on scattered values that only their client can resend, and
     /// it may disconnect.
-    fn require_two_replicas(&mut self, kept: &mut KeptEntry) {
-        let wanted: BTreeSet<u32> = kept.wanted.iter().copied().collect();
-        for spec in kept.tasks.iter_mut().filter(|spec| wanted.contains(&spec.task.index)) {
+    fn require_two_replicas(&mut self, entry: &mut KeptEntry) {
+        let wanted: BTreeSet<u32> = entry.wanted.iter().copied().collect();
+        for spec in entry.tasks.iter_mut().filter(|spec| wanted.contains(&spec.task.index)) {
             spec.options.replicas = spec.options.replicas.max(2);
         }
         for index in wanted {
-            self.cluster.raise_replicas(TaskId::new(kept.job, index), 2);
-            self.queue_replica_check(TaskId::new(kept.job, index));
+            self.cluster.raise_replicas(TaskId::new(entry.job, index), 2);
+            self.queue_replica_check(TaskId::new(entry.job, index));
         }
     }
 
     /// Builds the ledger entry for kept tasks. The error is a message for the user.
-    fn describe_kept(&self, client: ClientId, name: &KeptName, id: JobId, wanted: &[u32]) -> Result<KeptEntry, String> {
+    fn build_kept_entry(
+        &self,
+        client: ClientId,
+        name: &KeptName,
+        id: JobId,
+        wanted: &[u32],
+    ) -> Result<KeptEntry, String> {
         let job = self.cluster.jobs.job(id).filter(|job| job.client == client);
-        let Some(job) = job else { return Err(format!("job {} is not this client's", id.0)) };
+        let Some(job) = job else { return Err(format!("job {} belongs to another client", id.0)) };
         match name {
-            KeptName::Job(named) if *named != id => return Err(format!("{name} is not job {}", id.0)),
+            KeptName::Job(named_job) if *named_job != id => return Err(format!("{name} is not job {}", id.0)),
             KeptName::DataSet(text) if text.is_empty() || text.len() > NAME_BYTES_MAX => {
                 return Err(format!("the name of a data set has 1 to {NAME_BYTES_MAX} bytes"));
             }
@@ -240,7 +247,7 @@ impl Scheduler {
             return Err(format!("{name} is kept already: forget it first"));
         }
         if self.kept_outputs.kept.len() >= KEPT_MAX {
-            return Err(format!("{KEPT_MAX} jobs and data sets are kept already: forget some first"));
+            return Err(format!("{KEPT_MAX} jobs and data sets are already kept: forget some first"));
         }
         self.cluster.ledger_entry(name, id, job, wanted)
     }
@@ -258,7 +265,7 @@ impl Scheduler {
         values.retain(|index| jobs.get(TaskId::new(job, *index)).is_some_and(|record| record.state.is_memory()));
         let set = Arc::new(KeptSet { name: name.clone(), partitions: wanted.len() as u32 });
         let kept = KeptTasks { job, partitions: KeptPartitions::new(&wanted), wanted, set, values, is_logged: false };
-        for index in kept.distinct() {
+        for index in kept.distinct_indices() {
             let task = TaskId::new(job, index);
             if let Some(record) = self.cluster.jobs.get_mut(task) {
                 record.kept_names = record.kept_names.saturating_add(1);
@@ -278,7 +285,7 @@ impl Scheduler {
     fn release_kept(&mut self, name: &KeptName, effects: &mut Outputs) {
         let Some(kept) = self.kept_outputs.kept.remove(name) else { return };
         let job = kept.job;
-        for index in kept.distinct() {
+        for index in kept.distinct_indices() {
             let task = TaskId::new(job, index);
             let Some(record) = self.cluster.jobs.get_mut(task) else { continue };
             record.kept_names = record.kept_names.saturating_sub(1);
@@ -299,7 +306,8 @@ impl Scheduler {
 
     /// True if a job has kept or fire-and-forget tasks.
     fn outlives_client(&self, id: JobId) -> bool {
-        self.cluster.jobs.job(id).is_some_and(|job| job.fired > 0) || self.kept_outputs.names_of(id).next().is_some()
+        self.cluster.jobs.job(id).is_some_and(|job| job.fire_and_forget_tasks > 0)
+            || self.kept_outputs.names_of(id).next().is_some()
     }
 
     /// Closes a job that has neither a client nor tasks that outlive one.
@@ -314,7 +322,7 @@ impl Scheduler {
     /// Handles an entry that a quorum has recorded in the ledger.
     pub(super) fn on_logged(&mut self, entry: &LedgerEntry, effects: &mut Outputs) {
         match entry {
-            // These entries belong to other machines, or nobody waits for them.
+            // These entries belong to other state machines, or have no waiters.
             LedgerEntry::Founded(_)
             | LedgerEntry::JobsBelow(_)
             | LedgerEntry::Coordinate(_)
@@ -323,11 +331,11 @@ impl Scheduler {
             | LedgerEntry::Label(_)
             | LedgerEntry::WeightedLabel(..)
             | LedgerEntry::FiredEnded(..) => {}
-            LedgerEntry::Fired(fired) => self.on_fire_and_forget_logged(fired),
-            LedgerEntry::Keep(kept) => {
-                self.kept_outputs.set_logged(&kept.name);
-                self.kept_outputs.answer(&kept.name, false, "", effects);
-                self.log_labels(kept, effects);
+            LedgerEntry::Fired(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
+            LedgerEntry::Keep(kept_entry) => {
+                self.kept_outputs.set_logged(&kept_entry.name);
+                self.kept_outputs.reply_to_waiters(&kept_entry.name, false, "", effects);
+                self.log_labels(kept_entry, effects);
             }
             LedgerEntry::Forget(name) => {
                 // If no client requested this, the entry undoes a `Keep` that was committed after it had been
@@ -337,7 +345,7 @@ impl Scheduler {
                 if is_requested || self.kept_outputs.kept.get(name).is_some_and(|kept| kept.is_logged) {
                     self.release_kept(name, effects);
                 }
-                self.kept_outputs.answer(name, true, "", effects);
+                self.kept_outputs.reply_to_waiters(name, true, "", effects);
             }
         }
     }
@@ -358,31 +366,31 @@ impl Scheduler {
             | LedgerEntry::ForgetActor(_)
             | LedgerEntry::Label(_)
             | LedgerEntry::WeightedLabel(..) => {}
-            LedgerEntry::Fired(fired) => {
-                warn_not_logged(fired.job, problem, effects);
+            LedgerEntry::Fired(fire_and_forget_entry) => {
+                warn_not_logged(fire_and_forget_entry.job, problem, effects);
                 if was_proposed {
-                    self.on_fire_and_forget_logged(fired);
+                    self.on_fire_and_forget_logged(fire_and_forget_entry);
                 }
             }
-            LedgerEntry::FiredEnded(job, ended) => self.on_completions_not_logged(*job, ended),
+            LedgerEntry::FiredEnded(job, completed) => self.on_completions_not_logged(*job, completed),
             // The next job reserves ids again.
             LedgerEntry::JobsBelow(_) => {
                 self.kept_outputs.reserved =
                     self.kept_outputs.reserved.map(|reserved| reserved.saturating_sub(JOBS_RESERVED));
             }
-            LedgerEntry::Keep(kept) => {
+            LedgerEntry::Keep(kept_entry) => {
                 // A name that was requested again and is in the ledger stays.
-                if self.kept_outputs.kept.get(&kept.name).is_some_and(|kept| !kept.is_logged) {
-                    self.release_kept(&kept.name, effects);
+                if self.kept_outputs.kept.get(&kept_entry.name).is_some_and(|kept| !kept.is_logged) {
+                    self.release_kept(&kept_entry.name, effects);
                 }
-                self.kept_outputs.answer(&kept.name, false, problem, effects);
+                self.kept_outputs.reply_to_waiters(&kept_entry.name, false, problem, effects);
             }
-            LedgerEntry::Forget(name) => self.kept_outputs.answer(name, true, problem, effects),
+            LedgerEntry::Forget(name) => self.kept_outputs.reply_to_waiters(name, true, problem, effects),
         }
     }
 
     /// Detaches a disconnected client from its job. Kept and fire-and-forget tasks continue; the rest are released.
-    pub(super) fn leave_job(&mut self, id: JobId, effects: &mut Outputs) {
+    pub(super) fn detach_client(&mut self, id: JobId, effects: &mut Outputs) {
         if !self.outlives_client(id) {
             return self.close_job(id, effects);
         }
@@ -445,9 +453,9 @@ impl Scheduler {
         let issued_ids = self.cluster.jobs.issued_ids() as u32;
         let Some(reserved) = self.kept_outputs.reserved else { return };
         if reserved.saturating_sub(issued_ids) < JOBS_RESERVED / 2 {
-            let more = reserved.saturating_add(JOBS_RESERVED);
-            self.kept_outputs.reserved = Some(more);
-            effects.to_log.push(LedgerEntry::JobsBelow(self.cluster.jobs.id_after(more)));
+            let new_limit = reserved.saturating_add(JOBS_RESERVED);
+            self.kept_outputs.reserved = Some(new_limit);
+            effects.to_log.push(LedgerEntry::JobsBelow(self.cluster.jobs.id_after(new_limit)));
         }
     }
 
@@ -458,9 +466,9 @@ impl Scheduler {
 
     /// Summaries of all jobs, ordered by id.
     pub(super) fn summaries(&self) -> Vec<JobSummary> {
-        let mut all: Vec<JobSummary> = self.cluster.jobs.iter().map(|(id, job)| self.summary(id, job)).collect();
-        all.sort_by_key(|summary| summary.job);
-        all
+        let mut summaries: Vec<JobSummary> = self.cluster.jobs.iter().map(|(id, job)| self.summary(id, job)).collect();
+        summaries.sort_by_key(|summary| summary.job);
+        summaries
     }
 
     fn summary(&self, id: JobId, job: &Job) -> JobSummary {
@@ -519,9 +527,7 @@ impl ClusterState {
             }
             if bytes > ENTRY_BYTES_MAX / 2 {
                 let max = ENTRY_BYTES_MAX / 2;
-                return Err(format!(
-                    "what is needed to compute {name} again takes more than {max} bytes: scatter large arguments"
-                ));
+                return Err(format!("the task graph of {name} is larger than {max} bytes: scatter large arguments"));
             }
         }
         Ok(KeptEntry { name: name.clone(), job: id, label: job.name.clone(), tasks, values, wanted: wanted.to_vec() })
@@ -563,13 +569,13 @@ fn entry_bytes(spec: &TaskSpec) -> usize {
 
 /// These tasks and their transitive inputs, ordered by index; `None` if any of them is unknown.
 fn ancestors(job: &Job, wanted: &[u32]) -> Option<BTreeSet<u32>> {
-    let mut found = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let mut stack = wanted.to_vec();
     while let Some(index) = stack.pop() {
         let record = job.get(index)?;
-        if found.insert(index) {
+        if visited.insert(index) {
             stack.extend(record.inputs.iter().copied());
         }
     }
-    Some(found)
+    Some(visited)
 }

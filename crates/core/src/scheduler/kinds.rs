@@ -55,7 +55,7 @@ pub(super) struct KindTable {
     kinds: Vec<KindStats>,
     labels: Vec<LabelStats>,
     /// The unused label numbers.
-    free: Vec<u32>,
+    free_labels: Vec<u32>,
     /// The number of referenced functions that this binary lacks.
     missing: u32,
     index: FixedMap<KindId, u32>,
@@ -68,9 +68,9 @@ pub(super) fn is_label(kind: u32) -> bool {
 
 impl KindTable {
     pub(super) fn new(infos: Vec<KindInfo>) -> KindTable {
-        let index = infos.iter().enumerate().map(|(at, info)| (info.kind, at as u32)).collect();
+        let index = infos.iter().enumerate().map(|(position, info)| (info.kind, position as u32)).collect();
         let kinds = infos.into_iter().map(|info| KindStats { info, mean: MeanRunTime::default() }).collect();
-        KindTable { kinds, labels: Vec::new(), free: Vec::new(), missing: 0, index }
+        KindTable { kinds, labels: Vec::new(), free_labels: Vec::new(), missing: 0, index }
     }
 
     /// The number of a function of this binary, or of a label.
@@ -130,10 +130,10 @@ impl KindTable {
     /// since its function's may come from unrelated work: after many short tasks, all tasks of a new label would be
     /// assigned in one go.
     pub(super) fn expected_us(&self, kind: u32, rules: Rules) -> u32 {
-        let of_label = self.stats(kind).and_then(|label| label.mean.0);
-        let function = if rules.distrusts_new_labels { kind } else { self.function(kind) };
-        let of_function = || self.kinds.get(function as usize).and_then(|kind| kind.mean.0);
-        match of_label.or_else(of_function) {
+        let label_mean = self.stats(kind).and_then(|label| label.mean.0);
+        let function = if rules.estimates_labels_separately { kind } else { self.function(kind) };
+        let function_mean = || self.kinds.get(function as usize).and_then(|kind| kind.mean.0);
+        match label_mean.or_else(function_mean) {
             None => UNKNOWN_US,
             Some(mean) => (mean / 16).clamp(1, u64::from(u32::MAX)) as u32,
         }
@@ -172,7 +172,7 @@ impl KindTable {
         }
         let function = self.find(label.function).filter(|kind| !is_label(*kind) && label.is_valid())?;
         let stats = LabelStats { label: label.clone(), id, function, mean: MeanRunTime::default(), ref_count: 1 };
-        let kind = match self.free.pop() {
+        let kind = match self.free_labels.pop() {
             Some(kind) => {
                 *self.label_mut(kind)? = stats;
                 kind
@@ -198,13 +198,13 @@ impl KindTable {
         if label.ref_count == 0 {
             let id = label.id;
             self.index.remove(&id);
-            self.free.push(kind);
+            self.free_labels.push(kind);
         }
     }
 
     /// The reference count of each live label.
     pub(super) fn ref_counts(&self) -> impl Iterator<Item = (u32, u32)> {
-        let all = (KIND_LABEL_MIN..).zip(&self.labels).map(|(kind, label)| (kind, label.ref_count));
-        all.filter(|(_, count)| *count > 0)
+        let counts = (KIND_LABEL_MIN..).zip(&self.labels).map(|(kind, label)| (kind, label.ref_count));
+        counts.filter(|(_, count)| *count > 0)
     }
 }

@@ -16,19 +16,19 @@ use super::Scheduler;
 use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 
-/// The numbers of the labels that clients have introduced.
+/// The kind numbers of the labels that each client has registered.
 #[derive(Debug, Default)]
 pub(super) struct ClientLabels(BTreeMap<ClientId, BTreeSet<u32>>);
 
 impl Scheduler {
     pub(super) fn on_labels(&mut self, client: ClientId, labels: &[Label]) {
-        let held = self.labels.0.entry(client).or_default();
+        let client_labels = self.labels.0.entry(client).or_default();
         for label in labels {
-            if held.len() >= LABELS_MAX {
+            if client_labels.len() >= LABELS_MAX {
                 return;
             }
             if let Some(kind) = self.cluster.kinds.retain_label(label)
-                && !held.insert(kind)
+                && !client_labels.insert(kind)
             {
                 self.cluster.kinds.release_label(kind);
             }
@@ -44,20 +44,20 @@ impl Scheduler {
 
     /// Panics if a label's reference count is wrong.
     pub(super) fn check_labels(&self) {
-        let of_jobs = self.cluster.jobs.iter().flat_map(|(_, job)| &job.labels);
+        let job_labels = self.cluster.jobs.iter().flat_map(|(_, job)| &job.labels);
         let mut ref_counts: BTreeMap<u32, u32> = BTreeMap::new();
-        for kind in self.labels.0.values().flatten().chain(of_jobs) {
+        for kind in self.labels.0.values().flatten().chain(job_labels) {
             *ref_counts.entry(*kind).or_default() += 1;
         }
         assert!(self.cluster.kinds.ref_counts().eq(ref_counts), "the reference counts of labels are wrong");
     }
 
     /// Writes the labels of kept tasks, and their job's weight, to the ledger.
-    pub(super) fn log_labels(&self, kept: &KeptEntry, effects: &mut Outputs) {
-        let Some(job) = self.cluster.jobs.job(kept.job) else { return };
+    pub(super) fn log_labels(&self, entry: &KeptEntry, effects: &mut Outputs) {
+        let Some(job) = self.cluster.jobs.job(entry.job) else { return };
         let mut positions: BTreeMap<u32, u32> = BTreeMap::new();
         let (mut labels, mut tasks) = (Vec::new(), Vec::new());
-        for index in kept.tasks.iter().map(|spec| spec.task.index) {
+        for index in entry.tasks.iter().map(|spec| spec.task.index) {
             let Some(kind) = job.get(index).map(|record| record.kind) else { continue };
             let Some(label) = self.cluster.kinds.label(kind) else { continue };
             let position = *positions.entry(kind).or_insert_with(|| {
@@ -67,7 +67,7 @@ impl Scheduler {
             tasks.push((index, position));
         }
         let has_labels = !labels.is_empty();
-        let labels = Arc::new(KeptLabels { name: kept.name.clone(), job: kept.job, labels, tasks });
+        let labels = Arc::new(KeptLabels { name: entry.name.clone(), job: entry.job, labels, tasks });
         if job.usage.weight != Weight::default() {
             effects.to_log.push(LedgerEntry::WeightedLabel(labels, job.usage.weight));
         } else if has_labels {
@@ -77,22 +77,27 @@ impl Scheduler {
 
     /// Registers the labels of kept tasks from the ledger. Returns the label ids by task index, and the references that
     /// the caller must release once the tasks are restored.
-    pub(super) fn retain_kept_labels(&mut self, kept: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
-        let Some((known, weight)) = self.recovery.labels.remove(&kept.name).filter(|known| known.0.job == kept.job)
+    pub(super) fn retain_kept_labels(&mut self, entry: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
+        let Some((stored_labels, weight)) =
+            self.recovery.labels.remove(&entry.name).filter(|stored_labels| stored_labels.0.job == entry.job)
         else {
             return Default::default();
         };
         // The weight from a reconnected client takes precedence.
         if let Some(weight) = weight
-            && let Some(job) = self.cluster.jobs.job_mut(kept.job).filter(|_| !self.recovery.is_restoring(kept.job))
+            && let Some(job) = self.cluster.jobs.job_mut(entry.job).filter(|_| !self.recovery.is_restoring(entry.job))
         {
             job.usage.weight = weight;
         }
-        let numbers = known.labels.iter().take(LABELS_MAX).filter_map(|label| self.cluster.kinds.retain_label(label));
+        let numbers =
+            stored_labels.labels.iter().take(LABELS_MAX).filter_map(|label| self.cluster.kinds.retain_label(label));
         let numbers: Vec<u32> = numbers.collect();
-        let id = |position: u32| known.labels.get(position as usize).map(Label::kind);
+        let id = |position: u32| stored_labels.labels.get(position as usize).map(Label::kind);
         let is_present = |kind: &KindId| self.cluster.kinds.find(*kind).is_some_and(is_label);
-        let ids = known.tasks.iter().filter_map(|(index, position)| Some((*index, id(*position).filter(is_present)?)));
+        let ids = stored_labels
+            .tasks
+            .iter()
+            .filter_map(|(index, position)| Some((*index, id(*position).filter(is_present)?)));
         (ids.collect(), numbers)
     }
 }

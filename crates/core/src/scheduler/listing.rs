@@ -27,21 +27,21 @@ pub(super) const LISTING_BYTES_MIN: u64 = 1 << 20;
 /// The maximum number of outputs that one tick examines.
 const SCAN_MAX: usize = 16 * 1024;
 
-/// The outputs whose holders will be told to list them.
+/// The outputs that are waiting to be listed in the registry.
 #[derive(Debug, Default)]
 pub(super) struct PendingListings {
     /// The outputs that are listed at the next tick.
-    soon: BTreeSet<TaskId>,
+    due: BTreeSet<TaskId>,
     /// The outputs that are listed at a later time, if they still exist then, ordered by that time.
-    later: VecDeque<(Time, TaskId)>,
+    delayed: VecDeque<(Time, TaskId)>,
 }
 
 impl SchedulerTask {
     /// True if the output should be listed in the registry.
     pub(super) fn should_be_listed(&self) -> bool {
         let StateData::Memory { nbytes, .. } = self.state else { return false };
-        let is_worth_it = nbytes > INLINE_RESULT_BYTES_MAX as u64 && (self.wanted || nbytes >= LISTING_BYTES_MIN);
-        self.is_kept_or_replicated() || is_worth_it
+        let is_large_enough = nbytes > INLINE_RESULT_BYTES_MAX as u64 && (self.wanted || nbytes >= LISTING_BYTES_MIN);
+        self.is_kept_or_replicated() || is_large_enough
     }
 
     fn is_kept_or_replicated(&self) -> bool {
@@ -54,43 +54,43 @@ impl Scheduler {
     pub(super) fn schedule_listing(&mut self, task: TaskId) {
         let Some(record) = self.cluster.jobs.get(task).filter(|record| record.should_be_listed()) else { return };
         if record.is_kept_or_replicated() {
-            self.listing.soon.insert(task);
+            self.listing.due.insert(task);
         } else {
-            self.listing.later.push_back((Time(self.cluster.now.0.saturating_add(LISTING_AGE_MIN_US)), task));
+            self.listing.delayed.push_back((Time(self.cluster.now.0.saturating_add(LISTING_AGE_MIN_US)), task));
         }
     }
 
     /// Schedules an output to be listed again because its kept names have changed.
     pub(super) fn schedule_relisting(&mut self, task: TaskId) {
         if self.cluster.jobs.get(task).is_some_and(|record| record.state.is_memory()) {
-            self.listing.soon.insert(task);
+            self.listing.due.insert(task);
         }
     }
 
     /// Tells workers to list outputs. Called at each tick.
     pub(super) fn send_listings(&mut self, effects: &mut Outputs) {
         let now = self.cluster.now;
-        while let Some((_, task)) = self.listing.later.pop_front_if(|(due, _)| *due <= now) {
+        while let Some((_, task)) = self.listing.delayed.pop_front_if(|(due, _)| *due <= now) {
             if self.cluster.jobs.get(task).is_some_and(SchedulerTask::should_be_listed) {
-                self.listing.soon.insert(task);
+                self.listing.due.insert(task);
             }
         }
-        if self.listing.soon.is_empty() {
+        if self.listing.due.is_empty() {
             return;
         }
         let mut lists: BTreeMap<WorkerId, ListMessage> = BTreeMap::new();
-        let mut kept: Option<(JobId, SetsOfJob<'_>)> = None;
+        let mut job_sets: Option<(JobId, SetsOfJob<'_>)> = None;
         for _ in 0..SCAN_MAX {
             // The tasks are taken in order, so that those of one job follow each other.
-            let Some(task) = self.listing.soon.pop_first() else { break };
+            let Some(task) = self.listing.due.pop_first() else { break };
             let Some(StateData::Memory { holders, .. }) = self.cluster.jobs.get(task).map(|record| &record.state)
             else {
                 continue;
             };
-            if kept.as_ref().is_none_or(|(job, _)| *job != task.job) {
-                kept = Some((task.job, self.kept_outputs.sets_of(task.job)));
+            if job_sets.as_ref().is_none_or(|(job, _)| *job != task.job) {
+                job_sets = Some((task.job, self.kept_outputs.sets_of(task.job)));
             }
-            let sets = kept.as_ref().map_or(&[][..], |(_, sets)| sets);
+            let sets = job_sets.as_ref().map_or(&[][..], |(_, sets)| sets);
             for worker in self.cluster.worker_ids(holders) {
                 lists.entry(worker).or_default().add(task, sets);
             }
@@ -113,8 +113,8 @@ struct ListMessage {
 impl ListMessage {
     fn add(&mut self, task: TaskId, sets: &[(Arc<KeptSet>, &KeptPartitions)]) {
         let mut output = ListedOutput { task, places: Default::default() };
-        for (set, places) in sets {
-            for partition in places.of(task.index) {
+        for (set, partitions) in sets {
+            for partition in partitions.of(task.index) {
                 let number = *self.numbers.entry(Arc::as_ptr(set).addr()).or_insert_with(|| {
                     self.sets.push(Arc::clone(set));
                     self.sets.len() as u32 - 1

@@ -263,7 +263,7 @@ pub struct Scheduler {
     /// Outputs and executions that workers report for unknown tasks.
     orphans: OrphanTable,
     kept_outputs: KeptOutputs,
-    fired: FireAndForgetJobs,
+    fire_and_forget: FireAndForgetJobs,
     resending: ResendState,
     stream: StreamRecorder,
     /// Reused by [`Scheduler::handle`], and empty between events.
@@ -290,7 +290,7 @@ impl Scheduler {
             recovery: RecoveryState::default(),
             orphans: OrphanTable::default(),
             kept_outputs: KeptOutputs::default(),
-            fired: FireAndForgetJobs::default(),
+            fire_and_forget: FireAndForgetJobs::default(),
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
             outputs: Outputs::default(),
@@ -342,7 +342,7 @@ impl Scheduler {
         self.cluster.now = self.cluster.now.max(now);
         match input {
             Input::Tick => {
-                self.drop_old_orphans(effects);
+                self.drop_expired_orphans(effects);
                 self.retry_replication(effects);
                 self.send_listings(effects);
                 self.log_fire_and_forget_completions(effects);
@@ -355,11 +355,11 @@ impl Scheduler {
             Input::ClientJoined { client } => self.on_client_joined(client, effects),
             Input::ClientLost { client } => self.on_client_lost(client, effects),
             Input::FromClient { client, message } => self.on_client_message(client, message, effects),
-            Input::Restored(kept) => self.on_restored(kept),
+            Input::Restored(entry) => self.on_restored(entry),
             Input::RestoredLabels { labels, weight } => {
                 self.recovery.labels.insert(labels.name.clone(), (labels, weight));
             }
-            Input::RestoredFired(entry) => self.fired.restored.push(entry),
+            Input::RestoredFired(entry) => self.fire_and_forget.restored.push(entry),
             Input::Recovered => self.on_recovered(effects),
             Input::Logged(entry) => self.on_logged(&entry, effects),
             Input::NotLogged { entry, problem, was_proposed } => {
@@ -375,18 +375,18 @@ impl Scheduler {
         self.cluster.send_ahead(effects);
         self.cluster.steal(effects);
         self.maintain_replicas(effects);
-        self.dismiss_drained_workers(effects);
+        self.finish_drained_retirements(effects);
         self.request_missing_values(effects);
         #[cfg(debug_assertions)]
-        self.check_sometimes();
+        self.check_periodically();
     }
 
     /// Checks the invariants after every event while there are few tasks, and less often as their number grows, so that
     /// the amortized cost is constant.
     #[cfg(debug_assertions)]
-    fn check_sometimes(&mut self) {
+    fn check_periodically(&mut self) {
         self.unchecked += 1;
-        if self.unchecked > self.counts().total() / CHECKED_EACH_MAX {
+        if self.unchecked > self.counts().total() / ALWAYS_CHECK_TASKS_MAX {
             self.unchecked = 0;
             self.check_invariants();
         }
@@ -395,4 +395,4 @@ impl Scheduler {
 
 /// The number of tasks up to which a debug build checks the invariants after every event.
 #[cfg(debug_assertions)]
-const CHECKED_EACH_MAX: u64 = 50;
+const ALWAYS_CHECK_TASKS_MAX: u64 = 50;

@@ -14,13 +14,13 @@ use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
 use super::record::StateData;
 
-/// The pins that workers have reported. One counts only while its worker holds the output.
+/// The pins that workers have reported. A pin is valid only while its worker holds the output.
 #[derive(Debug, Default)]
 pub(super) struct PinTable {
     /// No worker has an empty map.
     by_worker: BTreeMap<PoolSlot, BTreeMap<TaskId, PinKind>>,
-    /// True once a task was sent to its pinned input regardless of free resources there. The worker delays it.
-    pub(super) may_overbook: bool,
+    /// True once a task was sent to its pinned input's worker regardless of free resources. The worker delays it.
+    pub(super) may_overcommit: bool,
 }
 
 impl PinTable {

@@ -12,7 +12,7 @@ use crate::wire::{Assignment, InputAt, Priority, ToWorker};
 use super::classes::{Class, ClassId};
 use super::cluster_state::ClusterState;
 use super::pool::{LoadLevel, PoolSlot, PoolWorker};
-use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
+use super::record::{ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::send_ahead::DEPENDENTS_MAX;
 use super::transitions::is_queued;
 use super::usage::waiting_claim_us;
@@ -42,7 +42,7 @@ pub(super) struct PlacementScratch {
     /// The position at which the next sample of eligible workers starts.
     cursor: usize,
     /// The input bytes of a task at each worker, indexed by slot. All are zero between uses.
-    pub(super) bytes_at: Vec<u64>,
+    pub(super) bytes_by_worker: Vec<u64>,
 }
 
 impl ClusterState {
@@ -81,12 +81,12 @@ impl ClusterState {
         let best =
             if record.inputs.is_empty() || self.has_only_common_inputs(task) { None } else { self.best_worker(task) };
         match best {
-            None => self.enqueue(task, priority, QueuedAt::Roots),
+            None => self.enqueue(task, priority, QueueId::Roots),
             Some(slot) if self.can_assign_directly(slot, priority) && !self.has_competitor(task, slot) => {
                 self.assign(task, slot, effects)
             }
             Some(slot) => {
-                self.enqueue(task, priority, QueuedAt::Worker(slot));
+                self.enqueue(task, priority, QueueId::Worker(slot));
                 self.pending.with_capacity.push(slot);
             }
         }
@@ -100,9 +100,9 @@ impl ClusterState {
         let Some(record) = job.get(task.index) else { return false };
         let may_be_large = self.rules.has_large_common_inputs && record.inputs.len() == 1;
         let is_common = |input: &SchedulerTask| {
-            let (dependents, two_each) = (input.dependents_live as usize, 2 * self.pool.len().max(1));
-            let bytes_max = COMMON_BYTES_MAX * if may_be_large { (dependents / two_each) as u64 } else { 1 };
-            dependents > DEPENDENTS_MAX.max(two_each)
+            let (dependents, two_per_worker) = (input.dependents_live as usize, 2 * self.pool.len().max(1));
+            let bytes_max = COMMON_BYTES_MAX * if may_be_large { (dependents / two_per_worker) as u64 } else { 1 };
+            dependents > DEPENDENTS_MAX.max(two_per_worker)
                 && matches!(input.state, StateData::Memory { nbytes, .. } if nbytes <= bytes_max.min(LARGE_COMMON_BYTES_MAX))
         };
         record.part.is_none()
@@ -116,7 +116,7 @@ impl ClusterState {
         let has_capacity =
             self.pool.get(slot).is_some_and(|worker| worker.load_level() != LoadLevel::Full && worker.queue.is_empty());
         has_capacity
-            && self.first_root().is_none_or(|(root, _)| priority.user <= root.user)
+            && self.peek_root().is_none_or(|(root, _)| priority.user <= root.user)
             && self.first_class_for(slot).is_none_or(|(first, _)| priority.user <= first.user)
     }
 
@@ -140,13 +140,13 @@ impl ClusterState {
         };
         match best {
             Some(slot) if comes_first && !self.has_competitor(task, slot) => self.assign(task, slot, effects),
-            may_go => {
-                self.enqueue(task, priority, QueuedAt::Class(class_id));
-                if has_no_queued_tasks && may_go.is_some() {
+            available_slot => {
+                self.enqueue(task, priority, QueueId::Class(class_id));
+                if has_no_queued_tasks && available_slot.is_some() {
                     // A competing job may get the best worker while other workers have capacity too.
                     self.pending.with_capacity.extend(self.classes.get(class_id).into_iter().flat_map(Class::eligible));
                 }
-                self.pending.with_capacity.extend(may_go);
+                self.pending.with_capacity.extend(available_slot);
             }
         }
     }
@@ -167,7 +167,7 @@ impl ClusterState {
             let bytes = share(*nbytes);
             for holder in holders.iter().take(SCAN_MAX) {
                 match local_bytes.iter().position(|entry| entry.0 == *holder) {
-                    Some(at) => local_bytes[at].1 = local_bytes[at].1.saturating_add(bytes),
+                    Some(position) => local_bytes[position].1 = local_bytes[position].1.saturating_add(bytes),
                     None if local_bytes.len() < SCAN_MAX => local_bytes.push((*holder, bytes)),
                     None => {}
                 }
@@ -177,19 +177,21 @@ impl ClusterState {
         let sampled = (0..eligible.len().min(scan_max))
             .filter_map(|step| eligible.get((self.placement.cursor.wrapping_add(step)) % eligible.len()).copied());
         let is_small = eligible.len() <= scan_max;
-        let holding = local_bytes.iter().map(|entry| entry.0).filter(|slot| !is_small && class.is_eligible(*slot));
-        let bytes_at = |slot: PoolSlot| local_bytes.iter().find(|entry| entry.0 == slot).map_or(0, |entry| entry.1);
+        let input_holders =
+            local_bytes.iter().map(|entry| entry.0).filter(|slot| !is_small && class.is_eligible(*slot));
+        let bytes_by_worker =
+            |slot: PoolSlot| local_bytes.iter().find(|entry| entry.0 == slot).map_or(0, |entry| entry.1);
         sampled
-            .chain(holding)
+            .chain(input_holders)
             .filter_map(|slot| self.pool.get(slot).map(|worker| (slot, worker)))
             .filter(|(_, worker)| worker.load_level() != LoadLevel::Full && worker.has_free_resources(needs))
-            .min_by_key(|(slot, worker)| (u64::MAX - bytes_at(*slot), worker.wait_us(), *slot))
+            .min_by_key(|(slot, worker)| (u64::MAX - bytes_by_worker(*slot), worker.wait_us(), *slot))
             .map(|found| found.0)
     }
 
     fn first_queued_in(&mut self, class_id: ClassId) -> Option<(Priority, TaskId)> {
         let jobs = &self.jobs;
-        self.classes.get_mut(class_id)?.queue.peek(|task| is_queued(jobs, QueuedAt::Class(class_id), task))
+        self.classes.get_mut(class_id)?.queue.peek(|task| is_queued(jobs, QueueId::Class(class_id), task))
     }
 
     /// The class with the first task that this worker could run now.
@@ -216,19 +218,19 @@ impl ClusterState {
     pub(super) fn take_from_class(&mut self, class_id: ClassId) -> Option<TaskId> {
         let jobs = &self.jobs;
         let class = self.classes.get_mut(class_id)?;
-        let entry = class.queue.pop(|task| is_queued(jobs, QueuedAt::Class(class_id), task));
+        let entry = class.queue.pop(|task| is_queued(jobs, QueueId::Class(class_id), task));
         self.classes.queue_changed(class_id);
         entry.map(|entry| entry.1)
     }
 
-    fn first_root(&mut self) -> Option<(Priority, TaskId)> {
+    fn peek_root(&mut self) -> Option<(Priority, TaskId)> {
         let jobs = &self.jobs;
-        self.roots.peek(|task| is_queued(jobs, QueuedAt::Roots, task))
+        self.roots.peek(|task| is_queued(jobs, QueueId::Roots, task))
     }
 
     fn first_queued_at(&mut self, slot: PoolSlot) -> Option<(Priority, TaskId)> {
         let jobs = &self.jobs;
-        self.pool.get_mut(slot)?.queue.peek(|task| is_queued(jobs, QueuedAt::Worker(slot), task))
+        self.pool.get_mut(slot)?.queue.peek(|task| is_queued(jobs, QueueId::Worker(slot), task))
     }
 
     /// The worker that has to fetch the fewest bytes, and among equal ones the least busy. An idle worker is chosen
@@ -236,8 +238,8 @@ impl ClusterState {
     fn best_worker(&mut self, task: TaskId) -> Option<PoolSlot> {
         let job = self.jobs.job(task.job)?;
         let record = job.get(task.index)?;
-        if self.placement.bytes_at.len() < self.pool.slots_len() {
-            self.placement.bytes_at.resize(self.pool.slots_len(), 0);
+        if self.placement.bytes_by_worker.len() < self.pool.slots_len() {
+            self.placement.bytes_by_worker.resize(self.pool.slots_len(), 0);
         }
         let mut candidates: SmallVec<[PoolSlot; 8]> = SmallVec::new();
         let mut total: u64 = 0;
@@ -249,28 +251,27 @@ impl ClusterState {
             let bytes = share(*nbytes).max(1);
             total = total.saturating_add(bytes);
             for slot in holders {
-                let Some(at) = self.placement.bytes_at.get_mut(slot.0 as usize) else { continue };
-                if *at == 0 {
+                let Some(local_total) = self.placement.bytes_by_worker.get_mut(slot.0 as usize) else { continue };
+                if *local_total == 0 {
                     candidates.push(*slot);
                 }
-                *at = at.saturating_add(bytes);
+                *local_total = local_total.saturating_add(bytes);
             }
         }
-        let bytes_at = &self.placement.bytes_at;
+        let bytes_by_worker = &self.placement.bytes_by_worker;
         let pool = &self.pool;
-        let local_bytes = |slot: PoolSlot| bytes_at.get(slot.0 as usize).copied().unwrap_or(0);
+        let local_bytes = |slot: PoolSlot| bytes_by_worker.get(slot.0 as usize).copied().unwrap_or(0);
         let wait_us = |slot: PoolSlot| pool.get(slot).map_or(u64::MAX, |worker| worker.wait_us());
         // A paused or retiring worker is chosen only if there is no other candidate. Another worker then gets the task.
-        let is_closed = |slot: PoolSlot| pool.get(slot).is_none_or(|worker| !worker.accepts_tasks());
-        let best = candidates
-            .iter()
-            .copied()
-            .min_by_key(|slot| (is_closed(*slot), total.saturating_sub(local_bytes(*slot)), wait_us(*slot), *slot));
-        let to_move = best.map_or(0, |slot| total.saturating_sub(local_bytes(slot)));
-        let is_best_closed = best.is_some_and(is_closed);
+        let is_unavailable = |slot: PoolSlot| pool.get(slot).is_none_or(|worker| !worker.accepts_tasks());
+        let best = candidates.iter().copied().min_by_key(|slot| {
+            (is_unavailable(*slot), total.saturating_sub(local_bytes(*slot)), wait_us(*slot), *slot)
+        });
+        let remote_bytes = best.map_or(0, |slot| total.saturating_sub(local_bytes(slot)));
+        let is_best_unavailable = best.is_some_and(is_unavailable);
         for slot in candidates {
-            if let Some(at) = self.placement.bytes_at.get_mut(slot.0 as usize) {
-                *at = 0;
+            if let Some(local_total) = self.placement.bytes_by_worker.get_mut(slot.0 as usize) {
+                *local_total = 0;
             }
         }
         let best = best?;
@@ -279,12 +280,12 @@ impl ClusterState {
             && let Some(idle) = self.pool.least_busy(LoadLevel::Idle)
         {
             // The idle worker may have to fetch all inputs, of which the best worker has some.
-            let fetch_us = FETCH_US + total.saturating_sub(to_move) / FETCH_BYTES_PER_US;
-            if fetch_us < wait_us || is_best_closed {
+            let fetch_us = FETCH_US + total.saturating_sub(remote_bytes) / FETCH_BYTES_PER_US;
+            if fetch_us < wait_us || is_best_unavailable {
                 return Some(idle);
             }
         }
-        if is_best_closed {
+        if is_best_unavailable {
             return self.pool.least_busy(LoadLevel::Medium).or(Some(best));
         }
         Some(best)
@@ -321,19 +322,19 @@ impl ClusterState {
     /// Takes the next task for a worker from the queues: its own, the roots, or that of another worker. A task with
     /// requirements comes first if its priority is the highest.
     fn next_task_for(&mut self, slot: PoolSlot) -> Option<TaskId> {
-        if self.competing_jobs.are_several(&self.jobs) {
+        if self.competing_jobs.has_multiple(&self.jobs) {
             return self.take_by_share(slot).or_else(|| self.steal_for(slot));
         }
-        let own = self.first_queued_at(slot);
-        let root = self.first_root();
+        let local_head = self.first_queued_at(slot);
+        let root = self.peek_root();
         if let Some((priority, class)) = self.first_class_for(slot) {
             let comes_after = |other: Option<(Priority, TaskId)>| other.is_none_or(|(other, _)| priority < other);
-            if comes_after(own) && comes_after(root) {
+            if comes_after(local_head) && comes_after(root) {
                 return self.take_from_class(class);
             }
         }
-        match (own, root) {
-            (Some((own, _)), Some((root, _))) if root.user < own.user => self.take_root(),
+        match (local_head, root) {
+            (Some((local_head, _)), Some((root, _))) if root.user < local_head.user => self.take_root(),
             (Some(_), _) => self.take_from(slot),
             (None, Some(_)) => self.take_root(),
             (None, None) => self.steal_for(slot),
@@ -342,12 +343,12 @@ impl ClusterState {
 
     fn take_root(&mut self) -> Option<TaskId> {
         let jobs = &self.jobs;
-        self.roots.pop(|task| is_queued(jobs, QueuedAt::Roots, task)).map(|entry| entry.1)
+        self.roots.pop(|task| is_queued(jobs, QueueId::Roots, task)).map(|entry| entry.1)
     }
 
     fn take_from(&mut self, slot: PoolSlot) -> Option<TaskId> {
         let jobs = &self.jobs;
-        let entry = self.pool.get_mut(slot)?.queue.pop(|task| is_queued(jobs, QueuedAt::Worker(slot), task));
+        let entry = self.pool.get_mut(slot)?.queue.pop(|task| is_queued(jobs, QueueId::Worker(slot), task));
         self.pool.queue_changed(slot);
         entry.map(|entry| entry.1)
     }
@@ -368,11 +369,11 @@ impl ClusterState {
     /// from its queue.
     pub(super) fn assign(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
         let pinned = self.pinned_worker(task).filter(|pinned| *pinned != slot);
-        self.pins.may_overbook |= pinned.is_some();
+        self.pins.may_overcommit |= pinned.is_some();
         self.send(task, pinned.unwrap_or(slot), 0, effects);
     }
 
-    /// Sends a task to a worker under a new attempt. The worker still computes `unfinished` of its inputs.
+    /// Sends a task to a worker under a new attempt. `unfinished` inputs are still being computed on that worker.
     pub(super) fn send(&mut self, task: TaskId, slot: PoolSlot, unfinished: u32, effects: &mut Outputs) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let Some(record) = job.get(task.index) else { return };
@@ -419,7 +420,7 @@ impl ClusterState {
             self.pool.get(slot).map_or(0, PoolWorker::next_start_us)
         });
         job.usage.served_at = Some(self.now);
-        let position = self.pool.begin(slot, task, expected_us, phase, self.now);
+        let position = self.pool.add_task(slot, task, expected_us, phase, self.now);
         job.set_state(task.index, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
         effects.send_to_worker(worker_id, ToWorker::Compute(assignment));
         if may_send_dependents {

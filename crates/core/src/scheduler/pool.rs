@@ -6,8 +6,8 @@
 //! until their inputs finish, so they have a separate budget of the same size. Suspended tasks do not count; threads
 //! that cancelled tasks still occupy do. A paused, quarantined or retiring worker counts as full.
 //!
-//! Workers are bucketed by [`LoadLevel`]. Placement compares a [`SAMPLE`] of the least loaded bucket, so its cost does
-//! not grow with the number of workers.
+//! Workers are bucketed by [`LoadLevel`]. Placement compares [`SAMPLE_SIZE`] workers of the least loaded bucket, so its
+//! cost does not grow with the number of workers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,12 +33,12 @@ const NTHREADS_MAX: u32 = 4_096;
 /// The maximum size of an output that the scheduler accepts, in bytes, so that sums over many outputs cannot overflow.
 pub(super) const NBYTES_MAX: u64 = 1 << 46;
 
-/// The maximum number of unacknowledged replica drops that are tracked per worker. Beyond it the oldest are forgotten,
+/// The maximum number of unacknowledged replica drops that are tracked per worker. Beyond it the oldest are discarded,
 /// so the scheduler may count a replica that the worker is about to drop.
 const PENDING_DROPS_MAX: usize = 100_000;
 
 /// The number of workers that are compared when one is chosen.
-const SAMPLE: usize = 16;
+const SAMPLE_SIZE: usize = 16;
 
 /// A worker's index in the pool. It is reused once the worker is gone and no record refers to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +89,7 @@ pub(super) struct PoolWorker {
     pub(super) is_retiring: bool,
     /// True if the worker gets no tasks for a while because of its [failures](super::failures).
     pub(super) is_quarantined: bool,
-    /// The number of outputs that the worker was told to drop; wraps around.
+    /// The number of `Free` messages sent to the worker; wraps around.
     pub(super) frees_sent: u32,
     /// The replicas that the worker was told to drop while other replicas remain, each with the sequence number of its
     /// `Free` message, until the worker acknowledges that message.
@@ -103,9 +103,9 @@ pub(super) struct PoolWorker {
     /// The latest tasks that were assigned although the worker was full, at most one per thread. Entries may be stale.
     pub(super) overtakers: Vec<TaskId>,
     /// The outputs on this worker. Dropped ones are removed lazily, once they are the majority.
-    held: Vec<TaskId>,
-    /// The number of outputs that are here.
-    pub(super) held_live: usize,
+    outputs: Vec<TaskId>,
+    /// The number of outputs on this worker, excluding dropped ones.
+    pub(super) output_count: usize,
     /// The size of these outputs in bytes.
     pub(super) nbytes: u64,
     /// The bucket of [`WorkerPool::by_load`] that contains the worker, and its position there.
@@ -166,13 +166,13 @@ impl PoolWorker {
         self.pending_drops.push_back((self.frees_sent, task));
     }
 
-    /// True if the worker will drop a replica that it reports. `frees_heard` is the number of `Free` messages that it
-    /// had received when it sent the report.
-    pub(super) fn is_drop_pending(&mut self, task: TaskId, frees_heard: u32) -> bool {
-        while self.pending_drops.front().is_some_and(|(number, _)| is_received(*number, frees_heard)) {
+    /// True if the worker will drop a replica that it reports. `frees_received` is the number of `Free` messages that
+    /// it had received when it sent the report.
+    pub(super) fn is_drop_pending(&mut self, task: TaskId, frees_received: u32) -> bool {
+        while self.pending_drops.front().is_some_and(|(number, _)| is_received(*number, frees_received)) {
             self.pending_drops.pop_front();
         }
-        self.pending_drops.iter().any(|(_, taken)| *taken == task)
+        self.pending_drops.iter().any(|(_, dropped)| *dropped == task)
     }
 
     /// The expected time that the worker's threads need for all tasks that it has, in microseconds.
@@ -182,8 +182,8 @@ impl PoolWorker {
 
     /// The expected time until a further task would start, in microseconds.
     pub(super) fn next_start_us(&self) -> u64 {
-        let ends_before = (self.busy() + 1).saturating_sub(self.nthreads as usize);
-        self.wait_us() / self.busy().max(1) as u64 * ends_before as u64
+        let tasks_before = (self.busy() + 1).saturating_sub(self.nthreads as usize);
+        self.wait_us() / self.busy().max(1) as u64 * tasks_before as u64
     }
 
     fn enter_phase(&mut self, phase: ProcessingPhase, expected_us: u32) {
@@ -219,19 +219,19 @@ impl PoolWorker {
         (self.ahead, self.suspended, self.steal_requests)
     }
 
-    /// True if the worker may be given tasks at all.
+    /// True if the worker may be assigned tasks.
     pub(super) fn accepts_tasks(&self) -> bool {
-        self.is_open() && !self.is_quarantined
+        self.accepts_data() && !self.is_quarantined
     }
 
-    /// True if the worker may be given outputs to hold.
-    pub(super) fn is_open(&self) -> bool {
+    /// True if the worker may receive replicas.
+    pub(super) fn accepts_data(&self) -> bool {
         !self.status.paused && !self.is_retiring
     }
 
     /// The amount of a resource that is not in use.
     pub(super) fn free_amount(&self, resource: &str) -> Amount {
-        let amount = |of: &Resources| of.get(resource).map_or(0, |amount| amount.0);
+        let amount = |resources: &Resources| resources.get(resource).map_or(0, |amount| amount.0);
         Amount(amount(&self.info.resources).saturating_sub(amount(&self.used)))
     }
 
@@ -262,8 +262,8 @@ impl PoolWorker {
     }
 
     /// The outputs on this worker, possibly including dropped ones.
-    pub(super) fn held(&self) -> &[TaskId] {
-        &self.held
+    pub(super) fn outputs(&self) -> &[TaskId] {
+        &self.outputs
     }
 }
 
@@ -280,7 +280,7 @@ pub(super) struct WorkerPool {
     /// All and only the workers with tasks in their queue.
     with_queue: Vec<PoolSlot>,
     /// The round-robin cursor into `with_queue`.
-    queue_turn: usize,
+    queue_cursor: usize,
     cursor: usize,
     nthreads: u64,
 }
@@ -356,8 +356,8 @@ impl WorkerPool {
             deferred_ahead: VecDeque::new(),
             queue: JobQueues::default(),
             overtakers: Vec::new(),
-            held: Vec::new(),
-            held_live: 0,
+            outputs: Vec::new(),
+            output_count: 0,
             nbytes: 0,
             bucket: LoadLevel::Full,
             bucket_position: self.by_load[LoadLevel::Full as usize].len(),
@@ -384,7 +384,7 @@ impl WorkerPool {
     }
 
     /// Adds a task to a worker's list and returns its position there.
-    pub(super) fn begin(
+    pub(super) fn add_task(
         &mut self,
         slot: PoolSlot,
         task: TaskId,
@@ -405,7 +405,7 @@ impl WorkerPool {
 
     /// Removes a task from a worker's list and returns the task that has moved to its position. The caller must call
     /// [`WorkerPool::update_load_level`] afterwards.
-    pub(super) fn end(
+    pub(super) fn remove_task(
         &mut self,
         slot: PoolSlot,
         position: u32,
@@ -479,12 +479,12 @@ impl WorkerPool {
     }
 
     /// A sample of the workers that have nothing to do.
-    pub(super) fn idle(&self) -> SmallVec<[PoolSlot; SAMPLE]> {
-        self.by_load[LoadLevel::Idle as usize].iter().copied().take(SAMPLE).collect()
+    pub(super) fn idle(&self) -> SmallVec<[PoolSlot; SAMPLE_SIZE]> {
+        self.by_load[LoadLevel::Idle as usize].iter().copied().take(SAMPLE_SIZE).collect()
     }
 
     /// The saturated workers. Those that became saturated most recently tend to be at the end.
-    pub(super) fn full(&self) -> &[PoolSlot] {
+    pub(super) fn saturated(&self) -> &[PoolSlot] {
         &self.by_load[LoadLevel::Full as usize]
     }
 
@@ -504,8 +504,8 @@ impl WorkerPool {
 
     /// True if the buckets show an idle worker while another one may have tasks waiting.
     pub(super) fn is_imbalanced(&self) -> bool {
-        let has = |load: LoadLevel| !self.by_load[load as usize].is_empty();
-        has(LoadLevel::Idle) && (has(LoadLevel::Medium) || has(LoadLevel::Full))
+        let has_workers = |load: LoadLevel| !self.by_load[load as usize].is_empty();
+        has_workers(LoadLevel::Idle) && (has_workers(LoadLevel::Medium) || has_workers(LoadLevel::Full))
     }
 
     fn sample_bucket(&mut self, load: LoadLevel) -> Option<PoolSlot> {
@@ -515,35 +515,35 @@ impl WorkerPool {
         found
     }
 
-    /// Counts an output as held. The task's record must name the worker.
-    pub(super) fn hold(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64) {
+    /// Adds an output to a worker. The task's record must list the worker as a holder.
+    pub(super) fn add_output(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64) {
         let Some(worker) = self.get_mut(slot) else { return };
-        worker.held.push(task);
-        worker.held_live += 1;
+        worker.outputs.push(task);
+        worker.output_count += 1;
         worker.nbytes = worker.nbytes.saturating_add(nbytes);
     }
 
-    /// Counts an output as dropped. Returns true if the worker's list of outputs should be cleaned.
-    pub(super) fn remove_held(&mut self, slot: PoolSlot, nbytes: u64) -> bool {
+    /// Removes an output from a worker's totals. Returns true if the worker's list of outputs should be compacted.
+    pub(super) fn remove_output(&mut self, slot: PoolSlot, nbytes: u64) -> bool {
         let Some(worker) = self.get_mut(slot) else { return false };
-        worker.held_live = worker.held_live.saturating_sub(1);
+        worker.output_count = worker.output_count.saturating_sub(1);
         worker.nbytes = worker.nbytes.saturating_sub(nbytes);
-        if worker.held_live == 0 {
-            worker.held.clear();
-            if worker.held.capacity() > 1024 {
-                worker.held = Vec::new();
+        if worker.output_count == 0 {
+            worker.outputs.clear();
+            if worker.outputs.capacity() > 1024 {
+                worker.outputs = Vec::new();
             }
         }
-        worker.held.len() > 64 + 2 * worker.held_live
+        worker.outputs.len() > 64 + 2 * worker.output_count
     }
 
     /// Removes dropped outputs from a worker's list.
-    pub(super) fn compact_held(&mut self, slot: PoolSlot, is_held: impl Fn(TaskId) -> bool) {
+    pub(super) fn compact_outputs(&mut self, slot: PoolSlot, has_output: impl Fn(TaskId) -> bool) {
         let Some(worker) = self.get_mut(slot) else { return };
-        worker.held.retain(|task| is_held(*task));
-        worker.held.sort_unstable();
-        worker.held.dedup();
-        worker.held.shrink_to(2 * worker.held_live + 64);
+        worker.outputs.retain(|task| has_output(*task));
+        worker.outputs.sort_unstable();
+        worker.outputs.dedup();
+        worker.outputs.shrink_to(2 * worker.output_count + 64);
     }
 
     /// Updates the list of workers with a queue. Call this after a change of the worker's queue.
@@ -568,12 +568,12 @@ impl WorkerPool {
     }
 
     /// One of the workers with a queue: the next one after each [`WorkerPool::rotate_queues`].
-    pub(super) fn queue_in_turn(&self) -> Option<PoolSlot> {
-        self.with_queue.get(self.queue_turn.checked_rem(self.with_queue.len())?).copied()
+    pub(super) fn current_queue(&self) -> Option<PoolSlot> {
+        self.with_queue.get(self.queue_cursor.checked_rem(self.with_queue.len())?).copied()
     }
 
     pub(super) fn rotate_queues(&mut self) {
-        self.queue_turn = self.queue_turn.wrapping_add(1);
+        self.queue_cursor = self.queue_cursor.wrapping_add(1);
     }
 
     /// The worker with the longest queue, of a sample.
@@ -588,20 +588,20 @@ impl WorkerPool {
     pub(super) fn least_busy(&mut self, load: LoadLevel) -> Option<PoolSlot> {
         [LoadLevel::Idle, LoadLevel::Low, LoadLevel::Medium]
             .into_iter()
-            .take_while(|class| *class <= load)
-            .find(|class| !self.by_load[*class as usize].is_empty())
-            .and_then(|class| self.sample_bucket(class))
+            .take_while(|level| *level <= load)
+            .find(|level| !self.by_load[*level as usize].is_empty())
+            .and_then(|level| self.sample_bucket(level))
     }
 
     fn sample(&mut self, list: &[PoolSlot], cost: impl Fn(&PoolWorker) -> u64) -> Option<PoolSlot> {
         if list.is_empty() {
             return None;
         }
-        let (start, count) = if list.len() <= SAMPLE {
+        let (start, count) = if list.len() <= SAMPLE_SIZE {
             (0, list.len())
         } else {
-            self.cursor = (self.cursor + SAMPLE) % list.len();
-            (self.cursor, SAMPLE)
+            self.cursor = (self.cursor + SAMPLE_SIZE) % list.len();
+            (self.cursor, SAMPLE_SIZE)
         };
         (0..count)
             .filter_map(|step| list.get((start + step) % list.len()))
@@ -652,8 +652,8 @@ impl WorkerPool {
 
     /// Panics if the lists do not agree with the workers.
     pub(super) fn check(&self) {
-        let bucket: usize = self.by_load.iter().map(Vec::len).sum();
-        assert_eq!(bucket, self.len(), "every worker is in one bucket");
+        let bucketed_workers: usize = self.by_load.iter().map(Vec::len).sum();
+        assert_eq!(bucketed_workers, self.len(), "every worker is in one bucket");
         for (slot, worker) in self.iter() {
             assert_eq!(self.by_load[worker.bucket as usize].get(worker.bucket_position), Some(&slot));
             let load = worker.load_level();

@@ -23,7 +23,7 @@ const STATES: [TaskState; 7] = [
 ];
 
 /// The number of edges per listed task above which tasks are grouped by function.
-const EDGES_EACH_MAX: usize = 4;
+const EDGES_PER_TASK_MAX: usize = 4;
 
 /// A number of tasks for each function of this binary, and for each label.
 #[derive(Debug, Default)]
@@ -43,11 +43,11 @@ impl KindCounts {
             }
             return;
         }
-        let at = kind as usize;
-        if at >= self.counts.len() {
-            self.counts.resize(at + 1, 0);
+        let index = kind as usize;
+        if index >= self.counts.len() {
+            self.counts.resize(index + 1, 0);
         }
-        if let Some(count) = self.counts.get_mut(at) {
+        if let Some(count) = self.counts.get_mut(index) {
             *count += 1;
         }
     }
@@ -60,7 +60,7 @@ impl KindCounts {
 
 impl StateCounts {
     /// The states that have tasks, each with their number.
-    fn present(&self) -> Vec<(TaskState, u64)> {
+    fn nonzero_counts(&self) -> Vec<(TaskState, u64)> {
         STATES.into_iter().map(|state| (state, self.get(state))).filter(|(_, count)| *count > 0).collect()
     }
 }
@@ -71,10 +71,10 @@ impl ClusterState {
     }
 
     pub(super) fn progress(&self, job: Option<JobId>) -> Vec<FunctionProgress> {
-        let mut all: Vec<FunctionProgress> =
+        let mut progress: Vec<FunctionProgress> =
             self.jobs_of(job).flat_map(|(id, job)| self.progress_of(id, job)).take(REPORT_MAX).collect();
-        all.sort_by(|one, other| (one.job, &one.name).cmp(&(other.job, &other.name)));
-        all
+        progress.sort_by(|left, right| (left.job, &left.name).cmp(&(right.job, &right.name)));
+        progress
     }
 
     fn progress_of(&self, id: JobId, job: &Job) -> Vec<FunctionProgress> {
@@ -93,7 +93,7 @@ impl ClusterState {
         let progress = |(name, (forgotten, counts)): (String, (u64, StateCounts))| FunctionProgress {
             job: id,
             name,
-            states: counts.present(),
+            states: counts.nonzero_counts(),
             forgotten,
         };
         by_name.into_iter().map(progress).collect()
@@ -103,8 +103,8 @@ impl ClusterState {
         let limit = (limit as usize).min(REPORT_MAX);
         let mut tasks = Vec::new();
         for (id, job) in self.jobs_of(job).filter(|(_, job)| job.counts.get(state) > 0) {
-            let left = (limit + 1).saturating_sub(tasks.len());
-            let in_state = job.iter().filter(|(_, record)| record.state.view() == state).take(left);
+            let remaining = (limit + 1).saturating_sub(tasks.len());
+            let in_state = job.iter().filter(|(_, record)| record.state.view() == state).take(remaining);
             tasks.extend(in_state.map(|(index, _)| TaskId::new(id, index)));
         }
         let more = tasks.len() > limit;
@@ -117,7 +117,7 @@ impl ClusterState {
         let Some(records) = self.jobs.job(job) else { return JobGraph::default() };
         let tasks_max = (tasks_max as usize).min(REPORT_MAX);
         let edges = || records.iter().map(|(_, record)| record.inputs.len()).sum::<usize>();
-        let is_grouped = records.len() > tasks_max || edges() > tasks_max * EDGES_EACH_MAX;
+        let is_grouped = records.len() > tasks_max || edges() > tasks_max * EDGES_PER_TASK_MAX;
         // A task's node is found by its index, or by its function.
         let key = |index: u32, kind: u32| if is_grouped { kind } else { index };
         let mut positions: BTreeMap<u32, u32> = BTreeMap::new();
@@ -139,7 +139,7 @@ impl ClusterState {
                 *edge_counts.entry((*input, position)).or_default() += 1;
             }
         }
-        let nodes = nodes.into_iter().map(|(node, counts)| GraphNode { states: counts.present(), ..node });
+        let nodes = nodes.into_iter().map(|(node, counts)| GraphNode { states: counts.nonzero_counts(), ..node });
         let edges = edge_counts.into_iter().map(|((input, task), count)| (input, task, count));
         JobGraph { nodes: nodes.collect(), edges: edges.collect() }
     }

@@ -11,7 +11,7 @@ use crate::ids::TaskId;
 use crate::wire::Priority;
 
 /// The length below which stale entries are not removed.
-const COMPACTED_MIN: usize = 64;
+const COMPACTION_THRESHOLD: usize = 64;
 
 pub(super) type QueueEntry = (Priority, TaskId);
 
@@ -54,7 +54,7 @@ impl ReadyQueue {
     /// Accounts for a task that left the queue without `pop`. Its stale entry is removed lazily.
     pub(super) fn mark_removed(&mut self, is_queued: impl Fn(TaskId) -> bool) {
         self.live = self.live.saturating_sub(1);
-        if self.in_order.len() + self.out_of_order.len() > COMPACTED_MIN + 2 * self.live {
+        if self.in_order.len() + self.out_of_order.len() > COMPACTION_THRESHOLD + 2 * self.live {
             self.compact(is_queued);
         }
     }
@@ -82,9 +82,9 @@ impl ReadyQueue {
 
     /// The first task. This searches the whole queue and drops nothing.
     pub(super) fn first(&self, is_queued: impl Fn(TaskId) -> bool) -> Option<TaskId> {
-        let in_run = self.in_order.iter().copied().find(|entry| is_queued(entry.1));
+        let in_order = self.in_order.iter().copied().find(|entry| is_queued(entry.1));
         let out_of_order = self.out_of_order.iter().map(|entry| entry.0).filter(|entry| is_queued(entry.1)).min();
-        in_run.into_iter().chain(out_of_order).min().map(|entry| entry.1)
+        in_order.into_iter().chain(out_of_order).min().map(|entry| entry.1)
     }
 
     /// Takes the first task. The caller must change its state immediately.

@@ -38,11 +38,11 @@ pub(super) const KIND_LABEL_MIN: u32 = 1 << 30;
 pub(super) const KIND_MISSING_MIN: u32 = 1 << 31;
 
 /// The length above which forgotten tasks are removed from a list of dependents.
-const DEPENDENTS_COMPACTED_MIN: usize = 16;
+const COMPACTION_THRESHOLD: usize = 16;
 
 /// The queue in which a task waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum QueuedAt {
+pub(super) enum QueueId {
     /// The queue of tasks without inputs, which any worker may take.
     Roots,
     /// The queue of the worker that holds most of the task's inputs.
@@ -72,14 +72,14 @@ pub(super) enum ProcessingPhase {
 pub(super) enum StateData {
     /// The task is neither computed nor needed now. Its description is kept because a dependent may have to run again.
     Released,
-    /// The task is needed, and `unfinished` of its inputs are not in memory. That is 0 only until the end of the event.
+    /// The task is needed, and `unfinished` of its inputs are not in memory. The count is 0 only within an event.
     Waiting { unfinished: u32 },
     /// The task is needed and its inputs are in memory, but no worker has free capacity.
-    Queued { at: QueuedAt },
+    Queued { queue_id: QueueId },
     /// The task is needed and its inputs are in memory, but no worker may run it.
     NoWorker,
-    /// The scattered value is needed, no worker has it, and its client is asked to send it again.
-    AtClient,
+    /// The scattered value is needed but lost, and its client is asked to resend it.
+    AwaitingResend,
     /// The task is assigned under the record's current attempt. `position` is its index in the worker's list, and
     /// `claim_us` its contribution to the job's [usage](super::usage).
     Processing { worker: PoolSlot, position: u32, expected_us: u32, claim_us: u32, phase: ProcessingPhase },
@@ -110,7 +110,7 @@ impl StateData {
     pub(super) fn view(&self) -> TaskState {
         match self {
             StateData::Released => TaskState::Released,
-            StateData::Waiting { .. } | StateData::AtClient => TaskState::Waiting,
+            StateData::Waiting { .. } | StateData::AwaitingResend => TaskState::Waiting,
             StateData::Queued { .. } => TaskState::Queued,
             StateData::NoWorker => TaskState::NoWorker,
             StateData::Processing { .. } => TaskState::Processing,
@@ -142,7 +142,7 @@ pub(super) struct SchedulerTask {
     pub(super) class: ClassId,
     /// The time limit of one attempt, in milliseconds; 0 for no limit.
     pub(super) timeout_ms: u32,
-    /// The part that the task takes of its inputs.
+    /// The shuffle partition that the task reads from its inputs.
     pub(super) part: Option<PartOf>,
     /// The last assigned attempt; 0 if there was none.
     pub(super) attempt: Attempt,
@@ -151,7 +151,7 @@ pub(super) struct SchedulerTask {
     pub(super) workers_lost: u16,
     /// True if the client holds the result.
     pub(super) wanted: bool,
-    /// True if the task has to run to its end even if nobody holds the result. False once it has ended.
+    /// True if the task must run to completion even if no client holds the result. Cleared on completion.
     pub(super) is_fire_and_forget: bool,
     /// True if the client was notified that the output is in memory, and not yet that it was lost.
     pub(super) announced: bool,
@@ -212,7 +212,7 @@ impl SchedulerTask {
         SchedulerTask::new(spec, KIND_SCATTERED, ClassId::ANY, priority, state)
     }
 
-    /// True if somebody needs the output, now or as soon as it is finished.
+    /// True if a client, a pending dependent or a kept name needs the output.
     pub(super) fn is_needed(&self) -> bool {
         self.wanted || self.waiters > 0 || self.kept_names > 0 || self.is_fire_and_forget
     }
@@ -220,7 +220,10 @@ impl SchedulerTask {
     /// The inputs, each with a function that maps the output's size to the number of bytes that this task reads.
     pub(super) fn input_sizes(&self) -> impl Iterator<Item = (u32, impl Fn(u64) -> u64)> {
         let part = self.part;
-        self.inputs.iter().enumerate().map(move |(at, input)| (*input, move |nbytes| PartOf::share(part, at, nbytes)))
+        self.inputs
+            .iter()
+            .enumerate()
+            .map(move |(position, input)| (*input, move |nbytes| PartOf::share(part, position, nbytes)))
     }
 
     /// True if the output can be recomputed. A scattered value cannot, nor can the output of a function that this
@@ -244,30 +247,30 @@ struct RecordPage {
 }
 
 impl RecordPage {
-    /// Pads the page so that the next push lands at `at`. No record may have been stored at or after it.
-    fn leave_gap(&mut self, at: usize) {
-        if self.live == 0 && self.skipped + self.records.len() < at {
-            (self.skipped, self.records) = (at, Vec::new());
-        } else if self.skipped + self.records.len() < at {
-            self.records.resize_with(at - self.skipped, || None);
+    /// Pads the page so that the next push lands at `offset`. No record may have been stored at or after it.
+    fn pad_to(&mut self, offset: usize) {
+        if self.live == 0 && self.skipped + self.records.len() < offset {
+            (self.skipped, self.records) = (offset, Vec::new());
+        } else if self.skipped + self.records.len() < offset {
+            self.records.resize_with(offset - self.skipped, || None);
         }
     }
 
-    /// The entry at `at`. The page grows forwards or backwards to include it.
-    fn entry(&mut self, at: usize) -> Option<&mut Option<SchedulerTask>> {
+    /// The entry at `offset`. The page grows forwards or backwards to include it.
+    fn entry(&mut self, offset: usize) -> Option<&mut Option<SchedulerTask>> {
         if self.live == 0 {
-            (self.skipped, self.records) = (at, Vec::new());
-        } else if at < self.skipped {
+            (self.skipped, self.records) = (offset, Vec::new());
+        } else if offset < self.skipped {
             let mut records: Vec<Option<SchedulerTask>> = Vec::new();
-            records.resize_with(self.skipped - at, || None);
+            records.resize_with(self.skipped - offset, || None);
             records.append(&mut self.records);
-            (self.skipped, self.records) = (at, records);
+            (self.skipped, self.records) = (offset, records);
         }
-        let at = at - self.skipped;
-        if at >= self.records.len() {
-            self.records.resize_with(at + 1, || None);
+        let offset = offset - self.skipped;
+        if offset >= self.records.len() {
+            self.records.resize_with(offset + 1, || None);
         }
-        self.records.get_mut(at)
+        self.records.get_mut(offset)
     }
 }
 
@@ -282,12 +285,12 @@ pub(super) struct Job {
     pub(super) usage: JobUsage,
     /// A worker in whose queue the job may have many tasks. It is only a hint.
     pub(super) backlog_at: Option<PoolSlot>,
-    /// The tasks that were known and are not any more.
+    /// The number of forgotten tasks, by kind.
     pub(super) forgotten: KindCounts,
     /// The numbers of the labels that tasks of the job have or had.
     pub(super) labels: BTreeSet<u32>,
     /// The number of unfinished [fire-and-forget](super::fire_and_forget) tasks.
-    pub(super) fired: u32,
+    pub(super) fire_and_forget_tasks: u32,
     /// The number of their failures that were logged.
     pub(super) logged_failures: u8,
     pages: Vec<Option<RecordPage>>,
@@ -305,7 +308,7 @@ impl Job {
             backlog_at: None,
             forgotten,
             labels: BTreeSet::new(),
-            fired: 0,
+            fire_and_forget_tasks: 0,
             logged_failures: 0,
             pages: Vec::new(),
         }
@@ -326,19 +329,19 @@ impl Job {
     /// Adds the record of the task with the index `next_index`.
     pub(super) fn push(&mut self, record: SchedulerTask) {
         let page_index = self.next_index as usize / PAGE_RECORDS;
-        let at = self.next_index as usize % PAGE_RECORDS;
+        let offset = self.next_index as usize % PAGE_RECORDS;
         if page_index >= self.pages.len() {
             self.pages.resize_with(page_index, || None);
             // A small job does not pay for a whole page, but a job that has filled one page will most likely fill the
             // next.
-            let is_next = page_index > 0 && at == 0;
-            let records = if is_next { Vec::with_capacity(PAGE_RECORDS) } else { Vec::new() };
-            self.pages.push(Some(RecordPage { skipped: at, records, live: 0 }));
+            let follows_full_page = page_index > 0 && offset == 0;
+            let records = if follows_full_page { Vec::with_capacity(PAGE_RECORDS) } else { Vec::new() };
+            self.pages.push(Some(RecordPage { skipped: offset, records, live: 0 }));
         }
         self.counts.add(record.state.view(), 1);
         if let Some(page) = self.pages.get_mut(page_index) {
-            let page = page.get_or_insert_with(|| RecordPage { skipped: at, ..RecordPage::default() });
-            page.leave_gap(at);
+            let page = page.get_or_insert_with(|| RecordPage { skipped: offset, ..RecordPage::default() });
+            page.pad_to(offset);
             page.records.push(Some(record));
             page.live += 1;
         }
@@ -356,13 +359,13 @@ impl Job {
             self.skip_to(index);
             return self.push(record);
         }
-        let (page_index, at) = (index as usize / PAGE_RECORDS, index as usize % PAGE_RECORDS);
+        let (page_index, offset) = (index as usize / PAGE_RECORDS, index as usize % PAGE_RECORDS);
         if page_index >= self.pages.len() {
             self.pages.resize_with(page_index + 1, || None);
         }
         let Some(page) = self.pages.get_mut(page_index) else { return };
-        let page = page.get_or_insert_with(|| RecordPage { skipped: at, ..RecordPage::default() });
-        if let Some(entry) = page.entry(at).filter(|entry| entry.is_none()) {
+        let page = page.get_or_insert_with(|| RecordPage { skipped: offset, ..RecordPage::default() });
+        if let Some(entry) = page.entry(offset).filter(|entry| entry.is_none()) {
             self.counts.add(record.state.view(), 1);
             *entry = Some(record);
             page.live += 1;
@@ -421,7 +424,7 @@ impl Job {
         let Some(record) = self.get_mut(index) else { return };
         record.dependents_live -= 1;
         let live = record.dependents_live as usize;
-        if record.dependents.len() > DEPENDENTS_COMPACTED_MIN && record.dependents.len() > 2 * live {
+        if record.dependents.len() > COMPACTION_THRESHOLD && record.dependents.len() > 2 * live {
             self.compact_dependents(index);
         }
     }
@@ -434,7 +437,7 @@ impl Job {
                 page.records
                     .iter()
                     .enumerate()
-                    .filter_map(move |(at, record)| record.as_ref().map(|record| ((first + at) as u32, record)))
+                    .filter_map(move |(offset, record)| record.as_ref().map(|record| ((first + offset) as u32, record)))
             },
         )
     }
@@ -544,8 +547,8 @@ impl JobTable {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (JobId, &Job)> {
         let id = |offset: usize| JobId(self.first.wrapping_add(offset as u32));
-        let own =
+        let issued =
             self.jobs.iter().enumerate().filter_map(move |(offset, job)| job.as_deref().map(|job| (id(offset), job)));
-        own.chain(self.adopted.iter().map(|(id, job)| (*id, job.as_ref())))
+        issued.chain(self.adopted.iter().map(|(id, job)| (*id, job.as_ref())))
     }
 }

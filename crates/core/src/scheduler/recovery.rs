@@ -6,7 +6,6 @@
 //!
 //! Messages about a job that is not restored yet are deferred and replayed in order. During the recovery, so are
 //! messages about kept outputs. Every result that the client holds is announced again.
-//! recovery, this also applies to messages about kept outputs. Every result that the client holds is announced again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +49,7 @@ impl JobContents {
     }
 }
 
-/// Messages that came too early, in order.
+/// Messages that arrived before their job or name was restored, in order.
 #[derive(Debug, Default)]
 struct DeferredMessages {
     messages: Vec<(ClientId, ClientMessage)>,
@@ -100,7 +99,7 @@ pub(super) struct RecoveryState {
     pub(super) is_in_progress: bool,
     restoring: BTreeMap<JobId, RestoringJob>,
     /// The kept outputs from the ledger, until they are restored.
-    kept: Vec<Arc<KeptEntry>>,
+    kept_entries: Vec<Arc<KeptEntry>>,
     /// The labels of their tasks, and the weights of their jobs.
     pub(super) labels: BTreeMap<KeptName, (Arc<KeptLabels>, Option<Weight>)>,
     /// Messages about kept outputs that came before these were restored.
@@ -125,7 +124,7 @@ impl RecoveryState {
 
     /// Drops the deferred messages of a client that is gone.
     pub(super) fn forget_client(&mut self, client: ClientId) {
-        self.deferred.messages.retain(|(of, _)| *of != client);
+        self.deferred.messages.retain(|(sender, _)| *sender != client);
     }
 }
 
@@ -277,19 +276,19 @@ impl Scheduler {
         message: ClientMessage,
         effects: &mut Outputs,
     ) -> Option<ClientMessage> {
-        let (of_job, others) = match message {
+        let (matching, remaining) = match message {
             Base(FromClient::Release { tasks }) => {
-                let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (Base(FromClient::Release { tasks: of_job }), Base(FromClient::Release { tasks: others }))
+                let (matching, remaining) = tasks.into_iter().partition(|task| task.job == job);
+                (Base(FromClient::Release { tasks: matching }), Base(FromClient::Release { tasks: remaining }))
             }
             Base(FromClient::Cancel { tasks }) => {
-                let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (Base(FromClient::Cancel { tasks: of_job }), Base(FromClient::Cancel { tasks: others }))
+                let (matching, remaining) = tasks.into_iter().partition(|task| task.job == job);
+                (Base(FromClient::Cancel { tasks: matching }), Base(FromClient::Cancel { tasks: remaining }))
             }
             other => return Some(other),
         };
-        self.defer(client, of_job, effects);
-        self.defer(client, others, effects)
+        self.defer(client, matching, effects);
+        self.defer(client, remaining, effects)
     }
 
     /// Restores a job whose chunks have all arrived, and replays its deferred messages.
@@ -307,18 +306,18 @@ impl Scheduler {
     }
 
     /// Remembers kept outputs from the ledger.
-    pub(super) fn on_restored(&mut self, kept: Arc<KeptEntry>) {
-        self.recovery.kept.push(kept);
+    pub(super) fn on_restored(&mut self, entry: Arc<KeptEntry>) {
+        self.recovery.kept_entries.push(entry);
     }
 
     /// Ends the recovery and restores everything that was gathered.
     pub(super) fn on_recovered(&mut self, effects: &mut Outputs) {
         self.recovery.is_in_progress = false;
-        self.dismiss_if_all_retiring(effects);
-        self.orphans.until.0 = self.cluster.now.0.saturating_add(ORPHAN_GRACE_US);
+        self.finish_if_all_retiring(effects);
+        self.orphans.grace_ends_at.0 = self.cluster.now.0.saturating_add(ORPHAN_GRACE_US);
         // The kept outputs come first, since clients may restore more tasks of the same jobs.
-        for kept in std::mem::take(&mut self.recovery.kept) {
-            self.restore_kept(&kept, effects);
+        for entry in std::mem::take(&mut self.recovery.kept_entries) {
+            self.restore_kept(&entry, effects);
         }
         self.recovery.labels.clear();
         self.restore_fire_and_forget(effects);

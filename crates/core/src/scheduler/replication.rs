@@ -89,7 +89,7 @@ impl Scheduler {
         }
         let now = self.cluster.now;
         let due: Vec<TaskId> =
-            self.replication.delayed.extract_if(.., |_, until| *until <= now).map(|it| it.0).collect();
+            self.replication.delayed.extract_if(.., |_, until| *until <= now).map(|entry| entry.0).collect();
         self.replication.unchecked.extend(due);
         self.replicate_batch(SCAN_MAX.1, effects);
     }
@@ -105,12 +105,14 @@ impl Scheduler {
         for _ in 0..scan_max {
             let Some(task) = self.replication.unchecked.pop_first() else { return };
             for _ in 0..self.missing_replicas(task) {
-                let to = self.choose_recipient(task, &[]);
-                let Some(to) = to.filter(|to| self.cluster.pool.get(*to).is_some_and(|worker| worker.is_open())) else {
+                let recipient = self.choose_recipient(task, &[]);
+                let Some(recipient) = recipient
+                    .filter(|recipient| self.cluster.pool.get(*recipient).is_some_and(|worker| worker.accepts_data()))
+                else {
                     self.replication.starved.insert(task);
                     break;
                 };
-                self.start_transfer(task, to, None, None, SmallVec::new(), effects);
+                self.start_transfer(task, recipient, None, None, SmallVec::new(), effects);
             }
         }
     }
@@ -132,11 +134,15 @@ impl Scheduler {
         for task in self.replication.iter() {
             assert!(
                 self.cluster.jobs.get(task).is_some_and(|record| record.state.is_memory()),
-                "{task} lacks copies and is gone"
+                "{task} is queued for replication but is not in memory"
             );
         }
         let count = self.replication.unchecked.len() + self.replication.starved.len() + self.replication.delayed.len();
-        assert_eq!(self.replication.iter().collect::<BTreeSet<_>>().len(), count, "an output lacks copies twice");
+        assert_eq!(
+            self.replication.iter().collect::<BTreeSet<_>>().len(),
+            count,
+            "an output is queued for replication twice"
+        );
     }
 
     /// Panics if this in-memory output is under-replicated and not queued.

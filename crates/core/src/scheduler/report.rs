@@ -50,11 +50,11 @@ impl ClusterState {
             Some(job) => self.jobs.job(job).into_iter().for_each(&mut count),
             None => self.jobs.iter().for_each(|(_, job)| count(job)),
         }
-        let named = |(kind, sum): (u32, NbytesOf)| NbytesOf { name: self.kinds.name(kind), ..sum };
-        let mut all: Vec<NbytesOf> = by_kind.into_iter().map(named).collect();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        let with_name = |(kind, sum): (u32, NbytesOf)| NbytesOf { name: self.kinds.name(kind), ..sum };
+        let mut totals: Vec<NbytesOf> = by_kind.into_iter().map(with_name).collect();
+        totals.sort_by(|left, right| left.name.cmp(&right.name));
         // Labels of different functions may have the same text.
-        all.dedup_by(|next, sum| {
+        totals.dedup_by(|next, sum| {
             let is_same = next.name == sum.name;
             if is_same {
                 sum.outputs += next.outputs;
@@ -62,7 +62,7 @@ impl ClusterState {
             }
             is_same
         });
-        all
+        totals
     }
 
     fn worker_reports(&self, after: Option<WorkerId>) -> Report {
@@ -82,7 +82,7 @@ fn report_of(worker: &PoolWorker) -> WorkerReport {
         status: worker.status,
         processing: worker.processing.len() as u64,
         queued: worker.queue.len() as u64,
-        outputs: worker.held_live as u64,
+        outputs: worker.output_count as u64,
         nbytes: worker.nbytes,
         occupancy_us: worker.occupancy_us,
     }

@@ -53,9 +53,9 @@ impl Scheduler {
     pub(super) fn restore_job(&mut self, job_id: JobId, contents: JobContents, end: u32, effects: &mut Outputs) {
         let JobContents { tasks, values, failed } = contents;
         let values = values.into_iter().map(|(index, _)| RestoredItem::Value { index, wanted: true });
-        let all: Vec<RestoredItem> = tasks.into_iter().map(RestoredItem::Task).chain(values).collect();
-        let wanted: BTreeSet<u32> = all.iter().filter(|item| item.is_wanted()).map(RestoredItem::index).collect();
-        self.restore_items(job_id, all, failed.into_iter().collect(), effects);
+        let items: Vec<RestoredItem> = tasks.into_iter().map(RestoredItem::Task).chain(values).collect();
+        let wanted: BTreeSet<u32> = items.iter().filter(|item| item.is_wanted()).map(RestoredItem::index).collect();
+        self.restore_items(job_id, items, failed.into_iter().collect(), effects);
         let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
         job.skip_to(end);
         let client = job.client;
@@ -70,20 +70,20 @@ impl Scheduler {
 
     /// Restores tasks that the ledger keeps. If this binary lacks a task's function, the task is kept as long as its
     /// output exists.
-    pub(super) fn restore_kept(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
-        self.restore_entry(kept, effects);
-        let values = kept.values.iter().map(|(index, _)| *index);
-        self.keep(kept.name.clone(), kept.job, kept.wanted.clone(), values.collect(), effects);
-        self.kept_outputs.set_logged(&kept.name);
+    pub(super) fn restore_kept(&mut self, kept_entry: &KeptEntry, effects: &mut Outputs) {
+        self.restore_entry(kept_entry, effects);
+        let values = kept_entry.values.iter().map(|(index, _)| *index);
+        self.keep(kept_entry.name.clone(), kept_entry.job, kept_entry.wanted.clone(), values.collect(), effects);
+        self.kept_outputs.set_logged(&kept_entry.name);
     }
 
     /// Creates the records of an entry's tasks. Those that nobody needs at the end of the event are dropped again.
-    pub(super) fn restore_entry(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
-        if self.cluster.jobs.job(kept.job).is_none() {
-            self.cluster.jobs.open_as(kept.job, Job::new(NO_CLIENT, kept.label.clone()));
+    pub(super) fn restore_entry(&mut self, kept_entry: &KeptEntry, effects: &mut Outputs) {
+        if self.cluster.jobs.job(kept_entry.job).is_none() {
+            self.cluster.jobs.open_as(kept_entry.job, Job::new(NO_CLIENT, kept_entry.label.clone()));
         }
-        let (labels, held) = self.retain_kept_labels(kept);
-        let tasks = kept.tasks.iter().filter(|spec| is_task_of(kept.job, spec)).map(|spec| {
+        let (labels, label_refs) = self.retain_kept_labels(kept_entry);
+        let tasks = kept_entry.tasks.iter().filter(|spec| is_task_of(kept_entry.job, spec)).map(|spec| {
             if self.cluster.check_options(spec).is_err() {
                 return RestoredItem::Value { index: spec.task.index, wanted: false };
             }
@@ -92,29 +92,29 @@ impl Scheduler {
             spec.kind = labels.get(&spec.task.index).copied().unwrap_or(spec.kind);
             RestoredItem::Task(spec)
         });
-        let values = kept.values.iter().filter(|(index, _)| *index < u32::MAX);
+        let values = kept_entry.values.iter().filter(|(index, _)| *index < u32::MAX);
         let values = values.map(|(index, _)| RestoredItem::Value { index: *index, wanted: false });
-        let all = tasks.chain(values).collect();
-        self.restore_items(kept.job, all, BTreeMap::new(), effects);
-        held.into_iter().for_each(|label| self.cluster.kinds.release_label(label));
+        let items = tasks.chain(values).collect();
+        self.restore_items(kept_entry.job, items, BTreeMap::new(), effects);
+        label_refs.into_iter().for_each(|label| self.cluster.kinds.release_label(label));
     }
 
     /// Restores tasks in the order of their indices, so that each one finds its inputs.
     fn restore_items(
         &mut self,
         job_id: JobId,
-        mut all: Vec<RestoredItem>,
+        mut items: Vec<RestoredItem>,
         mut failed: BTreeMap<u32, TaskFailure>,
         effects: &mut Outputs,
     ) {
-        all.sort_by_key(RestoredItem::index);
-        all.dedup_by_key(|item| item.index());
+        items.sort_by_key(RestoredItem::index);
+        items.dedup_by_key(|item| item.index());
         if let Some(job) = self.cluster.jobs.job_mut(job_id) {
             job.forget_dependents();
         }
         let submission = self.submission;
         self.submission = self.submission.wrapping_add(1);
-        for (item, order) in all.into_iter().zip(0..) {
+        for (item, order) in items.into_iter().zip(0..) {
             let task = TaskId::new(job_id, item.index());
             let is_wanted = item.is_wanted();
             let failure = failed.remove(&item.index()).map(Arc::new);
@@ -147,10 +147,10 @@ impl Scheduler {
         let Some(record) = self.cluster.jobs.get_mut(task) else { return };
         let was_wanted = record.wanted;
         record.wanted |= is_wanted;
-        let is_upcoming = record.state.is_pending() || matches!(record.state, StateData::Released);
+        let is_unfinished = record.state.is_pending() || matches!(record.state, StateData::Released);
         match &record.state {
             // A kept task does not fail here, because others may wait for it, and it may succeed for them.
-            _ if failure.is_some() && is_upcoming && record.kept_names == 0 => {
+            _ if failure.is_some() && is_unfinished && record.kept_names == 0 => {
                 let Some(failure) = failure else { return };
                 // The client knows of the failure, so it is not notified again.
                 record.wanted = was_wanted;
@@ -182,14 +182,14 @@ impl Scheduler {
         let (task, index, job_id) = (spec.task, spec.task.index, spec.task.job);
         let Some(job) = self.cluster.jobs.job(job_id) else { return };
         let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some());
-        let known = self.cluster.kinds.find(spec.kind);
-        let Some(kind) = known.filter(|_| has_inputs) else {
-            let kind = known.map_or_else(|| self.cluster.kinds.missing(spec.kind), |_| KIND_SCATTERED);
+        let known_kind = self.cluster.kinds.find(spec.kind);
+        let Some(kind) = known_kind.filter(|_| has_inputs) else {
+            let kind = known_kind.map_or_else(|| self.cluster.kinds.missing(spec.kind), |_| KIND_SCATTERED);
             return self.restore_value(task, kind, spec.options.wanted, priority, failure, effects);
         };
         self.cluster.retain_job_label(job_id, kind);
         let claim = self.claim(task, effects);
-        let is_pending = failure.is_none() && !matches!(claim, Some(ClaimedWork::Held { .. }));
+        let is_pending = failure.is_none() && !matches!(claim, Some(ClaimedWork::Output { .. }));
         let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
         let mut unfinished = 0;
         let mut input_failure = None;
@@ -212,7 +212,7 @@ impl Scheduler {
             }
             unfinished += 1;
         }
-        let class = self.cluster.classes.enter(&spec.options.requirements, self.cluster.rules, &self.cluster.pool);
+        let class = self.cluster.classes.retain(&spec.options.requirements, self.cluster.rules, &self.cluster.pool);
         self.cluster.live += 1;
         let state = match failure {
             // The client knows of the failure.
@@ -223,11 +223,11 @@ impl Scheduler {
         job.put(index, SchedulerTask::new(spec, kind, class, priority, state));
         match claim {
             Some(ClaimedWork::Running { slot, attempt, is_suspended })
-                if is_pending && unfinished == 0 && self.cluster.may_run_at(class, slot) =>
+                if is_pending && unfinished == 0 && self.cluster.may_run_on(class, slot) =>
             {
                 self.cluster.adopt_running(task, slot, attempt, is_suspended);
             }
-            Some(ClaimedWork::Held { attempt, nbytes, holders })
+            Some(ClaimedWork::Output { attempt, nbytes, holders })
                 if self.cluster.jobs.get(task).is_some_and(|record| matches!(record.state, StateData::Released)) =>
             {
                 self.restore_output(task, attempt, nbytes, &holders, effects);
@@ -260,7 +260,7 @@ impl Scheduler {
         let Some(record) = self.cluster.jobs.get_mut(task) else { return };
         record.attempt = attempt;
         for slot in holders {
-            self.cluster.pool.hold(*slot, task, nbytes);
+            self.cluster.pool.add_output(*slot, task, nbytes);
         }
         self.cluster.jobs.set_state(task, StateData::Memory { nbytes, holders: holders.iter().copied().collect() });
         self.queue_replica_check(task);
@@ -286,13 +286,13 @@ impl Scheduler {
         let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         self.cluster.live += 1;
         let state = failure.map_or(StateData::Released, |failure| StateData::Erred { failure });
-        let is_open = matches!(state, StateData::Released);
+        let is_released = matches!(state, StateData::Released);
         let mut record = SchedulerTask::scattered(priority, state);
         record.wanted = is_wanted;
         record.kind = kind;
         job.put(task.index, record);
         match claim {
-            Some(ClaimedWork::Held { attempt, nbytes, holders }) if is_open => {
+            Some(ClaimedWork::Output { attempt, nbytes, holders }) if is_released => {
                 self.restore_output(task, attempt, nbytes, &holders, effects);
             }
             claim => {
@@ -327,7 +327,7 @@ impl ClusterState {
     }
 
     /// True if this worker is eligible for the class and has enough free resources.
-    pub(super) fn may_run_at(&self, class: ClassId, slot: PoolSlot) -> bool {
+    pub(super) fn may_run_on(&self, class: ClassId, slot: PoolSlot) -> bool {
         match (self.classes.get(class), self.pool.get(slot)) {
             (_, None) => false,
             (None, Some(_)) => true,
@@ -347,7 +347,7 @@ impl ClusterState {
         }
         let phase = if is_suspended { ProcessingPhase::Suspended } else { ProcessingPhase::Started };
         let claim_us = claim_us(phase, self.kinds.measured_us(record.kind));
-        let position = self.pool.begin(slot, task, expected_us, phase, self.now);
+        let position = self.pool.add_task(slot, task, expected_us, phase, self.now);
         self.jobs.set_state(task, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
     }
 }

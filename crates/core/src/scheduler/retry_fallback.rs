@@ -19,7 +19,7 @@ use super::record::{ProcessingPhase, StateData};
 const FIRST_WAIT_US: u64 = 5_000_000;
 
 /// The maximum wait before a fallback that consumes a retry, in microseconds.
-const PAID_WAIT_MAX_US: u64 = 60_000_000;
+const COUNTED_WAIT_MAX_US: u64 = 60_000_000;
 
 /// The maximum number of consecutive free fallbacks. Their waits add up to almost six hours.
 const FREE_FALLBACKS_MAX: u32 = 12;
@@ -28,7 +28,7 @@ const FREE_FALLBACKS_MAX: u32 = 12;
 const RECHECK_US: u64 = 1_000_000;
 
 /// The maximum number of overdue retries that one tick examines.
-const REVIEWED_MAX: usize = 256;
+const SCAN_MAX: usize = 256;
 
 /// The fallback state of all failed tasks that have not finished since.
 #[derive(Debug, Default)]
@@ -65,8 +65,8 @@ impl TaskFallback {
     }
 
     fn wait_us(&self) -> u64 {
-        let doubled = FIRST_WAIT_US << self.failed.min(FREE_FALLBACKS_MAX);
-        if self.is_next_free() { doubled } else { doubled.min(PAID_WAIT_MAX_US) }
+        let backoff_us = FIRST_WAIT_US << self.failed.min(FREE_FALLBACKS_MAX);
+        if self.is_next_free() { backoff_us } else { backoff_us.min(COUNTED_WAIT_MAX_US) }
     }
 }
 
@@ -101,8 +101,8 @@ impl RetryFallbacks {
 impl ClusterState {
     /// True if the task's attempt on this worker is a fallback whose failure does not consume a retry.
     pub(super) fn is_free_fallback(&self, task: TaskId, slot: PoolSlot) -> bool {
-        let both = self.failures.fallbacks.by_task.get(&task).zip(self.pool.get(slot));
-        both.is_some_and(|(fallback, worker)| {
+        let fallback_and_worker = self.failures.fallbacks.by_task.get(&task).zip(self.pool.get(slot));
+        fallback_and_worker.is_some_and(|(fallback, worker)| {
             fallback.stage == FallbackStage::Assigned(worker.id) && fallback.is_next_free()
         })
     }
@@ -145,13 +145,13 @@ impl ClusterState {
     /// Resubmits overdue retries for placement if a worker that they avoid is idle. Called on each tick.
     pub(super) fn review_fallbacks(&mut self, effects: &mut Outputs) {
         let overdue = self.failures.fallbacks.deadlines.iter().take_while(|(end, _)| *end <= self.now);
-        for task in overdue.take(REVIEWED_MAX).map(|(_, task)| *task).collect::<Vec<TaskId>>() {
+        for task in overdue.take(SCAN_MAX).map(|(_, task)| *task).collect::<Vec<TaskId>>() {
             let may_fall_back = self.idle_avoided_worker(task).is_some();
             match self.jobs.get(task).map(|record| &record.state) {
-                Some(&StateData::Queued { at }) if may_fall_back => {
+                Some(&StateData::Queued { queue_id }) if may_fall_back => {
                     self.failures.fallbacks.set_stage(task, FallbackStage::Overdue);
                     self.make_ready(task);
-                    self.leave_queue(task, at);
+                    self.leave_queue(task, queue_id);
                 }
                 // The task may be waiting for a thread on its worker.
                 Some(&StateData::Processing { worker, phase: ProcessingPhase::Sent, .. })

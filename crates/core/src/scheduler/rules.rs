@@ -12,17 +12,17 @@ pub(super) struct Rules {
     /// True if submissions are ordered for shared outputs too, and chains across submissions are followed.
     pub(super) orders_for_memory: bool,
     /// True if a label that has not run yet counts as unknown, and not as an average task of its function.
-    pub(super) distrusts_new_labels: bool,
+    pub(super) estimates_labels_separately: bool,
     /// True if a task whose process has ended runs again.
-    pub(super) survives_processes: bool,
+    pub(super) retries_after_process_exit: bool,
     /// True if jobs of equal priority share the threads. Otherwise the earlier submission goes first.
-    pub(super) shares_threads: bool,
+    pub(super) uses_fair_share: bool,
     /// True if the task limit is waived for a client that has too few tasks to use its fair share.
     pub(super) admits_by_share: bool,
     /// True if the cancellation of a job keeps the cancellations of its client's other tasks in the backlog.
     pub(super) keeps_cancellations: bool,
     /// True if an exact worker name takes precedence over a matching prefix of another worker's id.
-    pub(super) prefers_names: bool,
+    pub(super) prefers_exact_names: bool,
     /// True if retries avoid the workers on which they have failed, and workers that keep failing are quarantined.
     pub(super) retries_elsewhere: bool,
 }
@@ -33,12 +33,12 @@ impl Rules {
             has_common_inputs: version >= 7,
             has_large_common_inputs: version >= 10,
             orders_for_memory: version >= 10,
-            distrusts_new_labels: version >= 10,
-            survives_processes: version >= 10,
-            shares_threads: version >= 10,
+            estimates_labels_separately: version >= 10,
+            retries_after_process_exit: version >= 10,
+            uses_fair_share: version >= 10,
             admits_by_share: version >= 10,
             keeps_cancellations: version >= 10,
-            prefers_names: version >= 10,
+            prefers_exact_names: version >= 10,
             retries_elsewhere: version >= 11,
         }
     }

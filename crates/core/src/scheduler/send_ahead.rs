@@ -27,8 +27,8 @@ impl ClusterState {
         self.send_dependents_ahead(effects);
         while let Some(slot) = self.pending.with_ahead_capacity.pop() {
             while self.pool.has_ahead_capacity(slot) {
-                let later = self.pool.get_mut(slot).and_then(|worker| worker.deferred_ahead.pop_front());
-                let Some(task) = later else { break };
+                let deferred = self.pool.get_mut(slot).and_then(|worker| worker.deferred_ahead.pop_front());
+                let Some(task) = deferred else { break };
                 self.try_send_ahead(task, slot, effects);
                 self.send_dependents_ahead(effects);
             }
@@ -52,7 +52,7 @@ impl ClusterState {
         if !self.may_send_ahead {
             return;
         }
-        let Some(unfinished) = self.unfinished_at(task, slot) else { return };
+        let Some(unfinished) = self.unfinished_inputs_on(task, slot) else { return };
         if self.has_competitor(task, slot) {
             return;
         }
@@ -64,7 +64,7 @@ impl ClusterState {
     }
 
     /// The number of unfinished inputs of a waiting task; `None` unless this worker computes all of them.
-    fn unfinished_at(&self, task: TaskId, slot: PoolSlot) -> Option<u32> {
+    fn unfinished_inputs_on(&self, task: TaskId, slot: PoolSlot) -> Option<u32> {
         let job = self.jobs.job(task.job)?;
         let record = job.get(task.index)?;
         let StateData::Waiting { unfinished } = record.state else { return None };

@@ -38,29 +38,29 @@ const BACKOFF_US: u64 = 1_000;
 /// The state of the search for tasks to steal.
 #[derive(Debug)]
 pub(super) struct WorkStealing {
-    is_allowed: bool,
+    is_enabled: bool,
     /// The earliest time of the next search.
     not_before: Time,
 }
 
 impl WorkStealing {
-    pub(super) fn new(is_allowed: bool) -> WorkStealing {
-        WorkStealing { is_allowed, not_before: Time::default() }
+    pub(super) fn new(is_enabled: bool) -> WorkStealing {
+        WorkStealing { is_enabled, not_before: Time::default() }
     }
 }
 
 impl ClusterState {
     /// Asks busy workers for tasks that idle ones could run.
     pub(super) fn steal(&mut self, effects: &mut Outputs) {
-        if !self.stealing.is_allowed || !self.pool.is_imbalanced() || self.now < self.stealing.not_before {
+        if !self.stealing.is_enabled || !self.pool.is_imbalanced() || self.now < self.stealing.not_before {
             return;
         }
         for _ in 0..VICTIMS_MAX {
-            let has_asked = match self.pool.busiest() {
+            let has_requested = match self.pool.busiest() {
                 Some(victim) if self.pool.is_imbalanced() => self.steal_from(victim, effects),
                 _ => false,
             };
-            if !has_asked {
+            if !has_requested {
                 self.stealing.not_before.0 = self.now.0.saturating_add(BACKOFF_US);
                 return;
             }
@@ -74,24 +74,25 @@ impl ClusterState {
         let waiting = worker.waiting_tasks();
         // A task that has run for longer than expected may continue for as long again.
         let wait_us = worker.wait_us().max(self.now.micros_since(worker.progress_at));
-        let wanted = waiting.div_ceil(2).min(STEAL_REQUESTS_MAX);
+        let steal_count = waiting.div_ceil(2).min(STEAL_REQUESTS_MAX);
         let thieves = self.pool.idle();
         let mut next = 0;
         let mut thief_for = |task: TaskId| {
-            let is_worth = |at: &usize| {
-                let fetch_us = self.fetch_us(task, thieves[at % thieves.len()]);
+            let is_worthwhile = |index: &usize| {
+                let fetch_us = self.fetch_us(task, thieves[index % thieves.len()]);
                 fetch_us.saturating_add(STEAL_US) < wait_us
             };
-            let eligible = (next..next + thieves.len()).filter(|at| self.may_move(task, thieves[at % thieves.len()]));
-            let found = eligible.take(THIEVES_MAX).find(is_worth)?;
+            let eligible =
+                (next..next + thieves.len()).filter(|index| self.may_move(task, thieves[index % thieves.len()]));
+            let found = eligible.take(THIEVES_MAX).find(is_worthwhile)?;
             next = (found + 1) % thieves.len();
             Some((task, thieves[found % thieves.len()]))
         };
         // The most recently assigned tasks would start last.
-        let last = worker.processing.iter().rev().take(SCAN_MAX).copied();
-        let is_new = |task: &TaskId| matches!(self.phase_of(*task), Some(ProcessingPhase::Sent));
+        let newest_tasks = worker.processing.iter().rev().take(SCAN_MAX).copied();
+        let is_stealable = |task: &TaskId| matches!(self.phase_of(*task), Some(ProcessingPhase::Sent));
         let tasks: SmallVec<[(TaskId, PoolSlot); STEAL_REQUESTS_MAX]> =
-            last.filter(is_new).filter_map(&mut thief_for).take(wanted).collect();
+            newest_tasks.filter(is_stealable).filter_map(&mut thief_for).take(steal_count).collect();
         for (task, thief) in &tasks {
             self.request_steal(*task, victim, *thief, effects);
         }
@@ -158,14 +159,14 @@ impl ClusterState {
         slot: PoolSlot,
         task: TaskId,
         attempt: Attempt,
-        given: bool,
+        is_released: bool,
         effects: &mut Outputs,
     ) {
         if !self.is_current(slot, task, attempt) {
             return;
         }
         let phase = self.phase_of(task);
-        if given {
+        if is_released {
             self.unassign_task(task, effects);
             self.stealing.not_before = self.now;
             if let Some(ProcessingPhase::StealRequested { thief }) = phase {

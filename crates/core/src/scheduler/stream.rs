@@ -28,7 +28,7 @@ const FAILURES_MAX: usize = 100;
 const FAILURE_BYTES_MAX: usize = 500;
 /// The number of workers that are remembered. The oldest are forgotten first.
 const WORKERS_MAX: usize = 10_000;
-/// The number by which labels may outnumber records, before those without a record are forgotten.
+/// How far labels may outnumber records before unused labels are evicted.
 const SPARE_LABELS_MAX: usize = 1_000;
 
 /// The recorder of the task stream.
@@ -118,13 +118,15 @@ impl StreamRecorder {
         let numbers = first..first + records.len() as u64;
         let kinds: BTreeSet<_> = records.iter().map(|record| record.kind).collect();
         let name_of = |kind: KindId| ring.labels.get(&kind).cloned().unwrap_or_else(|| cluster.kinds.name_of_id(kind));
-        let named: BTreeSet<_> = records.iter().map(|record| record.worker).collect();
+        let recorded_workers: BTreeSet<_> = records.iter().map(|record| record.worker).collect();
         let failures = ring.failures.iter().filter(|failure| numbers.contains(&failure.number)).cloned().collect();
         // The page names all connected workers, including those that ran nothing.
-        let present: BTreeSet<WorkerId> = cluster.pool.iter().map(|(_, worker)| worker.id).collect();
-        let gone =
-            ring.workers.values().filter(|worker| named.contains(&worker.worker) && !present.contains(&worker.worker));
-        let workers = gone.cloned().chain(cluster.pool.iter().map(|(_, worker)| worker_of(worker))).collect();
+        let connected: BTreeSet<WorkerId> = cluster.pool.iter().map(|(_, worker)| worker.id).collect();
+        let lost_workers = ring
+            .workers
+            .values()
+            .filter(|worker| recorded_workers.contains(&worker.worker) && !connected.contains(&worker.worker));
+        let workers = lost_workers.cloned().chain(cluster.pool.iter().map(|(_, worker)| worker_of(worker))).collect();
         let page = StreamPage {
             term,
             now: cluster.now,

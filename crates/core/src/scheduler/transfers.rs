@@ -22,19 +22,19 @@ const REQUESTS_MAX: usize = 1_024;
 /// The maximum number of outputs that one rebalancing moves.
 const REBALANCED_MAX: usize = 100_000;
 
-/// The excess over the mean, in percent, up to which a worker keeps its data in a rebalancing.
+/// Rebalancing skips workers whose data exceeds the mean by at most this percentage.
 const TOLERANCE_PERCENT: u64 = 5;
 
 /// The maximum number of workers that are tried for the copy of one output.
-const TRIES_MAX: usize = 8;
+const RECIPIENTS_MAX: usize = 8;
 
-/// A client's request that is not answered yet.
+/// A pending client request.
 #[derive(Debug)]
 struct TransferRequest {
     client: ClientId,
     token: u64,
     /// The number of transfers and retiring workers that the request still waits for.
-    open: u64,
+    outstanding: u64,
     moved: u64,
     problem: String,
 }
@@ -60,7 +60,7 @@ pub(super) struct TransferTable {
     retiring: BTreeMap<PoolSlot, Vec<u64>>,
     /// The workers whose last retirement request came from an autoscaler. Meaningful only while they are `retiring`.
     scaled_down: BTreeSet<PoolSlot>,
-    /// The copies that are on their way to each worker.
+    /// The in-flight transfers to each worker.
     incoming: BTreeMap<PoolSlot, IncomingCopies>,
 }
 
@@ -76,14 +76,14 @@ impl TransferTable {
         for (id, request) in &self.requests {
             let transfers = self.by_task.values().flatten().filter(|transfer| transfer.request == Some(*id)).count();
             let retiring = self.retiring.values().flatten().filter(|waiting| *waiting == id).count();
-            assert_eq!(request.open, (transfers + retiring) as u64, "request {id} is counted wrongly");
-            assert!(request.open > 0, "request {id} was not answered");
+            assert_eq!(request.outstanding, (transfers + retiring) as u64, "request {id} is counted wrongly");
+            assert!(request.outstanding > 0, "request {id} was not answered");
         }
         assert!(self.by_task.values().all(|transfers| !transfers.is_empty()));
-        let mut coming: BTreeMap<PoolSlot, usize> = BTreeMap::new();
-        self.by_task.values().flatten().for_each(|transfer| *coming.entry(transfer.to).or_default() += 1);
+        let mut expected_counts: BTreeMap<PoolSlot, usize> = BTreeMap::new();
+        self.by_task.values().flatten().for_each(|transfer| *expected_counts.entry(transfer.to).or_default() += 1);
         let counted = self.incoming.iter().map(|(slot, incoming)| (*slot, incoming.outputs));
-        assert_eq!(counted.collect::<BTreeMap<_, _>>(), coming, "incoming transfers are counted wrongly");
+        assert_eq!(counted.collect::<BTreeMap<_, _>>(), expected_counts, "incoming transfers are counted wrongly");
     }
 
     /// The tasks whose outputs are being copied, each with the receiving worker, for checks.
@@ -94,8 +94,8 @@ impl TransferTable {
     /// The number of in-flight transfers that will add a replica. A transfer that replaces a replica counts only if
     /// `is_leaving` holds for the worker that drops it.
     pub(super) fn incoming_replicas(&self, task: TaskId, is_leaving: impl Fn(PoolSlot) -> bool) -> usize {
-        let adds = |transfer: &&ReplicaTransfer| transfer.from.is_none_or(&is_leaving);
-        self.by_task.get(&task).map_or(0, |transfers| transfers.iter().filter(adds).count())
+        let adds_replica = |transfer: &&ReplicaTransfer| transfer.from.is_none_or(&is_leaving);
+        self.by_task.get(&task).map_or(0, |transfers| transfers.iter().filter(adds_replica).count())
     }
 
     fn incoming_bytes(&self, slot: PoolSlot) -> u64 {
@@ -112,7 +112,7 @@ impl TransferTable {
         let id = self.next_request;
         self.next_request += 1;
         // The request holds one count itself until all its transfers have started.
-        self.requests.insert(id, TransferRequest { client, token, open: 1, moved: 0, problem: String::new() });
+        self.requests.insert(id, TransferRequest { client, token, outstanding: 1, moved: 0, problem: String::new() });
         Some(id)
     }
 
@@ -127,8 +127,8 @@ impl TransferTable {
             Err(problem) if request.problem.is_empty() => request.problem = problem,
             Err(_) => {}
         }
-        request.open -= 1;
-        if request.open == 0
+        request.outstanding -= 1;
+        if request.outstanding == 0
             && let Some(request) = self.requests.remove(&id)
         {
             let TransferRequest { client, token, moved, problem, .. } = request;
@@ -149,8 +149,8 @@ impl TransferTable {
 
     /// The tasks with an in-flight transfer that passes the filter.
     fn tasks_in_transfer(&self, is_selected: impl Fn(&ReplicaTransfer) -> bool) -> Vec<TaskId> {
-        let touched = self.by_task.iter().filter(|(_, transfers)| transfers.iter().any(&is_selected));
-        touched.map(|(task, _)| *task).collect()
+        let matching = self.by_task.iter().filter(|(_, transfers)| transfers.iter().any(&is_selected));
+        matching.map(|(task, _)| *task).collect()
     }
 }
 
@@ -181,7 +181,7 @@ impl Scheduler {
         incoming.outputs += 1;
         incoming.nbytes = incoming.nbytes.saturating_add(*nbytes);
         if let Some(request) = request.and_then(|id| self.transfers.requests.get_mut(&id)) {
-            request.open += 1;
+            request.outstanding += 1;
         }
         self.transfers.by_task.entry(task).or_default().push(ReplicaTransfer { to, from, request, tried });
         effects.send_to_worker(worker, ToWorker::Acquire { inputs: vec![input] });
@@ -191,14 +191,14 @@ impl Scheduler {
     /// Removes and returns the in-flight transfers of an output that pass the filter.
     fn take_transfers(&mut self, task: TaskId, is_selected: impl Fn(&ReplicaTransfer) -> bool) -> Vec<ReplicaTransfer> {
         let Some(transfers) = self.transfers.by_task.get_mut(&task) else { return Vec::new() };
-        let (taken, left): (Vec<ReplicaTransfer>, Vec<ReplicaTransfer>) =
+        let (removed, remaining): (Vec<ReplicaTransfer>, Vec<ReplicaTransfer>) =
             std::mem::take(transfers).into_iter().partition(is_selected);
-        *transfers = left.into_iter().collect();
+        *transfers = remaining.into_iter().collect();
         if transfers.is_empty() {
             self.transfers.by_task.remove(&task);
         }
         let nbytes = self.nbytes(task).unwrap_or(0);
-        for transfer in &taken {
+        for transfer in &removed {
             let Some(incoming) = self.transfers.incoming.get_mut(&transfer.to) else { continue };
             incoming.outputs -= 1;
             // The output's size may have changed since the copy started.
@@ -207,7 +207,7 @@ impl Scheduler {
                 self.transfers.incoming.remove(&transfer.to);
             }
         }
-        taken
+        removed
     }
 
     /// Handles a worker's report that it has a copy.
@@ -247,7 +247,7 @@ impl Scheduler {
             Some(worker) if transfer.from.is_none() && !worker.is_retiring => self.delay_replication(task),
             _ => self.queue_replica_check(task),
         }
-        let next = if must_move && transfer.tried.len() < TRIES_MAX {
+        let next = if must_move && transfer.tried.len() < RECIPIENTS_MAX {
             self.choose_recipient(task, &transfer.tried)
         } else {
             None
@@ -269,7 +269,7 @@ impl Scheduler {
             effects,
         );
         if let Some(from) = transfer.from.filter(|_| must_move) {
-            self.stop_retiring(from, &format!("no worker could take the output of task {task}"), effects);
+            self.abort_retirement(from, &format!("no worker could take the output of task {task}"), effects);
         }
     }
 
@@ -316,13 +316,13 @@ impl Scheduler {
             return None;
         }
         let transfers = self.transfers.by_task.get(&task);
-        let is_coming =
+        let is_recipient =
             |slot: PoolSlot| transfers.is_some_and(|transfers| transfers.iter().any(|transfer| transfer.to == slot));
         self.cluster
             .pool
             .iter()
             .filter(|(slot, worker)| {
-                !worker.is_retiring && !holders.contains(slot) && !tried.contains(slot) && !is_coming(*slot)
+                !worker.is_retiring && !holders.contains(slot) && !tried.contains(slot) && !is_recipient(*slot)
             })
             .min_by_key(|(slot, worker)| {
                 let nbytes = worker.nbytes.saturating_add(self.transfers.incoming_bytes(*slot));
@@ -363,29 +363,31 @@ impl Scheduler {
             .cluster
             .pool
             .iter()
-            .filter(|(_, worker)| worker.is_open())
+            .filter(|(_, worker)| worker.accepts_data())
             .map(|(slot, worker)| (slot, worker.nbytes.saturating_add(self.transfers.incoming_bytes(slot))))
             .collect();
         let mean = sizes.values().fold(0_u64, |sum, bytes| sum.saturating_add(*bytes)) / (sizes.len() as u64).max(1);
-        let enough = mean.saturating_add(mean / 100 * TOLERANCE_PERCENT);
+        let threshold = mean.saturating_add(mean / 100 * TOLERANCE_PERCENT);
         let mut moved = 0;
-        let full: Vec<PoolSlot> = sizes.iter().filter(|(_, bytes)| **bytes > enough).map(|(slot, _)| *slot).collect();
-        for from in full {
+        let overloaded: Vec<PoolSlot> =
+            sizes.iter().filter(|(_, bytes)| **bytes > threshold).map(|(slot, _)| *slot).collect();
+        for from in overloaded {
             for task in self.movable_outputs(from) {
                 let nbytes = self.nbytes(task).unwrap_or(0);
                 let size = sizes.get(&from).copied().unwrap_or(0);
-                if size <= enough || moved >= REBALANCED_MAX {
+                if size <= threshold || moved >= REBALANCED_MAX {
                     break;
                 }
-                let Some((to, least)) = sizes.iter().map(|(slot, bytes)| (*slot, *bytes)).min_by_key(|entry| entry.1)
+                let Some((to, recipient_bytes)) =
+                    sizes.iter().map(|(slot, bytes)| (*slot, *bytes)).min_by_key(|entry| entry.1)
                 else {
                     break;
                 };
                 // The move must improve the balance and not make the receiver the next full worker.
-                let is_better = to != from && nbytes > 0 && least.saturating_add(nbytes) < size;
+                let is_better = to != from && nbytes > 0 && recipient_bytes.saturating_add(nbytes) < size;
                 if is_better && self.start_transfer(task, to, Some(from), Some(request), SmallVec::new(), effects) {
                     sizes.insert(from, size - nbytes.min(size));
-                    sizes.insert(to, least.saturating_add(nbytes));
+                    sizes.insert(to, recipient_bytes.saturating_add(nbytes));
                     moved += 1;
                 }
             }
@@ -422,7 +424,7 @@ impl Scheduler {
                 continue;
             }
             if let Some(request) = self.transfers.requests.get_mut(&request) {
-                request.open += 1;
+                request.outstanding += 1;
             }
             if self.mark_retiring(slot, Some(request)) {
                 leaving.push(slot);
@@ -441,7 +443,7 @@ impl Scheduler {
         let present = self.cluster.pool.iter().filter(|(_, worker)| !worker.is_retiring);
         let (leaving, staying): (Vec<_>, Vec<_>) = present.partition(|(_, worker)| nodes.contains(&worker.info.node));
         let is_empty = self.orphans.is_empty()
-            && self.cluster.pool.iter().all(|(_, worker)| worker.processing.is_empty() && worker.held_live == 0);
+            && self.cluster.pool.iter().all(|(_, worker)| worker.processing.is_empty() && worker.output_count == 0);
         if staying.is_empty() && !is_empty {
             return;
         }
@@ -455,7 +457,7 @@ impl Scheduler {
     }
 
     /// True if the worker was told to leave, and is not gone yet.
-    pub(super) fn is_dismissed(&self, slot: PoolSlot) -> bool {
+    pub(super) fn was_told_to_leave(&self, slot: PoolSlot) -> bool {
         self.cluster.pool.get(slot).is_some_and(|worker| worker.is_retiring)
             && !self.transfers.retiring.contains_key(&slot)
     }
@@ -469,23 +471,23 @@ impl Scheduler {
                 self.drain_worker(slot, None, effects);
             }
         } else {
-            self.dismiss_worker(slot, effects);
+            self.finish_retirement(slot, effects);
         }
     }
 
-    /// After a recovery, dismisses all workers if all are retiring, because none can take over.
-    pub(super) fn dismiss_if_all_retiring(&mut self, effects: &mut Outputs) {
+    /// After a recovery, lets all workers leave if all are retiring, because none can take over.
+    pub(super) fn finish_if_all_retiring(&mut self, effects: &mut Outputs) {
         if self.cluster.pool.iter().all(|(_, worker)| worker.is_retiring) {
             for slot in self.transfers.retiring.keys().copied().collect::<Vec<_>>() {
                 for request in self.transfers.retiring.remove(&slot).unwrap_or_default() {
                     self.transfers.complete_one(Some(request), Ok(0), effects);
                 }
-                self.dismiss_worker(slot, effects);
+                self.finish_retirement(slot, effects);
             }
         }
     }
 
-    fn dismiss_worker(&mut self, slot: PoolSlot, effects: &mut Outputs) {
+    fn finish_retirement(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         if let Some(worker) = self.cluster.pool.get(slot).map(|worker| worker.id) {
             // The worker gets no more data, so that other retiring workers do not move theirs to it.
             self.cluster.pool.set_retiring(slot, true);
@@ -508,9 +510,9 @@ impl Scheduler {
     fn drain_worker(&mut self, slot: PoolSlot, request: Option<u64>, effects: &mut Outputs) {
         self.cluster.drain_queue_of(slot);
         self.cluster.steal_all_from(slot, effects);
-        let held =
+        let outputs =
             self.cluster.pool.get(slot).map(|worker| worker.id).map_or_else(Vec::new, |worker| self.has_what(worker));
-        for task in held {
+        for task in outputs {
             self.queue_replica_check(task);
             self.evacuate_output(task, slot, request, effects);
         }
@@ -532,15 +534,15 @@ impl Scheduler {
         // A pinned output is recomputed once its worker has left, which is too costly for a scale-down.
         if self.cluster.pin_of(task).is_some_and(|(holder, _)| holder == from) {
             if self.transfers.scaled_down.contains(&from) {
-                self.stop_retiring(from, "it has state that cannot move", effects);
+                self.abort_retirement(from, "it has state that cannot move", effects);
             }
             return;
         }
-        let is_kept_by = |slot: &PoolSlot| {
+        let is_other_holder = |slot: &PoolSlot| {
             let stays = self.cluster.pool.get(*slot).is_some_and(|worker| !worker.is_retiring);
             *slot != from && (stays || self.transfers.retiring.contains_key(slot))
         };
-        if holders.iter().any(is_kept_by) {
+        if holders.iter().any(is_other_holder) {
             return self.drop_redundant_replica(task, from, effects);
         }
         if let Some(to) = self.choose_recipient(task, &[]) {
@@ -549,7 +551,7 @@ impl Scheduler {
             // The only worker that could take the output is getting a copy already.
             transfer.from = Some(from);
         } else {
-            self.stop_retiring(from, "there is no other worker to take its data", effects);
+            self.abort_retirement(from, "there is no other worker to take its data", effects);
         }
     }
 
@@ -561,7 +563,7 @@ impl Scheduler {
     }
 
     /// Aborts a worker's retirement.
-    fn stop_retiring(&mut self, slot: PoolSlot, reason: &str, effects: &mut Outputs) {
+    fn abort_retirement(&mut self, slot: PoolSlot, reason: &str, effects: &mut Outputs) {
         let Some(requests) = self.transfers.retiring.remove(&slot) else { return };
         self.cluster.pool.set_retiring(slot, false);
         self.replication.requeue_starved();
@@ -573,24 +575,25 @@ impl Scheduler {
     }
 
     /// Aborts all retirements if only retiring workers are left, because none could take over.
-    pub(super) fn keep_last_workers(&mut self, effects: &mut Outputs) {
+    pub(super) fn abort_retirements_if_none_remain(&mut self, effects: &mut Outputs) {
         if self.cluster.pool.iter().any(|(_, worker)| !worker.is_retiring) {
             return;
         }
         for slot in self.transfers.retiring.keys().copied().collect::<Vec<_>>() {
-            self.stop_retiring(slot, "there is no other worker any more", effects);
+            self.abort_retirement(slot, "there is no other worker any more", effects);
         }
     }
 
-    /// Dismisses the retiring workers that have no tasks or data left. They get nothing more until they disconnect.
-    pub(super) fn dismiss_drained_workers(&mut self, effects: &mut Outputs) {
+    /// Tells the retiring workers that have no tasks or data left to leave. They get no further work.
+    pub(super) fn finish_drained_retirements(&mut self, effects: &mut Outputs) {
         // Orphans on these workers may be the only copies.
         if self.transfers.retiring.is_empty() || !self.orphans.is_empty() {
             return;
         }
         let is_done = |slot: &PoolSlot| {
-            let is_empty =
-                |worker: &PoolWorker| worker.processing.is_empty() && worker.held_live == self.cluster.pinned_at(*slot);
+            let is_empty = |worker: &PoolWorker| {
+                worker.processing.is_empty() && worker.output_count == self.cluster.pinned_at(*slot)
+            };
             // A copy on its way to the worker may be dropped at its source as soon as it has arrived.
             self.cluster.pool.get(*slot).is_some_and(is_empty) && !self.transfers.incoming.contains_key(slot)
         };

@@ -12,7 +12,7 @@ use crate::wire::{Priority, ToClient, ToWorker};
 use super::classes::ClassId;
 use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
-use super::record::{JobTable, ProcessingPhase, QueuedAt, StateData};
+use super::record::{JobTable, ProcessingPhase, QueueId, StateData};
 use super::{Scheduler, TaskState};
 
 impl Scheduler {
@@ -20,7 +20,7 @@ impl Scheduler {
     /// caller sets up the new state.
     pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Outputs) {
         match self.cluster.jobs.set_state(task, next) {
-            Some(StateData::Queued { at }) => self.cluster.leave_queue(task, at),
+            Some(StateData::Queued { queue_id }) => self.cluster.leave_queue(task, queue_id),
             Some(StateData::NoWorker) => {
                 let jobs = &self.cluster.jobs;
                 self.cluster.unrunnable.mark_removed(|task| is_unrunnable(jobs, task));
@@ -40,7 +40,9 @@ impl Scheduler {
                 self.cancel_transfers(task, effects);
                 self.replication.forget(task);
             }
-            Some(StateData::Released | StateData::Waiting { .. } | StateData::AtClient | StateData::Erred { .. })
+            Some(
+                StateData::Released | StateData::Waiting { .. } | StateData::AwaitingResend | StateData::Erred { .. },
+            )
             | None => {}
         }
     }
@@ -53,7 +55,7 @@ impl Scheduler {
             return;
         };
         self.cluster.end_processing(task, worker, position, expected_us, phase);
-        self.cluster.pool.hold(slot, task, nbytes);
+        self.cluster.pool.add_output(slot, task, nbytes);
         self.propagate_completion(task);
     }
 
@@ -164,9 +166,11 @@ impl Scheduler {
                 continue;
             }
             let inputs = if record.state.is_pending() { record.inputs.clone() } else { Default::default() };
-            let waiting =
-                record.dependents.iter().filter(|at| job.get(**at).is_some_and(|record| record.state.is_pending()));
-            stack.extend(waiting.map(|at| TaskId::new(task.job, *at)));
+            let waiting = record
+                .dependents
+                .iter()
+                .filter(|dependent| job.get(**dependent).is_some_and(|record| record.state.is_pending()));
+            stack.extend(waiting.map(|dependent| TaskId::new(task.job, *dependent)));
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
             for input in inputs {
                 self.cluster.drop_waiter(TaskId::new(task.job, input));
@@ -266,7 +270,7 @@ impl Scheduler {
         let position = holders.iter().position(|holder| *holder == slot)?;
         holders.remove(position);
         let (nbytes, was_last) = (*nbytes, holders.is_empty());
-        self.cluster.remove_held(slot, nbytes);
+        self.cluster.remove_output(slot, nbytes);
         if is_replicated {
             self.queue_replica_check(task);
         }
@@ -285,11 +289,11 @@ impl ClusterState {
         phase: ProcessingPhase,
     ) {
         self.release_resources(task, worker);
-        if let Some(moved) = self.pool.end(worker, position, expected_us, phase, self.now)
+        if let Some(moved) = self.pool.remove_task(worker, position, expected_us, phase, self.now)
             && let Some(record) = self.jobs.get_mut(moved)
-            && let StateData::Processing { position: at, .. } = &mut record.state
+            && let StateData::Processing { position: moved_position, .. } = &mut record.state
         {
-            *at = position;
+            *moved_position = position;
         }
         self.pending.with_capacity.push(worker);
         self.wake_deferred_ahead(worker);
@@ -309,41 +313,41 @@ impl ClusterState {
 
     /// Flags a worker that has deferred send-ahead tasks, once half of its send-ahead budget is free.
     fn wake_deferred_ahead(&mut self, slot: PoolSlot) {
-        let waits = self.pool.get(slot).is_some_and(|worker| !worker.deferred_ahead.is_empty());
-        if waits && self.pool.is_ahead_budget_half_free(slot) {
+        let has_deferred = self.pool.get(slot).is_some_and(|worker| !worker.deferred_ahead.is_empty());
+        if has_deferred && self.pool.is_ahead_budget_half_free(slot) {
             self.pending.with_ahead_capacity.push(slot);
         }
     }
 
     /// Puts a ready task into a queue.
-    pub(super) fn enqueue(&mut self, task: TaskId, priority: Priority, at: QueuedAt) {
+    pub(super) fn enqueue(&mut self, task: TaskId, priority: Priority, queue_id: QueueId) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
-        job.set_state(task.index, StateData::Queued { at });
-        if let QueuedAt::Worker(slot) = at {
+        job.set_state(task.index, StateData::Queued { queue_id });
+        if let QueueId::Worker(slot) = queue_id {
             job.backlog_at = Some(slot);
         }
         if job.counts.get(TaskState::Queued) == 1 {
             self.add_competing_job(task);
         }
         let rules = self.rules;
-        if let Some((queue, _)) = self.queue_mut(at) {
+        if let Some((queue, _)) = self.queue_mut(queue_id) {
             queue.push(priority, task, rules);
         }
-        self.queue_changed(at);
+        self.queue_changed(queue_id);
     }
 
-    pub(super) fn leave_queue(&mut self, task: TaskId, at: QueuedAt) {
-        if let Some((queue, jobs)) = self.queue_mut(at)
+    pub(super) fn leave_queue(&mut self, task: TaskId, queue_id: QueueId) {
+        if let Some((queue, jobs)) = self.queue_mut(queue_id)
             && let Some(record) = jobs.get(task)
         {
-            queue.mark_removed((record.priority, task), |task| is_queued(jobs, at, task));
+            queue.mark_removed((record.priority, task), |task| is_queued(jobs, queue_id, task));
         }
-        self.queue_changed(at);
+        self.queue_changed(queue_id);
     }
 
     /// Tells a worker to drop its copy of an output. The caller has removed the worker from the record.
     pub(super) fn free(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64, effects: &mut Outputs) {
-        self.remove_held(slot, nbytes);
+        self.remove_output(slot, nbytes);
         self.send_free(slot, task, effects);
     }
 
@@ -364,17 +368,17 @@ impl ClusterState {
         }
     }
 
-    fn remove_held(&mut self, slot: PoolSlot, nbytes: u64) {
-        if self.pool.remove_held(slot, nbytes) {
+    fn remove_output(&mut self, slot: PoolSlot, nbytes: u64) {
+        if self.pool.remove_output(slot, nbytes) {
             let jobs = &self.jobs;
-            self.pool.compact_held(slot, |task| match jobs.get(task).map(|record| &record.state) {
+            self.pool.compact_outputs(slot, |task| match jobs.get(task).map(|record| &record.state) {
                 Some(StateData::Memory { holders, .. }) => holders.contains(&slot),
                 _ => false,
             });
         }
     }
 
-    /// Makes a task ready that is not being computed. As far as is known, its inputs are finished.
+    /// Marks an unassigned task as ready. Its inputs must be in memory.
     pub(super) fn make_ready(&mut self, task: TaskId) {
         self.jobs.set_state(task, StateData::Waiting { unfinished: 0 });
         self.pending.ready.push(task);
@@ -394,7 +398,7 @@ impl ClusterState {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let Some(record) = job.remove(task.index) else { return };
         self.live -= 1;
-        self.classes.leave(record.class);
+        self.classes.release(record.class);
         self.failures.forget_task(task);
         for input in record.inputs {
             job.drop_dependent(input);
@@ -418,8 +422,9 @@ impl ClusterState {
 }
 
 /// True if the task is in this queue.
-pub(super) fn is_queued(jobs: &JobTable, at: QueuedAt, task: TaskId) -> bool {
-    matches!(jobs.get(task).map(|record| &record.state), Some(StateData::Queued { at: queued_at }) if *queued_at == at)
+pub(super) fn is_queued(jobs: &JobTable, queue_id: QueueId, task: TaskId) -> bool {
+    let state = jobs.get(task).map(|record| &record.state);
+    matches!(state, Some(StateData::Queued { queue_id: current }) if *current == queue_id)
 }
 
 /// True if the task waits for a worker that may run it.

@@ -157,11 +157,12 @@ impl Scheduler {
 impl ClusterState {
     pub(super) fn has_what(&self, worker: WorkerId) -> Vec<TaskId> {
         let Some(slot) = self.pool.slot(worker) else { return Vec::new() };
-        let Some(entry) = self.pool.get(slot) else { return Vec::new() };
-        let mut held: Vec<TaskId> = entry.held().iter().copied().filter(|task| self.is_held(slot, *task)).collect();
-        held.sort_unstable();
-        held.dedup();
-        held
+        let Some(pool_worker) = self.pool.get(slot) else { return Vec::new() };
+        let mut tasks: Vec<TaskId> =
+            pool_worker.outputs().iter().copied().filter(|task| self.has_output(slot, *task)).collect();
+        tasks.sort_unstable();
+        tasks.dedup();
+        tasks
     }
 
     pub(super) fn nbytes(&self, task: TaskId) -> Option<u64> {
@@ -185,7 +186,7 @@ impl ClusterState {
         holders.iter().filter_map(|slot| self.pool.get(*slot).map(|worker| worker.id))
     }
 
-    pub(super) fn is_held(&self, slot: PoolSlot, task: TaskId) -> bool {
+    pub(super) fn has_output(&self, slot: PoolSlot, task: TaskId) -> bool {
         match self.jobs.get(task).map(|record| &record.state) {
             Some(StateData::Memory { holders, .. }) => holders.contains(&slot),
             _ => false,
@@ -199,7 +200,7 @@ fn view_worker(worker: &PoolWorker) -> WorkerView {
         info: worker.info.clone(),
         processing: worker.processing.len(),
         queued: worker.queue.len(),
-        outputs: worker.held_live,
+        outputs: worker.output_count,
         nbytes: worker.nbytes,
         occupancy_us: worker.occupancy_us,
     }

@@ -16,7 +16,7 @@ use super::classes::ClassId;
 use super::cluster_state::ClusterState;
 use super::kinds::is_label;
 use super::pool::{NBYTES_MAX, PoolSlot};
-use super::record::{ProcessingPhase, QueuedAt, StateData};
+use super::record::{ProcessingPhase, QueueId, StateData};
 use super::transitions::{is_queued, is_unrunnable};
 use super::usage::claim_us;
 
@@ -40,12 +40,12 @@ impl Scheduler {
         for client in self.clients.keys() {
             effects.send_to_client(*client, ToClient::Worker { worker, info: info.clone() });
         }
-        let open_classes = self.cluster.classes.count_open_to(self.cluster.pool.len());
+        let universal_classes = self.cluster.classes.count_met_by_all(self.cluster.pool.len());
         let slot = self.cluster.pool.insert(worker, info, protocol, self.cluster.now);
         if let Some(worker) = self.cluster.pool.get(slot) {
             self.cluster.classes.add_worker(slot, worker);
         }
-        if self.cluster.classes.count_open_to(self.cluster.pool.len()) < open_classes {
+        if self.cluster.classes.count_met_by_all(self.cluster.pool.len()) < universal_classes {
             // This worker lacks a capability that tasks in the shared queues may need.
             self.cluster.drain_shared_queues();
         }
@@ -61,12 +61,12 @@ impl Scheduler {
         let Some(slot) = self.cluster.pool.slot(worker) else { return };
         let jobs = &self.cluster.jobs;
         let mut queued = match self.cluster.pool.get_mut(slot) {
-            Some(entry) => entry.queue.drain(|task| is_queued(jobs, QueuedAt::Worker(slot), task)),
+            Some(entry) => entry.queue.drain(|task| is_queued(jobs, QueueId::Worker(slot), task)),
             None => Vec::new(),
         };
-        let Some(gone) = self.cluster.pool.remove(slot) else { return };
+        let Some(lost_worker) = self.cluster.pool.remove(slot) else { return };
         if self.cluster.pool.is_empty() {
-            queued.extend(self.cluster.roots.drain(|task| is_queued(jobs, QueuedAt::Roots, task)));
+            queued.extend(self.cluster.roots.drain(|task| is_queued(jobs, QueueId::Roots, task)));
         }
         for (_, other) in self.cluster.pool.iter() {
             effects.send_to_worker(other.id, ToWorker::WorkerGone { worker });
@@ -80,7 +80,7 @@ impl Scheduler {
             self.cluster.make_ready(task);
         }
         let mut exhausted = Vec::new();
-        for task in &gone.processing {
+        for task in &lost_worker.processing {
             let Some(StateData::Processing { phase, .. }) = self.cluster.jobs.get(*task).map(|record| &record.state)
             else {
                 continue;
@@ -99,12 +99,12 @@ impl Scheduler {
                 }
             }
         }
-        self.orphans.drop_at(slot);
+        self.orphans.remove_worker(slot);
         self.cluster.drop_pins(slot);
         self.cluster.failures.forget_worker(slot, worker);
         self.cancel_transfers_of(slot, effects);
         let mut lost = Vec::new();
-        for task in gone.held() {
+        for task in lost_worker.outputs() {
             if self.drop_holder(*task, slot) == Some(true) {
                 lost.push(*task);
             }
@@ -121,14 +121,14 @@ impl Scheduler {
             self.fail(task, Arc::new(failure), effects);
         }
         self.recompute_lost(&lost, effects);
-        self.keep_last_workers(effects);
+        self.abort_retirements_if_none_remain(effects);
         self.cluster.pool.reuse(slot);
     }
 
     pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: WorkerMessage, effects: &mut Outputs) {
         let Some(slot) = self.cluster.pool.slot(worker) else { return };
         match message {
-            WorkerMessage::Base(message) => self.on_released_report(slot, message, effects),
+            WorkerMessage::Base(message) => self.on_base_worker_message(slot, message, effects),
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
             WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
@@ -138,7 +138,7 @@ impl Scheduler {
         }
     }
 
-    fn on_released_report(&mut self, slot: PoolSlot, message: FromWorker, effects: &mut Outputs) {
+    fn on_base_worker_message(&mut self, slot: PoolSlot, message: FromWorker, effects: &mut Outputs) {
         match message {
             FromWorker::Finished { task, attempt, nbytes, run_us, inline } => {
                 self.on_finished(slot, task, attempt, nbytes, run_us, inline, effects);
@@ -280,13 +280,13 @@ impl Scheduler {
             return;
         }
         self.cluster.unassign_task(task, effects);
-        let is_free = self.cluster.is_free_fallback(task, slot);
+        let is_free_fallback = self.cluster.is_free_fallback(task, slot);
         let Some(record) = self.cluster.jobs.get_mut(task) else { return };
-        let is_lost = self.cluster.rules.survives_processes && has_process_ended && !is_free;
+        let is_lost = self.cluster.rules.retries_after_process_exit && has_process_ended && !is_free_fallback;
         record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
-        let is_excused = is_free || (is_lost && u32::from(record.workers_lost) <= self.allowed_failures);
-        let is_retried = is_excused || record.retries_left > 0;
-        record.retries_left -= u16::from(is_retried && !is_excused);
+        let is_free_retry = is_free_fallback || (is_lost && u32::from(record.workers_lost) <= self.allowed_failures);
+        let is_retried = is_free_retry || record.retries_left > 0;
+        record.retries_left -= u16::from(is_retried && !is_free_retry);
         let (kind, workers_lost) = (record.kind, record.workers_lost);
         self.cluster.record_failure(task, slot, &failure.cause, is_retried, effects);
         if is_retried {
@@ -352,12 +352,12 @@ impl Scheduler {
             self.cluster.pool.get_mut(slot).is_some_and(|worker| worker.is_drop_pending(task, frees_heard));
         let is_pinned = self.cluster.pin_of(task).is_some();
         let Some(record) = self.cluster.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
-        let is_other = record.attempt != attempt;
+        let is_other_attempt = record.attempt != attempt;
         if let StateData::Memory { nbytes, holders } = &mut record.state {
             if !holders.contains(&slot) {
                 // The worker is about to drop the replica, has the output of another attempt, or must not keep it.
                 // Treat the transfer as failed.
-                if is_drop_pending || is_other || is_pinned {
+                if is_drop_pending || is_other_attempt || is_pinned {
                     if !is_drop_pending {
                         self.cluster.send_free(slot, task, effects);
                     }
@@ -365,7 +365,7 @@ impl Scheduler {
                 }
                 holders.push(slot);
                 let nbytes = *nbytes;
-                self.cluster.pool.hold(slot, task, nbytes);
+                self.cluster.pool.add_output(slot, task, nbytes);
             }
             self.on_transfer_done(slot, task, effects);
             // The copy may have come to a retiring worker.
@@ -397,7 +397,7 @@ impl ClusterState {
     pub(super) fn drain_queue_of(&mut self, slot: PoolSlot) {
         let jobs = &self.jobs;
         let Some(worker) = self.pool.get_mut(slot) else { return };
-        let queued = worker.queue.drain(|task| is_queued(jobs, QueuedAt::Worker(slot), task));
+        let queued = worker.queue.drain(|task| is_queued(jobs, QueueId::Worker(slot), task));
         self.pool.queue_changed(slot);
         for task in queued {
             self.make_ready(task);
@@ -410,7 +410,7 @@ impl ClusterState {
             self.drain_queue_of(slot);
         }
         let jobs = &self.jobs;
-        for task in self.roots.drain(|task| is_queued(jobs, QueuedAt::Roots, task)) {
+        for task in self.roots.drain(|task| is_queued(jobs, QueueId::Roots, task)) {
             self.make_ready(task);
         }
     }
@@ -429,7 +429,7 @@ impl ClusterState {
         for id in orphaned {
             let jobs = &self.jobs;
             if let Some(class) = self.classes.get_mut(id) {
-                tasks.extend(class.queue.drain(|task| is_queued(jobs, QueuedAt::Class(id), task)));
+                tasks.extend(class.queue.drain(|task| is_queued(jobs, QueueId::Class(id), task)));
             }
             self.classes.queue_changed(id);
         }

@@ -14,13 +14,13 @@ use crate::wire::FromWorker;
 use super::inputs::ValueInfo;
 use super::{AssignedState, Effect, Execution, Outcome, Worker};
 
-/// The maximum number of tasks that are dispatched immediately for each thread, however short they are.
+/// The maximum number of tasks dispatched to the executor per thread, however short they are.
 pub const HANDED_OUT_PER_THREAD_MAX: u32 = 256;
 
 /// The amount of work that is dispatched before a thread is free for it.
 #[derive(Debug, Default)]
 pub(super) struct DispatchBudget {
-    /// The amount of each thread's time, in microseconds; 0 to dispatch only to free threads.
+    /// The budget per thread, in microseconds; 0 to dispatch only to free threads.
     pub(super) micros: u64,
     /// The running mean of the run times, in nanoseconds; `None` before the first task has ended.
     mean_ns: Option<u64>,
@@ -45,12 +45,12 @@ impl DispatchBudget {
     }
 }
 
-/// A task on a thread.
+/// A task that was dispatched to the executor.
 #[derive(Debug)]
 pub(super) struct RunningTask {
     /// The attempt under which the task was dispatched.
     pub(super) attempt: Attempt,
-    pub(super) fate: ResultFate,
+    pub(super) result_policy: ResultPolicy,
     /// True if the task waits for tasks that it has submitted, and has no slot.
     pub(super) is_suspended: bool,
     /// The attempt with a pending steal request, until the executor reports whether the task has started.
@@ -63,9 +63,9 @@ pub(super) struct RunningTask {
     pub(super) requirements: Option<Arc<Requirements>>,
 }
 
-/// What happens to the result of a running task.
+/// How the result of a running task is handled.
 #[derive(Debug)]
-pub(super) enum ResultFate {
+pub(super) enum ResultPolicy {
     /// The result is reported. There is an assignment, which has the inputs.
     Reported,
     /// The result is dropped. The assignment was cancelled, and the thread was told to stop.
@@ -78,7 +78,7 @@ pub(super) enum ResultFate {
 impl RunningTask {
     /// True if the assignment was cancelled and the thread is not done with it.
     pub(super) fn is_dropped(&self) -> bool {
-        matches!(self.fate, ResultFate::Dropped { .. })
+        matches!(self.result_policy, ResultPolicy::Dropped { .. })
     }
 
     /// True if the task uses some of the worker's resources.
@@ -95,13 +95,13 @@ impl Worker {
     }
 
     /// The number of tasks that have a slot, including those that were dispatched before a thread was free.
-    pub(super) fn slots_taken(&self) -> usize {
+    pub(super) fn occupied_slots(&self) -> usize {
         self.running.len() - self.suspended
     }
 
     /// True if some of the tasks that were dispatched still wait for a thread.
     pub(super) fn may_have_unstarted(&self) -> bool {
-        self.slots_taken() > self.config.nthreads as usize
+        self.occupied_slots() > self.config.nthreads as usize
     }
 
     pub(super) fn start_executions(&mut self, effects: &mut WorkerEffects) {
@@ -115,15 +115,15 @@ impl Worker {
             self.has_recalled_for_job = true;
             self.recall_unstarted(effects);
         }
-        while !self.status.is_paused() && self.slots_taken() < dispatched_max {
+        while !self.status.is_paused() && self.occupied_slots() < dispatched_max {
             let Some(entry @ (_, task, serial)) = self.ready.peek() else { break };
             let assigned = self.assignments.get(&task);
-            let assigned = assigned.filter(|it| it.serial == serial && it.state == AssignedState::Ready);
+            let assigned = assigned.filter(|current| current.serial == serial && current.state == AssignedState::Ready);
             let Some(assigned) = assigned else {
                 self.ready.pop();
                 continue;
             };
-            if assigned.timeout_ms > 0 && self.slots_taken() >= self.config.nthreads as usize {
+            if assigned.timeout_ms > 0 && self.occupied_slots() >= self.config.nthreads as usize {
                 break;
             }
             let has_capacity = self.has_resources_for(&assigned.requirements);
@@ -138,18 +138,18 @@ impl Worker {
 
     /// Recalls the unstarted tasks with a lower user priority than this one. They are dispatched again in the order in
     /// which they return, after the task that overtakes them.
-    fn recall_lower_priority(&mut self, user: i32, effects: &mut WorkerEffects) {
+    fn recall_lower_priority(&mut self, user_priority: i32, effects: &mut WorkerEffects) {
         if !self.may_have_unstarted() {
             return;
         }
-        self.dispatched_user_max = user;
-        let later = self.running.iter().filter_map(|(task, running)| {
+        self.dispatched_user_max = user_priority;
+        let lower_priority = self.running.iter().filter_map(|(task, running)| {
             let priority = self.assignments.get(task)?.priority;
-            (priority.user > user && !running.is_suspended).then_some((priority, *task, running.attempt))
+            (priority.user > user_priority && !running.is_suspended).then_some((priority, *task, running.attempt))
         });
-        let mut later: Vec<_> = later.collect();
-        later.sort_unstable();
-        effects.extend(later.into_iter().map(|(_, task, attempt)| Effect::TakeBack { task, attempt }));
+        let mut lower_priority: Vec<_> = lower_priority.collect();
+        lower_priority.sort_unstable();
+        effects.extend(lower_priority.into_iter().map(|(_, task, attempt)| Effect::TakeBack { task, attempt }));
     }
 
     fn dispatch_task(&mut self, task: TaskId, effects: &mut WorkerEffects) {
@@ -160,7 +160,7 @@ impl Worker {
         let timeout_us = u64::from(assigned.timeout_ms) * 1000;
         let running = RunningTask {
             attempt: assigned.attempt,
-            fate: ResultFate::Reported,
+            result_policy: ResultPolicy::Reported,
             is_suspended: false,
             steal_request: None,
             timeout_ms: assigned.timeout_ms,
@@ -206,16 +206,16 @@ impl Worker {
     ) {
         let Some(running) = self.remove_running(task, attempt) else { return };
         // The run time of a cancelled task is not representative.
-        if matches!(running.fate, ResultFate::Reported) {
+        if matches!(running.result_policy, ResultPolicy::Reported) {
             self.dispatch_budget.measure(run_us);
         }
-        match running.fate {
-            ResultFate::Reported => self.on_result(task, run_us, outcome, effects),
-            ResultFate::Dropped { inputs } => {
+        match running.result_policy {
+            ResultPolicy::Reported => self.on_result(task, run_us, outcome, effects),
+            ResultPolicy::Dropped { inputs } => {
                 self.release_inputs(&inputs, effects);
                 self.drop_result(task, attempt, outcome, effects);
             }
-            ResultFate::Abandoned => {
+            ResultPolicy::Abandoned => {
                 if let Outcome::Stored { nbytes, .. } = outcome {
                     self.on_written(task, ValueInfo { attempt, nbytes }, effects);
                 }
@@ -258,7 +258,7 @@ impl Worker {
             output.value = value;
         } else {
             let missing = self.missing.get(&task);
-            let is_needed = missing.is_some_and(|missing| missing.users > 0);
+            let is_needed = missing.is_some_and(|missing| missing.ref_count > 0);
             let is_acquired = missing.is_some_and(|missing| missing.is_acquired);
             self.put_in_memory(task, value, !is_needed, effects);
             if is_needed && !is_acquired {
@@ -270,7 +270,7 @@ impl Worker {
 
     /// Handles the suspension of a task, which frees its slot.
     pub(super) fn on_suspended(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
-        let running = self.running.get_mut(&task).filter(|it| it.attempt == attempt && !it.is_suspended);
+        let running = self.running.get_mut(&task).filter(|current| current.attempt == attempt && !current.is_suspended);
         let Some(running) = running else { return };
         running.is_suspended = true;
         self.suspended += 1;
@@ -279,7 +279,10 @@ impl Worker {
 
     /// Tells the scheduler if an assigned task is suspended.
     pub(super) fn report_if_suspended(&mut self, task: TaskId, effects: &mut WorkerEffects) {
-        if self.running.get(&task).is_some_and(|it| it.is_suspended && matches!(it.fate, ResultFate::Reported))
+        if self
+            .running
+            .get(&task)
+            .is_some_and(|current| current.is_suspended && matches!(current.result_policy, ResultPolicy::Reported))
             && let Some(assigned) = self.assignments.get(&task)
         {
             effects.push(Effect::ToScheduler(FromWorker::Suspended { task, attempt: assigned.attempt }));
@@ -288,11 +291,11 @@ impl Worker {
 
     /// Gives a task its slot again, whether or not one is free.
     pub(super) fn on_resumed(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
-        let running = self.running.get_mut(&task).filter(|it| it.attempt == attempt && it.is_suspended);
+        let running = self.running.get_mut(&task).filter(|current| current.attempt == attempt && current.is_suspended);
         let Some(running) = running else { return };
         running.is_suspended = false;
         self.suspended -= 1;
-        if matches!(running.fate, ResultFate::Reported)
+        if matches!(running.result_policy, ResultPolicy::Reported)
             && let Some(assigned) = self.assignments.get(&task)
         {
             effects.push(Effect::ToScheduler(FromWorker::Resumed { task, attempt: assigned.attempt }));
@@ -309,30 +312,30 @@ impl Worker {
         effects.extend(dispatched.into_iter().map(|(task, attempt)| Effect::TakeBack { task, attempt }));
     }
 
-    /// Handles the executor's reply to a recall. A task that had not started is handled according to its current fate.
-    pub(super) fn on_taken_back(
+    /// Handles the executor's reply to a recall. An unstarted task is handled according to its [`ResultPolicy`].
+    pub(super) fn on_recall_reply(
         &mut self,
         task: TaskId,
         attempt: Attempt,
         execution: Option<Execution>,
         effects: &mut WorkerEffects,
     ) {
-        let Some(execution) = execution else { return self.on_not_taken_back(task, attempt, effects) };
+        let Some(execution) = execution else { return self.on_recall_failed(task, attempt, effects) };
         let Some(running) = self.remove_running(task, attempt) else { return };
-        match running.fate {
-            ResultFate::Reported => self.on_unstarted(task, running.steal_request, execution, effects),
-            ResultFate::Dropped { inputs } => {
+        match running.result_policy {
+            ResultPolicy::Reported => self.on_unstarted(task, running.steal_request, execution, effects),
+            ResultPolicy::Dropped { inputs } => {
                 self.release_inputs(&inputs, effects);
                 self.free_if_released(task, effects);
             }
-            ResultFate::Abandoned => self.end_stale(task, effects),
+            ResultPolicy::Abandoned => self.end_stale(task, effects),
         }
     }
 
-    fn on_not_taken_back(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
+    fn on_recall_failed(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.attempt == attempt) else { return };
         let steal_request = running.steal_request.take();
-        if let Some(assigned) = self.assignments.get(&task).filter(|it| Some(it.attempt) == steal_request) {
+        if let Some(assigned) = self.assignments.get(&task).filter(|current| Some(current.attempt) == steal_request) {
             let attempt = assigned.attempt;
             effects.push(Effect::ToScheduler(FromWorker::StealAnswer { task, attempt, given: false }));
         }

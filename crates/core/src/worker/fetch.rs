@@ -19,9 +19,9 @@ const FETCH_TASKS_MAX: usize = 1_000;
 pub(super) struct PeerWorker {
     node: NodeId,
     /// The outputs to request from this peer. Entries may be stale: already here, or in flight from another peer.
-    wanted: BinaryHeap<Reverse<(Priority, TaskId)>>,
+    queue: BinaryHeap<Reverse<(Priority, TaskId)>>,
     /// The peer's priority in `fetchable_peers`; `None` if it is not in that set.
-    pub(super) listed: Option<Priority>,
+    pub(super) fetch_priority: Option<Priority>,
 }
 
 /// A fetch in progress.
@@ -35,7 +35,7 @@ pub(super) struct FetchBatch {
 
 impl Worker {
     pub(super) fn on_peer(&mut self, worker: WorkerId, node: NodeId) {
-        // The scheduler also names this worker itself, which never asks itself for anything.
+        // The scheduler also introduces this worker to itself. It is not a peer.
         if node == self.config.node {
             self.own_id = Some(worker);
             return;
@@ -43,13 +43,13 @@ impl Worker {
         if self.peers.contains_key(&worker) {
             return;
         }
-        self.peers.insert(worker, PeerWorker { node, wanted: BinaryHeap::new(), listed: None });
+        self.peers.insert(worker, PeerWorker { node, queue: BinaryHeap::new(), fetch_priority: None });
         // A scheduler introduces a worker before it names it as a holder. If the order is wrong, the outputs are queued
         // now.
-        let mentioned = self.missing.iter().filter(|entry| entry.1.untried.contains(&worker)).map(|entry| *entry.0);
-        let mut mentioned: Vec<TaskId> = mentioned.collect();
-        mentioned.sort_unstable();
-        for task in mentioned {
+        let tasks = self.missing.iter().filter(|entry| entry.1.untried.contains(&worker)).map(|entry| *entry.0);
+        let mut tasks: Vec<TaskId> = tasks.collect();
+        tasks.sort_unstable();
+        for task in tasks {
             self.enqueue(task);
         }
     }
@@ -57,10 +57,10 @@ impl Worker {
     /// Removes a worker that is gone. A fetch from it that is in progress will end with an event, like any other.
     pub(super) fn on_peer_gone(&mut self, worker: WorkerId, effects: &mut WorkerEffects) {
         let Some(peer) = self.peers.remove(&worker) else { return };
-        if let Some(priority) = peer.listed {
+        if let Some(priority) = peer.fetch_priority {
             self.fetchable_peers.remove(&(priority, worker));
         }
-        for Reverse((_, task)) in peer.wanted.into_sorted_vec().into_iter().rev() {
+        for Reverse((_, task)) in peer.queue.into_sorted_vec().into_iter().rev() {
             if let Some(missing) = self.missing.get_mut(&task)
                 && let Some(position) = missing.untried.iter().position(|holder| *holder == worker)
             {
@@ -79,11 +79,11 @@ impl Worker {
         let entry = (missing.priority, task);
         for holder in &missing.untried {
             let Some(peer) = self.peers.get_mut(holder) else { continue };
-            peer.wanted.push(Reverse(entry));
-            let comes_first = peer.listed.is_none_or(|listed| entry.0 < listed);
+            peer.queue.push(Reverse(entry));
+            let comes_first = peer.fetch_priority.is_none_or(|fetch_priority| entry.0 < fetch_priority);
             if comes_first && !self.batches.contains_key(holder) {
-                if let Some(listed) = peer.listed.replace(entry.0) {
-                    self.fetchable_peers.remove(&(listed, *holder));
+                if let Some(fetch_priority) = peer.fetch_priority.replace(entry.0) {
+                    self.fetchable_peers.remove(&(fetch_priority, *holder));
                 }
                 self.fetchable_peers.insert((entry.0, *holder));
             }
@@ -103,7 +103,7 @@ impl Worker {
         while !self.status.is_paused() && self.fetches_len() < self.config.fetches_max {
             let Some((_, worker)) = self.fetchable_peers.pop_first() else { break };
             let Some(peer) = self.peers.get_mut(&worker) else { continue };
-            peer.listed = None;
+            peer.fetch_priority = None;
             let node = peer.node;
             let tasks = self.next_batch(worker);
             if !tasks.is_empty() {
@@ -119,7 +119,7 @@ impl Worker {
         let mut tasks = Vec::new();
         let mut bytes: u64 = 0;
         while tasks.len() < FETCH_TASKS_MAX {
-            let Some(task) = self.first_wanted(worker) else { break };
+            let Some(task) = self.peek_request(worker) else { break };
             let Some(missing) = self.missing.get_mut(&task) else { break };
             bytes = bytes.saturating_add(missing.nbytes);
             if !tasks.is_empty() && bytes > self.config.fetch_bytes_max {
@@ -129,16 +129,16 @@ impl Worker {
             missing.untried.retain(|holder| *holder != worker);
             tasks.push((task, missing.attempt));
             if let Some(peer) = self.peers.get_mut(&worker) {
-                peer.wanted.pop();
+                peer.queue.pop();
             }
         }
         tasks
     }
 
     /// The highest-priority output to request from this peer. Stale entries are dropped from its queue.
-    fn first_wanted(&mut self, worker: WorkerId) -> Option<TaskId> {
+    fn peek_request(&mut self, worker: WorkerId) -> Option<TaskId> {
         let peer = self.peers.get_mut(&worker)?;
-        while let Some(Reverse((_, task))) = peer.wanted.peek() {
+        while let Some(Reverse((_, task))) = peer.queue.peek() {
             let is_wanted = self
                 .missing
                 .get(task)
@@ -146,18 +146,18 @@ impl Worker {
             if is_wanted {
                 return Some(*task);
             }
-            peer.wanted.pop();
+            peer.queue.pop();
         }
         None
     }
 
     /// Puts a peer back into `fetchable_peers` if there is anything to request from it.
     fn update_fetchable(&mut self, worker: WorkerId) {
-        self.first_wanted(worker);
+        self.peek_request(worker);
         let Some(peer) = self.peers.get_mut(&worker) else { return };
-        let first = peer.wanted.peek().map(|entry| entry.0.0);
-        if let Some(listed) = std::mem::replace(&mut peer.listed, first) {
-            self.fetchable_peers.remove(&(listed, worker));
+        let first = peer.queue.peek().map(|entry| entry.0.0);
+        if let Some(fetch_priority) = std::mem::replace(&mut peer.fetch_priority, first) {
+            self.fetchable_peers.remove(&(fetch_priority, worker));
         }
         if let Some(first) = first {
             self.fetchable_peers.insert((first, worker));
@@ -209,9 +209,9 @@ impl Worker {
 
     /// Handles an output that was written to the store, other than the result of an assignment.
     pub(super) fn on_written(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
-        let was_here = self.memory.contains_key(&task);
+        let was_stored = self.memory.contains_key(&task);
         let missing = self.missing.get(&task);
-        let is_needed = missing.is_some_and(|missing| missing.users > 0);
+        let is_needed = missing.is_some_and(|missing| missing.ref_count > 0);
         let is_acquired = missing.is_some_and(|missing| missing.is_acquired);
         let assigned = self.assignments.get(&task).map(|assigned| (assigned.attempt, assigned.state));
         match assigned {
@@ -227,7 +227,7 @@ impl Worker {
             Some((_, AssignedState::Executing)) => self.put_in_memory(task, value, !is_needed, effects),
             None => {
                 self.put_in_memory(task, value, !is_needed || task.is_part(), effects);
-                if is_needed && !was_here && !is_acquired && !task.is_part() {
+                if is_needed && !was_stored && !is_acquired && !task.is_part() {
                     self.send_replica_report(task, effects);
                 }
             }

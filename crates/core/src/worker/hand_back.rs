@@ -6,7 +6,7 @@ use crate::ids::{Attempt, TaskId};
 use crate::protocol::WorkerEffects;
 use crate::wire::FromWorker;
 
-use super::execute::ResultFate;
+use super::execute::ResultPolicy;
 use super::{AssignedState, Effect, Worker};
 
 impl Worker {
@@ -43,10 +43,13 @@ impl Worker {
         is_lost: impl Fn(TaskId) -> bool,
         effects: &mut WorkerEffects,
     ) {
-        let is_reported = self.running.get(&task).is_some_and(|running| matches!(running.fate, ResultFate::Reported));
-        let (Some(own), Some(assigned), true) = (self.own_id, self.assignments.get(&task), is_reported) else { return };
+        let is_reported =
+            self.running.get(&task).is_some_and(|running| matches!(running.result_policy, ResultPolicy::Reported));
+        let (Some(own_id), Some(assigned), true) = (self.own_id, self.assignments.get(&task), is_reported) else {
+            return;
+        };
         let lost = assigned.inputs.iter().filter(|input| is_lost(**input));
-        let missing: Vec<_> = lost.map(|input| (input.whole(), smallvec![own])).collect();
+        let missing: Vec<_> = lost.map(|input| (input.whole(), smallvec![own_id])).collect();
         let assigned_attempt = assigned.attempt;
         if missing.is_empty() || self.remove_running(task, attempt).is_none() {
             return;

@@ -10,7 +10,7 @@ use crate::wire::{FromWorker, InputAt, Priority};
 use super::{AssignedState, Effect, Worker};
 
 /// The length above which dropped assignments are removed from a list of waiting ones.
-const WAITING_COMPACTED_MIN: usize = 16;
+const COMPACTION_THRESHOLD: usize = 16;
 
 /// The attempt and size of a value.
 #[derive(Clone, Copy, Debug)]
@@ -25,12 +25,12 @@ pub(super) struct ValueInfo {
 pub(super) struct StoredOutput {
     /// The attempt and size of the value that was written last.
     pub(super) value: ValueInfo,
-    /// The number of times that assignments, and cancelled tasks on a thread, name the output as an input.
-    pub(super) users: u32,
+    /// The number of references to the output as an input, from assignments and from cancelled tasks that still run.
+    pub(super) ref_count: u32,
     /// True if the output is dropped as soon as nothing needs or writes it. That applies to every part.
     pub(super) is_released: bool,
     /// The registration in which the scheduler last asked to list the output in the registry; 0 if it is not listed.
-    pub(super) listed: u32,
+    pub(super) listed_in_registration: u32,
 }
 
 /// An output that is not in the store, and is needed or being fetched.
@@ -48,9 +48,9 @@ pub(super) struct MissingInput {
     pub(super) tried: SmallVec<[WorkerId; 2]>,
     /// True if the registry was searched since the scheduler last named a holder.
     pub(super) is_looked_up: bool,
-    /// The number of times that assignments name the output as an input. It is 0 only while the output is being
-    /// fetched, or if the scheduler wants a copy.
-    pub(super) users: u32,
+    /// The number of references to the output as an input of an assignment. It is 0 only while the output is being
+    /// fetched, or if the scheduler has requested a replica.
+    pub(super) ref_count: u32,
     /// True if the scheduler has requested a replica here and waits for the reply.
     pub(super) is_acquired: bool,
     /// The waiting assignments with their serial numbers, once per reference to the output. Entries may be stale.
@@ -68,20 +68,20 @@ pub(super) enum FetchState {
     /// A request to this peer is in flight.
     Flight { from: WorkerId },
     /// The output is being fetched from the nodes that the registry lists.
-    Sought,
+    Lookup,
 }
 
 impl FetchState {
     /// True if the output may come into the store at any moment.
     pub(super) fn is_in_flight(self) -> bool {
-        matches!(self, FetchState::Flight { .. } | FetchState::Sought)
+        matches!(self, FetchState::Flight { .. } | FetchState::Lookup)
     }
 }
 
 impl MissingInput {
     /// True if the output stays once it is here.
     pub(super) fn is_wanted(&self) -> bool {
-        self.users > 0 || self.is_acquired
+        self.ref_count > 0 || self.is_acquired
     }
 }
 
@@ -99,13 +99,13 @@ impl Worker {
             untried: SmallVec::new(),
             tried: SmallVec::new(),
             is_looked_up: false,
-            users: 0,
+            ref_count: 0,
             is_acquired: false,
             waiting: SmallVec::new(),
         });
         match waiter {
             Some(waiter) => {
-                missing.users += 1;
+                missing.ref_count += 1;
                 missing.waiting.push(waiter);
             }
             None => missing.is_acquired = true,
@@ -135,12 +135,17 @@ impl Worker {
         is_released: bool,
         effects: &mut WorkerEffects,
     ) {
-        let output = self.memory.entry(task).or_insert(StoredOutput { value, users: 0, is_released, listed: 0 });
+        let output = self.memory.entry(task).or_insert(StoredOutput {
+            value,
+            ref_count: 0,
+            is_released,
+            listed_in_registration: 0,
+        });
         output.value = value;
         output.is_released &= is_released;
         let Some(missing) = self.missing.get_mut(&task) else { return };
         let mut is_acquired = false;
-        output.users += std::mem::take(&mut missing.users);
+        output.ref_count += std::mem::take(&mut missing.ref_count);
         if std::mem::take(&mut missing.is_acquired) {
             output.is_released = false;
             is_acquired = true;
@@ -184,13 +189,13 @@ impl Worker {
     pub(super) fn release_inputs(&mut self, inputs: &[TaskId], effects: &mut WorkerEffects) {
         for input in inputs {
             if let Some(output) = self.memory.get_mut(input) {
-                output.users -= 1;
+                output.ref_count -= 1;
                 self.free_if_released(*input, effects);
             } else if let Some(missing) = self.missing.get_mut(input) {
-                missing.users -= 1;
+                missing.ref_count -= 1;
                 if !missing.is_wanted() && !missing.state.is_in_flight() {
                     self.missing.remove(input);
-                } else if missing.waiting.len() > WAITING_COMPACTED_MIN + 2 * missing.users as usize {
+                } else if missing.waiting.len() > COMPACTION_THRESHOLD + 2 * missing.ref_count as usize {
                     let assignments = &self.assignments;
                     missing.waiting.retain(|(task, serial)| {
                         assignments.get(task).is_some_and(|assigned| assigned.serial == *serial)
@@ -209,7 +214,7 @@ impl Worker {
     }
 
     pub(super) fn free_if_released(&mut self, task: TaskId, effects: &mut WorkerEffects) {
-        let is_due = self.memory.get(&task).is_some_and(|output| output.is_released && output.users == 0);
+        let is_due = self.memory.get(&task).is_some_and(|output| output.is_released && output.ref_count == 0);
         if is_due && !self.may_be_written(task) {
             self.memory.remove(&task);
             effects.push(Effect::Free { task });
@@ -222,7 +227,7 @@ impl Worker {
         if !std::mem::take(&mut missing.is_acquired) {
             return;
         }
-        if missing.users == 0 && !missing.state.is_in_flight() {
+        if missing.ref_count == 0 && !missing.state.is_in_flight() {
             self.missing.remove(&task);
         }
         effects.push(Effect::ToScheduler(FromWorker::NotAcquired { task }));
@@ -230,7 +235,7 @@ impl Worker {
 
     /// Fails the assignments that wait for an output which cannot be stored here. Its holders still have it, so neither
     /// another fetch nor another run would help.
-    pub(super) fn on_no_room(&mut self, input: TaskId, message: &str, effects: &mut WorkerEffects) {
+    pub(super) fn on_store_full(&mut self, input: TaskId, message: &str, effects: &mut WorkerEffects) {
         self.end_acquisition(input, effects);
         let Some(missing) = self.missing.get_mut(&input) else { return };
         for (task, serial) in std::mem::take(&mut missing.waiting) {

@@ -9,14 +9,14 @@ use crate::protocol::WorkerEffects;
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{FromWorker, WorkerStatus};
 
-use super::execute::{ResultFate, RunningTask};
+use super::execute::{ResultPolicy, RunningTask};
 use super::{Effect, Worker};
 
 /// The shortest time between two reports of a status that has not changed much, in microseconds.
 const STATUS_INTERVAL_US: u64 = 1_000_000;
 
 /// The time after which a cancelled task loses its slot although it has not ended, in microseconds.
-const STOPPING_US_MAX: u64 = 5_000_000;
+const CANCEL_GRACE_US: u64 = 5_000_000;
 
 /// The amounts of the worker's resources that running tasks use.
 #[derive(Debug, Default)]
@@ -27,24 +27,24 @@ impl ResourcesInUse {
     /// gets it exclusively: the scheduler has placed the task here, and it would otherwise wait forever.
     fn has_resources_for(&self, requirements: &Requirements, resources: &Resources) -> bool {
         requirements.resources.iter().all(|(name, amount)| {
-            let taken = self.0.get(name).map_or(0, |taken| taken.0);
-            let all = resources.get(name).map_or(0, |all| all.0);
-            taken == 0 || amount.0 == 0 || taken.checked_add(amount.0).is_some_and(|sum| sum <= all)
+            let in_use = self.0.get(name).map_or(0, |in_use| in_use.0);
+            let total = resources.get(name).map_or(0, |total| total.0);
+            in_use == 0 || amount.0 == 0 || in_use.checked_add(amount.0).is_some_and(|sum| sum <= total)
         })
     }
 
-    fn take(&mut self, requirements: &Requirements) {
+    fn acquire(&mut self, requirements: &Requirements) {
         for (name, amount) in requirements.resources.iter().filter(|entry| entry.1.0 > 0) {
-            let taken = self.0.entry(name.clone()).or_default();
-            taken.0 = taken.0.saturating_add(amount.0);
+            let in_use = self.0.entry(name.clone()).or_default();
+            in_use.0 = in_use.0.saturating_add(amount.0);
         }
     }
 
     fn release(&mut self, requirements: &Requirements) {
         for (name, amount) in &requirements.resources {
-            let Some(taken) = self.0.get_mut(name) else { continue };
-            taken.0 = taken.0.saturating_sub(amount.0);
-            if taken.0 == 0 {
+            let Some(in_use) = self.0.get_mut(name) else { continue };
+            in_use.0 = in_use.0.saturating_sub(amount.0);
+            if in_use.0 == 0 {
                 self.0.remove(name);
             }
         }
@@ -101,7 +101,7 @@ impl Worker {
 
     pub(super) fn acquire_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
         if let Some(required) = requirements {
-            self.resources_in_use.take(required);
+            self.resources_in_use.acquire(required);
         }
     }
 
@@ -150,7 +150,8 @@ impl Worker {
 
     /// Restarts a running task's timeout from `now`. A cancelled or abandoned task gets no more time.
     pub fn restart_time_limit(&mut self, now: Time, task: TaskId, attempt: Attempt) {
-        let is_wanted = |it: &&mut RunningTask| it.attempt == attempt && matches!(it.fate, ResultFate::Reported);
+        let is_wanted =
+            |it: &&mut RunningTask| it.attempt == attempt && matches!(it.result_policy, ResultPolicy::Reported);
         let Some(running) = self.running.get_mut(&task).filter(is_wanted) else { return };
         let Some(deadline) = &mut running.deadline else { return };
         self.deadlines.remove(&(*deadline, task));
@@ -162,7 +163,7 @@ impl Worker {
     /// its thread returns, because a resource serves one task at a time.
     pub(super) fn set_cancel_deadline(&mut self, task: TaskId) {
         let Some(running) = self.running.get_mut(&task) else { return };
-        let latest = Time(self.now.0.saturating_add(STOPPING_US_MAX));
+        let latest = Time(self.now.0.saturating_add(CANCEL_GRACE_US));
         if running.has_resource() || running.deadline.is_some_and(|deadline| deadline <= latest) {
             return;
         }
@@ -188,7 +189,8 @@ impl Worker {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.has_resource()) else {
             return self.abandon(task, effects);
         };
-        if let ResultFate::Dropped { inputs } = std::mem::replace(&mut running.fate, ResultFate::Abandoned) {
+        if let ResultPolicy::Dropped { inputs } = std::mem::replace(&mut running.result_policy, ResultPolicy::Abandoned)
+        {
             *self.stale.entry(task).or_default() += 1;
             self.release_inputs(&inputs, effects);
         }
@@ -203,10 +205,10 @@ impl Worker {
         }
         effects.push(Effect::Abandon { task, attempt: running.attempt });
         let timeout_ms = running.timeout_ms;
-        let inputs = match std::mem::replace(&mut running.fate, ResultFate::Abandoned) {
-            ResultFate::Abandoned => return,
-            ResultFate::Dropped { inputs } => inputs,
-            ResultFate::Reported => {
+        let inputs = match std::mem::replace(&mut running.result_policy, ResultPolicy::Abandoned) {
+            ResultPolicy::Abandoned => return,
+            ResultPolicy::Dropped { inputs } => inputs,
+            ResultPolicy::Reported => {
                 let Some(assigned) = self.assignments.remove(&task) else { return };
                 let cause = FailureCause::TimedOut { timeout_ms };
                 let failure = TaskFailure { task, name: String::new(), node: Some(self.config.node), cause };

@@ -109,7 +109,7 @@ pub enum Event {
         /// The store's message.
         message: String,
     },
-    /// The search for an output ([`Effect::Seek`]) has ended.
+    /// A registry lookup ([`Effect::Seek`]) has completed.
     Sought {
         /// The task whose output it is.
         task: TaskId,
@@ -224,7 +224,7 @@ pub enum Effect {
         /// The task whose output it is.
         task: TaskId,
     },
-    /// Takes back a task that has not started. Answered by [`Event::TakenBack`] in any case.
+    /// Recalls a task that has not started. Always answered by [`Event::TakenBack`].
     TakeBack {
         /// The task.
         task: TaskId,
@@ -252,8 +252,8 @@ pub enum Effect {
     },
     /// Lets the node leave, as the scheduler allows: no data would be lost.
     Leave,
-    /// Looks for an output at the nodes that the registry names, one after the other, and fetches it into the store.
-    /// Answered by [`Event::Sought`]. The output of another attempt must not be taken.
+    /// A registry lookup: tries the nodes that the registry lists for an output, in turn, and fetches it into the
+    /// store. Answered by [`Event::Sought`]. The output of another attempt must not be accepted.
     Seek {
         /// The task whose output, or part of an output, is wanted.
         task: TaskId,
@@ -359,7 +359,7 @@ pub struct Worker {
     uses_registry: bool,
     /// The inputs that wait for a registry lookup. Entries may be stale.
     pending_lookups: BTreeSet<TaskId>,
-    /// The searches in progress.
+    /// The registry lookups in progress.
     lookups: BTreeMap<TaskId, RegistryLookup>,
     assignments: FixedMap<TaskId, AssignedTask>,
     /// The outputs and parts of outputs in the store.
@@ -463,10 +463,10 @@ impl Worker {
     /// Handles an event and appends its effects. Time never runs backwards here: a `now` that is earlier than in a
     /// previous event is ignored.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
-        self.apply_released(now, WorkerEvent::Base(event), effects);
+        self.apply_v10(now, WorkerEvent::Base(event), effects);
     }
 
-    fn apply_released(&mut self, now: Time, event: WorkerEvent, effects: &mut Vec<Effect>) {
+    fn apply_v10(&mut self, now: Time, event: WorkerEvent, effects: &mut Vec<Effect>) {
         let mut outputs = WorkerEffects::default();
         self.apply(now, event, &mut outputs);
         effects.extend(outputs.0.into_iter().filter_map(WorkerEffect::into_v10));
@@ -493,7 +493,7 @@ impl Worker {
             Event::FromScheduler(message) => self.on_scheduler_message(message, effects),
             Event::Fetched { from, outcome } => self.on_fetched(from, outcome, effects),
             Event::Sought { task, nbytes } => self.on_lookup_done(task, nbytes, effects),
-            Event::NoRoom { task, message } => self.on_no_room(task, &message, effects),
+            Event::NoRoom { task, message } => self.on_store_full(task, &message, effects),
             Event::Executed { task, attempt, run_us, outcome } => {
                 self.on_executed(task, attempt, run_us, outcome, effects);
             }
@@ -506,7 +506,7 @@ impl Worker {
             }
             Event::Suspended { task, attempt } => self.on_suspended(task, attempt, effects),
             Event::Resumed { task, attempt } => self.on_resumed(task, attempt, effects),
-            Event::TakenBack { task, attempt, execution } => self.on_taken_back(task, attempt, execution, effects),
+            Event::TakenBack { task, attempt, execution } => self.on_recall_reply(task, attempt, execution, effects),
             Event::Status(status) => self.on_status(status, effects),
             Event::LeaveWanted => {
                 self.wants_to_leave = true;
@@ -544,7 +544,7 @@ impl Worker {
 
     /// True if some task has a slot: it runs, or is about to, and is not suspended.
     pub fn is_busy(&self) -> bool {
-        self.slots_taken() > 0
+        self.occupied_slots() > 0
     }
 
     /// The running mean of the tasks' run times, in microseconds; `None` before the first task has ended.
@@ -559,8 +559,8 @@ impl Worker {
 
     /// The whole outputs in the store, in order, with their sizes in bytes.
     pub fn has_what(&self) -> Vec<(TaskId, u64)> {
-        let wholes = self.memory.iter().filter(|entry| !entry.0.is_part());
-        let mut outputs: Vec<_> = wholes.map(|(task, output)| (*task, output.value.nbytes)).collect();
+        let whole_outputs = self.memory.iter().filter(|entry| !entry.0.is_part());
+        let mut outputs: Vec<_> = whole_outputs.map(|(task, output)| (*task, output.value.nbytes)).collect();
         outputs.sort_unstable();
         outputs
     }

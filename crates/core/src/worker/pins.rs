@@ -21,7 +21,7 @@ pub struct PinChange {
 impl Worker {
     /// Handles a change of a pin. An output whose state is gone is dropped.
     pub fn change_pin(&mut self, change: PinChange, effects: &mut Vec<Effect>) {
-        self.apply_released(self.now, WorkerEvent::Pin(change), effects);
+        self.apply_v10(self.now, WorkerEvent::Pin(change), effects);
     }
 
     pub(super) fn on_pin_change(&mut self, PinChange { task, attempt, kind }: PinChange, effects: &mut WorkerEffects) {

@@ -19,7 +19,7 @@ use super::{Effect, Worker};
 /// The time that a new scheduler has to renew its predecessor's listings, in microseconds.
 const LISTING_RENEWAL_US: u64 = 60_000_000;
 
-/// A search in progress.
+/// A registry lookup in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RegistryLookup {
     attempt: Attempt,
@@ -28,8 +28,8 @@ pub(super) struct RegistryLookup {
 }
 
 impl Worker {
-    /// Makes the worker look for inputs at the nodes that the registry names ([`Effect::Seek`]) before it gives a task
-    /// back for lack of them.
+    /// Enables registry lookups ([`Effect::Seek`]): the worker tries the nodes that the registry lists for a missing
+    /// input before it hands the task back.
     pub fn seeking(mut self) -> Worker {
         self.uses_registry = true;
         self
@@ -64,7 +64,7 @@ impl Worker {
             }
             let Some(missing) = self.missing.get_mut(&task) else { continue };
             let attempt = missing.attempt;
-            missing.state = FetchState::Sought;
+            missing.state = FetchState::Lookup;
             missing.is_looked_up = true;
             self.lookups.insert(task, RegistryLookup { attempt, is_stale: false });
             effects.push(Effect::Seek { task, attempt });
@@ -90,11 +90,11 @@ impl Worker {
             else {
                 continue;
             };
-            output.listed = self.registrations;
-            let place = |(set, partition): &(u32, u32)| {
+            output.listed_in_registration = self.registrations;
+            let to_partition = |(set, partition): &(u32, u32)| {
                 Some(KeptPlace { set: Arc::clone(sets.get(*set as usize)?), partition: *partition })
             };
-            let places: SmallVec<[KeptPlace; 1]> = places.iter().filter_map(place).collect();
+            let places: SmallVec<[KeptPlace; 1]> = places.iter().filter_map(to_partition).collect();
             let ValueInfo { attempt, nbytes } = output.value;
             effects.push(Effect::List { task, holding: Holding { attempt, nbytes, places } });
         }
@@ -113,15 +113,16 @@ impl Worker {
         }
         self.unlist_at = None;
         let registrations = self.registrations;
-        let is_old = |listed: u32| listed != 0 && listed != registrations;
-        let old = self.memory.iter_mut().filter(|(_, output)| is_old(output.listed));
-        let mut old: Vec<TaskId> = old
+        let is_expired =
+            |listed_in_registration: u32| listed_in_registration != 0 && listed_in_registration != registrations;
+        let expired = self.memory.iter_mut().filter(|(_, output)| is_expired(output.listed_in_registration));
+        let mut expired: Vec<TaskId> = expired
             .map(|(task, output)| {
-                output.listed = 0;
+                output.listed_in_registration = 0;
                 *task
             })
             .collect();
-        old.sort_unstable();
-        effects.extend(old.into_iter().map(|task| Effect::Unlist { task }));
+        expired.sort_unstable();
+        effects.extend(expired.into_iter().map(|task| Effect::Unlist { task }));
     }
 }

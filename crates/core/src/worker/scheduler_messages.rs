@@ -7,7 +7,7 @@ use crate::protocol::WorkerEffects;
 use crate::spec::PartOf;
 use crate::wire::{Assignment, FromWorker, InputAt, Priority, ToWorker};
 
-use super::execute::{ResultFate, RunningTask};
+use super::execute::{ResultPolicy, RunningTask};
 use super::{AssignedState, AssignedTask, Effect, Worker};
 
 /// The priority of copies that no assignment waits for. They are fetched after everything else.
@@ -24,8 +24,8 @@ impl Worker {
             ToWorker::Free { task } => self.on_free(task, effects),
             ToWorker::Steal { task, attempt } => self.on_steal(task, attempt, effects),
             ToWorker::Acquire { inputs } => {
-                let wholes = inputs.iter().filter(|input| !input.task.is_part());
-                wholes.for_each(|input| self.on_acquire(input, effects));
+                let outputs = inputs.iter().filter(|input| !input.task.is_part());
+                outputs.for_each(|input| self.on_acquire(input, effects));
             }
             ToWorker::Leave => effects.push(Effect::Leave),
             ToWorker::List { sets, outputs } => self.on_list(&sets, outputs, effects),
@@ -79,7 +79,7 @@ impl Worker {
         let mut missing = u32::from(self.stale.contains_key(&task));
         for input in &inputs {
             if let Some(output) = self.memory.get_mut(&input.task) {
-                output.users += 1;
+                output.ref_count += 1;
             } else {
                 self.await_input(input, Some((task, assigned.serial)), assigned.priority);
                 missing += 1;
@@ -100,10 +100,10 @@ impl Worker {
     fn select_parts(&self, part: Option<PartOf>, inputs: &mut [InputAt]) {
         let Some(part) = part else { return };
         for input in inputs.iter_mut().skip(part.from as usize) {
-            let is_here = self.memory.contains_key(&input.task)
+            let is_local = self.memory.contains_key(&input.task)
                 || self.assignments.contains_key(&input.task)
-                || self.own_id.is_some_and(|own| input.holders.contains(&own));
-            if !is_here {
+                || self.own_id.is_some_and(|own_id| input.holders.contains(&own_id));
+            if !is_local {
                 input.task = input.task.part(part.index);
             }
         }
@@ -117,7 +117,7 @@ impl Worker {
         }
         if let (Some(assigned), Some(running)) = (self.assignments.remove(&task), self.running.get_mut(&task)) {
             // The inputs stay here until the thread is done.
-            running.fate = ResultFate::Dropped { inputs: assigned.inputs };
+            running.result_policy = ResultPolicy::Dropped { inputs: assigned.inputs };
             effects.push(Effect::Cancel { task, attempt: running.attempt });
             self.set_cancel_deadline(task);
         }

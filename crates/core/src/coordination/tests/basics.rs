@@ -13,13 +13,13 @@ fn path(dotted: &str) -> Path {
     dotted.split('.').filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
-fn set_metadata(at: &str, leaves: &[(&str, &str)]) -> Ask {
-    let leaves = leaves.iter().map(|(at, text)| (path(at), (*text).to_owned())).collect();
-    Ask::Change(Change::SetMetadata { path: path(at), leaves })
+fn set_metadata(dotted_path: &str, leaves: &[(&str, &str)]) -> Ask {
+    let leaves = leaves.iter().map(|(dotted_path, text)| (path(dotted_path), (*text).to_owned())).collect();
+    Ask::Change(Change::SetMetadata { path: path(dotted_path), leaves })
 }
 
 fn leaves(leaves: &[(&str, &str)]) -> Result<Outcome, Refused> {
-    Ok(Outcome::Leaves(leaves.iter().map(|(at, text)| (path(at), (*text).to_owned())).collect()))
+    Ok(Outcome::Leaves(leaves.iter().map(|(dotted_path, text)| (path(dotted_path), (*text).to_owned())).collect()))
 }
 
 fn log(topic: &str, text: &str) -> Ask {

@@ -64,36 +64,36 @@ fn topics_and_their_events_are_limited() {
     let mut env = Env::new();
     let a = env.session(1);
     let mut number = 0;
-    let mut do_it = |env: &mut Env, ask| {
+    let mut request = |env: &mut Env, ask| {
         number += 1;
         env.send(a, FromSession::Request { number, seen: number, wait_ms: Some(0), ask });
         env.answer(a, number).unwrap()
     };
     for event in 1..=TOPIC_EVENTS_MAX as u64 + 3 {
-        assert_eq!(do_it(&mut env, log(0, 1)), Ok(Outcome::Count(event)));
+        assert_eq!(request(&mut env, log(0, 1)), Ok(Outcome::Count(event)));
     }
-    let events = do_it(&mut env, read(Read::Events { topic: "0".into(), after: 0 }));
+    let events = request(&mut env, read(Read::Events { topic: "0".into(), after: 0 }));
     let Ok(Outcome::Events(events)) = events else { panic!("{events:?}") };
     assert_eq!(events[0].number, 4);
     // Of large events, the topic keeps as many as fit.
     for _ in 0..20 {
-        do_it(&mut env, log(1, TEXT_BYTES_MAX)).unwrap();
+        request(&mut env, log(1, TEXT_BYTES_MAX)).unwrap();
     }
-    let Ok(Outcome::Events(events)) = do_it(&mut env, read(Read::Events { topic: "1".into(), after: 0 })) else {
+    let Ok(Outcome::Events(events)) = request(&mut env, read(Read::Events { topic: "1".into(), after: 0 })) else {
         panic!("no events")
     };
     assert_eq!((events[0].number, events.len()), (6, 4));
     for topic in 2..TOPICS_MAX {
-        do_it(&mut env, log(topic, 1)).unwrap();
+        request(&mut env, log(topic, 1)).unwrap();
     }
-    assert_eq!(do_it(&mut env, log(TOPICS_MAX, 1)), Err(Refused::TooManyTopics));
-    assert!(do_it(&mut env, log(0, 1)).is_ok());
+    assert_eq!(request(&mut env, log(TOPICS_MAX, 1)), Err(Refused::TooManyTopics));
+    assert!(request(&mut env, log(0, 1)).is_ok());
 }
 
 #[test]
 fn sessions_are_limited() {
     let mut env = Env::new();
-    env.agrees = false;
+    env.auto_commit = false;
     for session in 0..SESSIONS_MAX as u128 {
         let link = LinkId(session as u64);
         let mut effects = Effects::default();

@@ -17,15 +17,15 @@ pub(super) const UNIX_MS: u64 = 1_700_000_000_000;
 
 pub(super) struct Env {
     pub(super) coordinator: Coordinator,
-    /// The state that the quorum has agreed on.
-    pub(super) agreed: Coordination,
-    /// The steps that the quorum is asked to agree on.
+    /// The committed state.
+    pub(super) committed: Coordination,
+    /// The proposed steps that are not committed yet.
     pub(super) proposed: Option<Vec<Step>>,
-    /// True if the quorum agrees immediately.
-    pub(super) agrees: bool,
+    /// True if proposals are committed immediately.
+    pub(super) auto_commit: bool,
     pub(super) now: Time,
     /// The messages to each link that the test has not examined.
-    pub(super) said: BTreeMap<LinkId, Vec<ToSession>>,
+    pub(super) inboxes: BTreeMap<LinkId, Vec<ToSession>>,
     pub(super) closed: Vec<LinkId>,
     next_link: u64,
 }
@@ -87,15 +87,15 @@ impl Env {
     }
 
     /// Creates a coordinator that continues from an agreed state.
-    pub(super) fn of(agreed: Coordination, now: Time) -> Env {
-        let agreed = round_trip(agreed);
+    pub(super) fn of(committed: Coordination, now: Time) -> Env {
+        let committed = round_trip(committed);
         Env {
-            coordinator: Coordinator::new(now, UNIX_MS, agreed.clone()),
-            agreed,
+            coordinator: Coordinator::new(now, UNIX_MS, committed.clone()),
+            committed,
             proposed: None,
-            agrees: true,
+            auto_commit: true,
             now,
-            said: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
             closed: Vec::new(),
             next_link: 0,
         }
@@ -103,19 +103,19 @@ impl Env {
 
     /// Replaces the coordinator, as another node has taken over.
     pub(super) fn fail_over(&mut self) {
-        let agreed = std::mem::take(&mut self.agreed);
-        *self = Env::of(agreed, self.now);
+        let committed = std::mem::take(&mut self.committed);
+        *self = Env::of(committed, self.now);
     }
 
     pub(super) fn event(&mut self, event: Event) {
         self.handle(event);
-        while self.agrees && self.commit() {}
+        while self.auto_commit && self.commit() {}
     }
 
-    /// Lets the quorum agree on the proposed steps. Returns false if there were none.
+    /// Commits the proposed steps. Returns false if there were none.
     pub(super) fn commit(&mut self) -> bool {
         let Some(steps) = self.proposed.take() else { return false };
-        self.agreed.apply(&round_trip(steps));
+        self.committed.apply(&round_trip(steps));
         self.handle(Event::Logged);
         true
     }
@@ -124,14 +124,14 @@ impl Env {
         let mut effects = Effects::default();
         self.coordinator.handle(self.now, event, &mut effects);
         for (link, message) in effects.to_sessions {
-            self.said.entry(link).or_default().push(round_trip(message));
+            self.inboxes.entry(link).or_default().push(round_trip(message));
         }
         self.closed.extend(effects.close);
         if let Some(steps) = effects.to_log {
             assert!(self.proposed.replace(steps).is_none(), "two proposals at a time");
         }
         self.coordinator.check_invariants();
-        self.agreed.check_invariants();
+        self.committed.check_invariants();
     }
 
     pub(super) fn join(&mut self, session: u128, is_new: bool) -> LinkId {
@@ -150,7 +150,7 @@ impl Env {
     }
 
     pub(super) fn messages(&mut self, link: LinkId) -> Vec<ToSession> {
-        self.said.remove(&link).unwrap_or_default()
+        self.inboxes.remove(&link).unwrap_or_default()
     }
 
     pub(super) fn send(&mut self, link: LinkId, message: FromSession) {
@@ -180,7 +180,7 @@ impl Env {
     #[track_caller]
     pub(super) fn get(&mut self, link: LinkId, number: u64, ask: Ask) -> Result<Outcome, Refused> {
         self.ask_with_timeout(link, number, Some(0), ask);
-        self.answer(link, number).expect("an answer at once")
+        self.answer(link, number).expect("an immediate answer")
     }
 
     /// Advances the clock while these links send a heartbeat every second.
@@ -192,7 +192,7 @@ impl Env {
                 let mut messages = self.messages(*link);
                 messages.retain(|message| *message != ToSession::Pong { number: 0 });
                 if !messages.is_empty() {
-                    self.said.insert(*link, messages);
+                    self.inboxes.insert(*link, messages);
                 }
             }
             self.event(Event::Tick);

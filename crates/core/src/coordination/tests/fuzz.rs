@@ -16,27 +16,27 @@ const LIMIT: u32 = 2;
 #[derive(Clone, Debug)]
 enum FuzzAction {
     Ask {
-        by: u128,
+        client: u128,
         wait_ms: Option<u64>,
         kind: RequestKind,
     },
     /// Cancels one of the session's requests.
     Cancel {
-        by: u128,
-        back: u64,
+        client: u128,
+        age: u64,
     },
     /// Repeats the session's unanswered requests over another link.
     Reconnect {
-        by: u128,
+        client: u128,
     },
     LinkLost {
-        by: u128,
+        client: u128,
     },
     FailOver,
-    Agree,
-    Later(u64),
+    Commit,
+    AdvanceTime(u64),
     Ping {
-        by: u128,
+        client: u128,
     },
 }
 
@@ -73,18 +73,19 @@ fn kind() -> impl Strategy<Value = RequestKind> {
 }
 
 fn actions() -> impl Strategy<Value = Vec<FuzzAction>> {
-    let by = || 1..=SESSIONS;
+    let client = || 1..=SESSIONS;
     let wait = prop_oneof![2 => Just(None), 1 => Just(Some(0)), 1 => (1..40_000u64).prop_map(Some)];
     vec(
         prop_oneof![
-            12 => (by(), wait, kind()).prop_map(|(by, wait_ms, kind)| FuzzAction::Ask { by, wait_ms, kind }),
-            2 => (by(), 0..4u64).prop_map(|(by, back)| FuzzAction::Cancel { by, back }),
-            2 => by().prop_map(|by| FuzzAction::Reconnect { by }),
-            1 => by().prop_map(|by| FuzzAction::LinkLost { by }),
+            12 => (client(), wait, kind())
+                .prop_map(|(client, wait_ms, kind)| FuzzAction::Ask { client, wait_ms, kind }),
+            2 => (client(), 0..4u64).prop_map(|(client, age)| FuzzAction::Cancel { client, age }),
+            2 => client().prop_map(|client| FuzzAction::Reconnect { client }),
+            1 => client().prop_map(|client| FuzzAction::LinkLost { client }),
             1 => Just(FuzzAction::FailOver),
-            6 => Just(FuzzAction::Agree),
-            2 => (0..40_000_000u64).prop_map(FuzzAction::Later),
-            2 => by().prop_map(|by| FuzzAction::Ping { by }),
+            6 => Just(FuzzAction::Commit),
+            2 => (0..40_000_000u64).prop_map(FuzzAction::AdvanceTime),
+            2 => client().prop_map(|client| FuzzAction::Ping { client }),
         ],
         0..120,
     )
@@ -97,11 +98,11 @@ struct SessionModel {
     has_opened: bool,
     next: u64,
     /// The unanswered requests.
-    open: BTreeMap<u64, Ask>,
+    pending: BTreeMap<u64, Ask>,
     /// The sequence numbers whose answers the session has seen.
     seen: BTreeSet<u64>,
     leases: Vec<(LeaseName, u64)>,
-    is_out: bool,
+    is_expired: bool,
 }
 
 impl SessionModel {
@@ -125,9 +126,9 @@ struct FuzzModel {
     tokens: BTreeMap<LeaseName, BTreeSet<u64>>,
     values_put: u64,
     /// The values that requests put, then those that were certainly put.
-    put: BTreeSet<Bytes>,
-    was_put: BTreeSet<Bytes>,
-    got: BTreeSet<Bytes>,
+    attempted_puts: BTreeSet<Bytes>,
+    confirmed_puts: BTreeSet<Bytes>,
+    received_values: BTreeSet<Bytes>,
 }
 
 impl FuzzModel {
@@ -139,10 +140,10 @@ impl FuzzModel {
                     ToSession::Opened => session.has_opened = true,
                     ToSession::NotOpened(_) => {
                         // The session was away for too long, and never learns the results of its requests.
-                        (session.link, session.is_out) = (None, true);
+                        (session.link, session.is_expired) = (None, true);
                     }
                     ToSession::Answer { number, seq, outcome } => {
-                        let Some(ask) = session.open.remove(&number) else {
+                        let Some(ask) = session.pending.remove(&number) else {
                             panic!("session {id}: two answers to {number}")
                         };
                         session.seen.extend(seq);
@@ -150,14 +151,14 @@ impl FuzzModel {
                         match (ask, outcome) {
                             (Ask::Change(Change::Acquire { of, .. }), Outcome::Granted(token)) => {
                                 let is_new = self.tokens.entry(of.clone()).or_default().insert(token);
-                                assert!(is_new, "a token twice");
+                                assert!(is_new, "duplicate token");
                                 session.leases.push((of, token));
                             }
                             (Ask::Change(Change::Get { .. }), Outcome::Value(value)) => {
-                                assert!(self.put.contains(&value), "a value from nowhere");
-                                assert!(self.got.insert(value), "a value twice");
+                                assert!(self.attempted_puts.contains(&value), "a value that was never put");
+                                assert!(self.received_values.insert(value), "duplicate value");
                             }
-                            (ask, Outcome::Done) => self.was_put.extend(value_of(&ask)),
+                            (ask, Outcome::Done) => self.confirmed_puts.extend(value_of(&ask)),
                             _ => {}
                         }
                     }
@@ -173,20 +174,20 @@ impl FuzzModel {
         }
     }
 
-    fn connect(&mut self, env: &mut Env, by: u128) {
-        let is_new = !self.sessions.entry(by).or_default().has_opened;
-        let link = env.join(by, is_new);
-        let session = self.sessions.entry(by).or_default();
+    fn connect(&mut self, env: &mut Env, client: u128) {
+        let is_new = !self.sessions.entry(client).or_default().has_opened;
+        let link = env.join(client, is_new);
+        let session = self.sessions.entry(client).or_default();
         session.link = Some(link);
-        for (number, ask) in session.open.clone() {
+        for (number, ask) in session.pending.clone() {
             let seen = session.seen();
             env.send(link, FromSession::Request { number, seen, wait_ms: None, ask });
         }
     }
 
-    fn ask(&mut self, env: &mut Env, by: u128, wait_ms: Option<u64>, kind: &RequestKind) {
-        let session = self.sessions.entry(by).or_default();
-        let (Some(link), false) = (session.link, session.is_out) else { return };
+    fn ask(&mut self, env: &mut Env, client: u128, wait_ms: Option<u64>, kind: &RequestKind) {
+        let session = self.sessions.entry(client).or_default();
+        let (Some(link), false) = (session.link, session.is_expired) else { return };
         let semaphore = LeaseName { kind: LeaseKind::Semaphore, name: "s".to_owned() };
         let ask = match kind {
             RequestKind::Acquire => Ask::Change(Change::Acquire { of: semaphore, limit: LIMIT, lease_ms: 20_000 }),
@@ -198,7 +199,7 @@ impl FuzzModel {
             RequestKind::Put { maxsize } => {
                 self.values_put += 1;
                 let value = Bytes::from(self.values_put.to_string());
-                self.put.insert(value.clone());
+                self.attempted_puts.insert(value.clone());
                 Ask::Change(Change::Put { queue: "q".to_owned(), maxsize: *maxsize, value })
             }
             RequestKind::Get => Ask::Change(Change::Get { queue: "q".to_owned() }),
@@ -209,42 +210,42 @@ impl FuzzModel {
             RequestKind::Len => Ask::Read(Read::Len("q".to_owned())),
         };
         session.next += 1;
-        session.open.insert(session.next, ask.clone());
+        session.pending.insert(session.next, ask.clone());
         let (number, seen) = (session.next, session.seen());
         env.send(link, FromSession::Request { number, seen, wait_ms, ask });
     }
 
     fn apply_action(&mut self, env: &mut Env, next: &FuzzAction) {
         match next {
-            FuzzAction::Ask { by, wait_ms, kind } => self.ask(env, *by, *wait_ms, kind),
-            FuzzAction::Cancel { by, back } => {
-                let session = &self.sessions[by];
-                if let (Some(link), Some(number)) = (session.link, session.next.checked_sub(*back)) {
+            FuzzAction::Ask { client, wait_ms, kind } => self.ask(env, *client, *wait_ms, kind),
+            FuzzAction::Cancel { client, age } => {
+                let session = &self.sessions[client];
+                if let (Some(link), Some(number)) = (session.link, session.next.checked_sub(*age)) {
                     env.send(link, FromSession::Cancel { number });
                 }
             }
-            FuzzAction::Reconnect { by } => self.connect(env, *by),
-            FuzzAction::LinkLost { by } => {
-                if let Some(link) = self.sessions.entry(*by).or_default().link.take() {
+            FuzzAction::Reconnect { client } => self.connect(env, *client),
+            FuzzAction::LinkLost { client } => {
+                if let Some(link) = self.sessions.entry(*client).or_default().link.take() {
                     env.event(Event::LinkClosed(link));
                     env.messages(link);
                 }
             }
             FuzzAction::FailOver => {
                 // The quorum may or may not have agreed on the proposed steps.
-                let agrees = env.agrees;
+                let auto_commit = env.auto_commit;
                 env.fail_over();
-                env.agrees = agrees;
+                env.auto_commit = auto_commit;
                 self.sessions.values_mut().for_each(|session| session.link = None);
-                (1..=SESSIONS).for_each(|by| self.connect(env, by));
+                (1..=SESSIONS).for_each(|client| self.connect(env, client));
             }
-            FuzzAction::Agree => drop(env.commit()),
-            FuzzAction::Later(micros) => {
+            FuzzAction::Commit => drop(env.commit()),
+            FuzzAction::AdvanceTime(micros) => {
                 env.now.0 += micros;
                 env.event(Event::Tick);
             }
-            FuzzAction::Ping { by } => {
-                let session = &self.sessions[by];
+            FuzzAction::Ping { client } => {
+                let session = &self.sessions[client];
                 if let Some(link) = session.link {
                     env.send(link, FromSession::Ping { number: 0, seen: session.seen() });
                 }
@@ -261,39 +262,41 @@ proptest! {
     /// first request in each list has a reason to wait, and bytes are counted. This test checks that no answer, token
     /// or value comes twice, and that nothing is lost at the end.
     #[test]
-    fn nothing_is_lost_or_duplicated_under_random_events(moves in actions(), agrees: bool) {
+    fn nothing_is_lost_or_duplicated_under_random_events(steps in actions(), auto_commit: bool) {
         let mut env = Env::new();
-        let mut world = FuzzModel::default();
-        (1..=SESSIONS).for_each(|by| world.connect(&mut env, by));
-        world.receive_replies(&mut env);
-        env.agrees = agrees;
-        for next in &moves {
-            world.apply_action(&mut env, next);
+        let mut model = FuzzModel::default();
+        (1..=SESSIONS).for_each(|client| model.connect(&mut env, client));
+        model.receive_replies(&mut env);
+        env.auto_commit = auto_commit;
+        for next in &steps {
+            model.apply_action(&mut env, next);
         }
         // All sessions come back and take all values that were put.
-        env.agrees = true;
+        env.auto_commit = true;
         while env.commit() {}
-        (1..=SESSIONS).for_each(|by| world.connect(&mut env, by));
-        world.receive_replies(&mut env);
+        (1..=SESSIONS).for_each(|client| model.connect(&mut env, client));
+        model.receive_replies(&mut env);
         let reader = env.session(99);
-        let mut left = BTreeSet::new();
+        let mut remaining = BTreeSet::new();
         for number in 1.. {
             env.ask_with_timeout(reader, number, Some(0), Ask::Change(Change::Get { queue: "q".to_owned() }));
             match env.answer(reader, number) {
-                Some(Ok(Outcome::Value(value))) => assert!(left.insert(value), "a value twice"),
+                Some(Ok(Outcome::Value(value))) => assert!(remaining.insert(value), "duplicate value"),
                 _ => break,
             }
-            world.receive_replies(&mut env);
+            model.receive_replies(&mut env);
         }
-        world.receive_replies(&mut env);
-        prop_assert!(left.is_disjoint(&world.got), "a value twice");
-        let there: BTreeSet<Bytes> = left.union(&world.got).cloned().collect();
-        let may_be_put: BTreeSet<Bytes> = world.sessions.values().flat_map(|session| session.open.values()).filter_map(value_of).collect();
-        prop_assert!(there.iter().all(|value| world.was_put.contains(value) || may_be_put.contains(value)));
+        model.receive_replies(&mut env);
+        prop_assert!(remaining.is_disjoint(&model.received_values), "duplicate value");
+        let all_values: BTreeSet<Bytes> = remaining.union(&model.received_values).cloned().collect();
+        let pending = model.sessions.values().flat_map(|session| session.pending.values());
+        let may_be_put: BTreeSet<Bytes> = pending.filter_map(value_of).collect();
+        prop_assert!(all_values.iter().all(|value| model.confirmed_puts.contains(value) || may_be_put.contains(value)));
         // Nobody knows the results of a session that was away for too long.
-        if world.sessions.values().all(|session| !session.is_out) {
-            prop_assert!(world.was_put.is_subset(&there), "lost: {:?} of {there:?}", world.was_put);
+        if model.sessions.values().all(|session| !session.is_expired) {
+            let confirmed = &model.confirmed_puts;
+            prop_assert!(confirmed.is_subset(&all_values), "lost: {confirmed:?} of {all_values:?}");
         }
-        prop_assert_eq!(&env.agreed, env.coordinator.state());
+        prop_assert_eq!(&env.committed, env.coordinator.state());
     }
 }

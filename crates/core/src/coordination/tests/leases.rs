@@ -26,7 +26,7 @@ fn lock_is_granted_in_fifo_order_with_increasing_tokens() {
         let granted = token(env.answer(*link, 1));
         assert!(granted > last);
         last = granted;
-        assert!(links[at + 1..].iter().all(|later| !env.said.contains_key(later)));
+        assert!(links[at + 1..].iter().all(|later| !env.inboxes.contains_key(later)));
         assert_eq!(env.get(*link, 2, release("l", granted)), Ok(Outcome::Flag(true)));
     }
     assert_eq!(env.get(links[0], 3, release("l", last)), Ok(Outcome::Flag(false)));
@@ -38,8 +38,8 @@ fn only_the_holder_can_release_a_lease() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
-    let held = token(env.answer(a, 1));
-    assert_eq!(env.get(b, 1, release("l", held)), Ok(Outcome::Flag(false)));
+    let lease_token = token(env.answer(a, 1));
+    assert_eq!(env.get(b, 1, release("l", lease_token)), Ok(Outcome::Flag(false)));
     assert_eq!(env.get(b, 2, acquire("l")), Ok(Outcome::TimedOut));
     assert_eq!(leases(&mut env, b, 3, lock("l")), 1);
 }
@@ -83,11 +83,11 @@ fn expired_unacknowledged_grant_is_not_replayed() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
     env.ask(a, 1, acquire("l"));
-    let unheard = token(env.answer(a, 1));
+    let unacknowledged_token = token(env.answer(a, 1));
     env.event(Event::LinkClosed(a));
     env.advance_time(31, &[b]);
     env.ask(b, 1, acquire("l"));
-    assert!(token(env.answer(b, 1)) > unheard);
+    assert!(token(env.answer(b, 1)) > unacknowledged_token);
     let a = env.join(1, false);
     env.messages(a);
     env.ask(a, 1, acquire("l"));
@@ -116,14 +116,14 @@ fn lost_link_keeps_the_lease_but_not_the_queue_position() {
     for link in [a, b, c] {
         env.ask(link, 1, acquire("l"));
     }
-    let held = token(env.answer(a, 1));
+    let lease_token = token(env.answer(a, 1));
     env.event(Event::LinkClosed(a));
     env.event(Event::LinkClosed(b));
     env.advance_time(20, &[c]);
     assert_eq!(env.answer(c, 1), None);
     let a = env.join(1, false);
     assert_eq!(env.messages(a), [ToSession::Opened]);
-    assert_eq!(env.get(a, 2, release("l", held)), Ok(Outcome::Flag(true)));
+    assert_eq!(env.get(a, 2, release("l", lease_token)), Ok(Outcome::Flag(true)));
     token(env.answer(c, 1));
 }
 
@@ -176,11 +176,11 @@ fn lease_lasts_for_the_requested_duration() {
     let a = env.session(1);
     let short = |number: u64| Ask::Change(Change::Acquire { of: lock(&number.to_string()), limit: 1, lease_ms: 5_000 });
     env.ask(a, 1, short(1));
-    let brief = token(env.answer(a, 1));
+    let short_token = token(env.answer(a, 1));
     env.ask(a, 2, acquire("long"));
     token(env.answer(a, 2));
     env.advance_time(6, &[]);
-    assert_eq!(env.messages(a), [ToSession::Lost { token: brief }]);
+    assert_eq!(env.messages(a), [ToSession::Lost { token: short_token }]);
     let b = env.session(2);
     assert_eq!((leases(&mut env, b, 1, lock("1")), leases(&mut env, b, 2, lock("long"))), (0, 1));
 }

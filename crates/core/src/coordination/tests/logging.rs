@@ -7,7 +7,7 @@ use crate::coordination::{Ask, Change, Event, FromSession, Outcome, Read, ToSess
 fn replies_wait_for_the_commit_and_steps_are_batched() {
     let mut env = Env::new();
     let [a, b] = [env.session(1), env.session(2)];
-    env.agrees = false;
+    env.auto_commit = false;
     env.ask(a, 1, put("q", 0, "x"));
     assert_eq!(env.proposed.as_ref().map(Vec::len), Some(1));
     for number in 2..5 {
@@ -15,7 +15,7 @@ fn replies_wait_for_the_commit_and_steps_are_batched() {
     }
     // A read waits too, because the values may never be agreed on.
     env.ask(b, 1, read(Read::Len("q".into())));
-    assert!(env.said.is_empty());
+    assert!(env.inboxes.is_empty());
     env.send(b, FromSession::Ping { number: 9, seen: 0 });
     assert_eq!(env.messages(b), [ToSession::Pong { number: 9 }]);
     env.commit();
@@ -91,14 +91,15 @@ fn acknowledged_results_are_discarded() {
     let a = env.session(1);
     env.ask(a, 1, acquire("l"));
     let messages = env.messages(a);
-    let [ToSession::Answer { seq: Some(1), outcome: Ok(Outcome::Granted(held)), .. }] = messages.as_slice() else {
+    let [ToSession::Answer { seq: Some(1), outcome: Ok(Outcome::Granted(lease_token)), .. }] = messages.as_slice()
+    else {
         panic!("{messages:?}")
     };
-    env.send(a, FromSession::Request { number: 2, seen: 1, wait_ms: None, ask: release("l", *held) });
+    env.send(a, FromSession::Request { number: 2, seen: 1, wait_ms: None, ask: release("l", *lease_token) });
     assert_eq!(env.answer(a, 2), Some(Ok(Outcome::Flag(true))));
     // The first result is forgotten, so the same number stands for another request.
     env.ask(a, 1, acquire("l"));
-    assert!(token(env.answer(a, 1)) > *held);
+    assert!(token(env.answer(a, 1)) > *lease_token);
     assert_eq!(env.get(a, 3, read(Read::Leases(lock("l")))), Ok(Outcome::Count(1)));
 }
 
@@ -110,8 +111,8 @@ fn large_acknowledged_results_are_discarded_without_another_request() {
     env.ask(a, 1, large);
     env.ask(a, 2, get("q"));
     env.messages(a);
-    let before = postcard::to_stdvec(&env.agreed).unwrap().len();
+    let before = postcard::to_stdvec(&env.committed).unwrap().len();
     env.send(a, FromSession::Ping { number: 1, seen: 2 });
-    assert!(postcard::to_stdvec(&env.agreed).unwrap().len() + 100_000 <= before);
-    assert_eq!(env.agreed, *env.coordinator.state());
+    assert!(postcard::to_stdvec(&env.committed).unwrap().len() + 100_000 <= before);
+    assert_eq!(env.committed, *env.coordinator.state());
 }

@@ -1,3 +1,5 @@
+//! Tests of the coordinator and its replicated state.
+
 mod basics;
 mod bounds;
 mod env;

@@ -91,7 +91,7 @@ fn full_backlog_rejects_and_a_disconnect_clears_it() {
     env.expect(&[]);
     env.submit(many(1_000_004));
     let lines = env.take();
-    assert!(lines.len() == 1 && lines[0].starts_with("c0 < rejected: the scheduler knows 4 tasks"), "{lines:?}");
+    assert!(lines.len() == 1 && lines[0].starts_with("c0 < rejected: the scheduler's limit of 4 tasks"), "{lines:?}");
     env.event(Event::ClientLost { client: ClientId(0) });
     assert_eq!(env.scheduler.counts().total(), 0);
     assert_eq!(env.scheduler.state(task(4)), TaskState::Forgotten);

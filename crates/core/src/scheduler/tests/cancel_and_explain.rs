@@ -112,9 +112,9 @@ fn explain_gives_a_reason_per_worker_for_no_worker() {
             workers: vec!["worker 1".into(), "worker 3".into()],
             allow_other_workers: false,
         };
-        let mut needing = spec(1, &[]);
-        needing.options.requirements = Some(Arc::new(requirements));
-        env.submit(vec![needing]);
+        let mut gpu_task = spec(1, &[]);
+        gpu_task.options.requirements = Some(Arc::new(requirements));
+        env.submit(vec![gpu_task]);
     });
     let Why::NoWorker { obstacles, .. } = why(&env, 1) else { panic!("{:?}", why(&env, 1)) };
     let kinds: Vec<&ObstacleKind> = obstacles.iter().map(|obstacle| &obstacle.what).collect();
@@ -131,9 +131,9 @@ fn explain_names_the_resource_in_use() {
         env.join_with(1, &["gpu=1"]);
         for index in 0..2 {
             let resources = [("gpu".to_owned(), Amount::whole(1))].into();
-            let mut needing = spec(index, &[]);
-            needing.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
-            env.submit(vec![needing]);
+            let mut gpu_task = spec(index, &[]);
+            gpu_task.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
+            env.submit(vec![gpu_task]);
         }
     });
     let Why::Queued { obstacles, .. } = why(&env, 1) else { panic!("{:?}", why(&env, 1)) };

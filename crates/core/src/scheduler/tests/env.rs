@@ -373,8 +373,9 @@ fn describe_to_worker(message: &ToWorker) -> String {
         }
         ToWorker::Leave => "leave".into(),
         ToWorker::List { sets, outputs } => {
-            let place = |(set, partition): &(u32, u32)| format!(" ({partition} of {})", sets[*set as usize].name);
-            let places = |output: &ListedOutput| output.places.iter().map(place).collect::<String>();
+            let describe_partition =
+                |(set, partition): &(u32, u32)| format!(" ({partition} of {})", sets[*set as usize].name);
+            let places = |output: &ListedOutput| output.places.iter().map(describe_partition).collect::<String>();
             let outputs: Vec<String> = outputs.iter().map(|output| show(output.task) + &places(output)).collect();
             format!("list {}", outputs.join(", "))
         }
@@ -408,13 +409,13 @@ fn describe_to_client(message: &ToClient) -> String {
         ToClient::TaskStream { page, .. } => format!("ran: {} of {}", page.records.len(), page.end),
         ToClient::Recomputing { task } => format!("recomputing {}", show(*task)),
         ToClient::WhoHas { holders, .. } => {
-            let held: Vec<String> = holders
+            let entries: Vec<String> = holders
                 .iter()
                 .map(|(task, workers, nbytes)| {
                     format!("{}@{} {nbytes}", show(*task), show_ids(workers.iter().copied()))
                 })
                 .collect();
-            format!("who has: {}", held.join("; "))
+            format!("who has: {}", entries.join("; "))
         }
     }
 }

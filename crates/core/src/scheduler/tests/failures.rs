@@ -9,7 +9,7 @@ use crate::scheduler::{Event, TaskState};
 use crate::spec::{Requirements, TaskSpec};
 use crate::wire::{FromClient, FromWorker, WorkerStatus};
 
-fn retried(index: u32, retries: u16) -> TaskSpec {
+fn spec_with_retries(index: u32, retries: u16) -> TaskSpec {
     let mut spec = spec(index, &[]);
     spec.options.retries = retries;
     spec
@@ -55,7 +55,7 @@ fn run(env: &mut Env, workers: u32, fails: impl Fn(u32, u32) -> bool) -> (u32, u
 #[test]
 fn each_retry_goes_to_another_worker_until_all_have_failed() {
     let mut env = Env::new(&[1, 1, 1]);
-    env.discarding_effects(|env| env.submit(vec![retried(0, 3)]));
+    env.discarding_effects(|env| env.submit(vec![spec_with_retries(0, 3)]));
     for (attempt, (worker, next)) in (1..).zip([(1, 2), (2, 3), (3, 1)]) {
         env.fail(worker, 0, attempt);
         env.expect(&[&format!("w{next} < compute 0#{}", attempt + 1)]);
@@ -77,7 +77,7 @@ fn process_deaths_and_manual_retries_also_change_worker() {
 fn a_record_of_protocol_10_retries_on_the_same_worker() {
     let mut env = Env::new(&[1, 1]);
     env.event(Event::OfProtocol(10));
-    env.discarding_effects(|env| env.submit(vec![retried(0, 1)]));
+    env.discarding_effects(|env| env.submit(vec![spec_with_retries(0, 1)]));
     env.fail(1, 0, 1);
     env.expect(&["w1 < compute 0#2"]);
 }
@@ -86,7 +86,7 @@ fn a_record_of_protocol_10_retries_on_the_same_worker() {
 fn retry_leaves_its_named_worker_only_if_others_are_allowed() {
     for (allow_other_workers, expected) in [(false, "w1 < compute 0#2"), (true, "w2 < compute 0#2")] {
         let mut env = Env::new(&[1, 1]);
-        env.discarding_effects(|env| env.submit(vec![restricted(retried(0, 1), 1, allow_other_workers)]));
+        env.discarding_effects(|env| env.submit(vec![restricted(spec_with_retries(0, 1), 1, allow_other_workers)]));
         env.fail(1, 0, 1);
         env.expect(&[expected]);
     }
@@ -97,7 +97,11 @@ fn a_retry_waits_for_a_busy_worker_but_not_for_one_that_is_lost_or_paused() {
     for is_lost in [false, true] {
         let mut env = Env::new(&[1, 1]);
         env.discarding_effects(|env| {
-            env.submit(vec![retried(0, 1), restricted(spec(1, &[]), 2, false), restricted(spec(2, &[]), 2, false)]);
+            env.submit(vec![
+                spec_with_retries(0, 1),
+                restricted(spec(1, &[]), 2, false),
+                restricted(spec(2, &[]), 2, false),
+            ]);
             env.fail(1, 0, 1);
             env.tick_after(4_000_000);
         });
@@ -114,7 +118,7 @@ fn a_retry_waits_for_a_busy_worker_but_not_for_one_that_is_lost_or_paused() {
 #[test]
 fn broken_worker_consumes_few_retries_and_is_reported_once() {
     let mut env = Env::new(&[1, 1, 1]);
-    env.submit((0..100).map(|index| retried(index, 1)).collect());
+    env.submit((0..100).map(|index| spec_with_retries(index, 1)).collect());
     let (failures, _) = run(&mut env, 3, |worker, _| worker == 3);
     assert_eq!(env.scheduler.counts().get(TaskState::Memory), 100);
     assert!((3..=12).contains(&failures), "{failures}");
@@ -126,7 +130,7 @@ fn broken_worker_consumes_few_retries_and_is_reported_once() {
 #[test]
 fn two_broken_workers_do_not_pass_the_queue_to_each_other() {
     let mut env = Env::new(&[1, 1, 1]);
-    env.submit((0..100).map(|index| retried(index, 1)).collect());
+    env.submit((0..100).map(|index| spec_with_retries(index, 1)).collect());
     run(&mut env, 3, |worker, _| worker > 1);
     // The first task is retried before the other worker has failed any.
     assert!(env.scheduler.counts().get(TaskState::Memory) >= 99, "{:?}", env.scheduler.counts());
@@ -136,7 +140,7 @@ fn two_broken_workers_do_not_pass_the_queue_to_each_other() {
 fn tasks_that_fail_on_every_worker_blame_none_and_idle_none() {
     for (retries, failing_attempts, state) in [(1, 1, TaskState::Memory), (4, 5, TaskState::Erred)] {
         let mut env = Env::new(&[1; 4]);
-        env.submit((0..100).map(|index| retried(index, retries)).collect());
+        env.submit((0..100).map(|index| spec_with_retries(index, retries)).collect());
         let (_, steps) = run(&mut env, 4, |_, attempt| attempt <= failing_attempts);
         assert_eq!(env.scheduler.counts().get(state), 100);
         // Each worker would need 25 steps for its part.
@@ -147,7 +151,7 @@ fn tasks_that_fail_on_every_worker_blame_none_and_idle_none() {
 #[test]
 fn a_quarantined_worker_gets_the_tasks_that_only_it_may_run() {
     let mut env = Env::new(&[1, 1]);
-    env.submit((0..20).map(|index| retried(index, 1)).collect());
+    env.submit((0..20).map(|index| spec_with_retries(index, 1)).collect());
     while let Some(&(index, attempt)) = assigned(&env, 2).first() {
         env.fail(2, index, attempt);
     }
@@ -166,7 +170,7 @@ fn quarantined(env: &Env) -> usize {
 fn a_function_that_fails_on_all_workers_quarantines_none() {
     for (tasks, retries) in [(1, 2_000), (100, 2)] {
         let mut env = Env::new(&[2, 2, 2]);
-        env.submit((0..tasks).map(|index| retried(index, retries)).collect());
+        env.submit((0..tasks).map(|index| spec_with_retries(index, retries)).collect());
         for worker in (1..=3).cycle().take(250) {
             if let Some(&(index, attempt)) = assigned(&env, worker).first() {
                 env.fail(worker, index, attempt);
@@ -177,11 +181,11 @@ fn a_function_that_fails_on_all_workers_quarantines_none() {
 }
 
 /// Task 0 has failed on worker 1. The last worker has `blockers` tasks that do not end.
-fn beside_a_blocked_worker(workers: u32, blockers: u32, retries: u16) -> Env {
+fn env_with_blocked_worker(workers: u32, blockers: u32, retries: u16) -> Env {
     let mut env = Env::new(&vec![1; workers as usize]);
     env.discarding_effects(|env| {
         let blockers = (1..=blockers).map(|index| restricted(spec(index, &[]), workers, false));
-        env.submit(std::iter::once(retried(0, retries)).chain(blockers).collect());
+        env.submit(std::iter::once(spec_with_retries(0, retries)).chain(blockers).collect());
         env.fail(1, 0, 1);
     });
     env
@@ -208,7 +212,7 @@ fn waits_until_erred(env: &mut Env, workers: &[u32]) -> Vec<u64> {
 
 #[test]
 fn blocked_retry_falls_back_to_the_idle_worker() {
-    let mut env = beside_a_blocked_worker(2, 1, 1);
+    let mut env = env_with_blocked_worker(2, 1, 1);
     env.tick_after(4_000_000);
     env.expect(&[]);
     env.tick_after(1_000_000);
@@ -221,7 +225,7 @@ fn blocked_retry_falls_back_to_the_idle_worker() {
 
 #[test]
 fn fallbacks_to_one_worker_are_free_up_to_the_limit() {
-    let mut env = beside_a_blocked_worker(2, 2, 1);
+    let mut env = env_with_blocked_worker(2, 2, 1);
     let expected: Vec<u64> = (0..12).map(|doublings| 5 << doublings).chain([60]).collect();
     assert_eq!(waits_until_erred(&mut env, &[1]), expected);
     assert_eq!(quarantined(&env), 0);
@@ -229,7 +233,7 @@ fn fallbacks_to_one_worker_are_free_up_to_the_limit() {
 
 #[test]
 fn fallbacks_consume_retries_after_failures_on_two_workers() {
-    let mut env = beside_a_blocked_worker(3, 2, 4);
+    let mut env = env_with_blocked_worker(3, 2, 4);
     assert_eq!(waits_until_erred(&mut env, &[1, 2]), [0, 5, 10, 20]);
 }
 
@@ -237,7 +241,7 @@ fn fallbacks_consume_retries_after_failures_on_two_workers() {
 fn retry_does_not_fall_back_to_an_ineligible_worker() {
     let mut env = Env::new(&[1, 1, 1]);
     let workers = vec!["worker 1".to_owned(), "worker 2".to_owned()];
-    let mut limited = retried(3, 1);
+    let mut limited = spec_with_retries(3, 1);
     limited.options.requirements = Some(Arc::new(Requirements { workers, ..Default::default() }));
     env.discarding_effects(|env| {
         env.submit((0..3).map(|index| restricted(spec(index, &[]), 2 + index / 2, false)).collect());
@@ -251,16 +255,16 @@ fn retry_does_not_fall_back_to_an_ineligible_worker() {
 
 #[test]
 fn explanations_name_avoided_and_quarantined_workers() {
-    let text = beside_a_blocked_worker(2, 2, 1).scheduler.explain(task(0)).to_string();
+    let text = env_with_blocked_worker(2, 2, 1).scheduler.explain(task(0)).to_string();
     assert!(text.contains("no worker takes it now"), "{text}");
     assert!(text.contains("worker 1: has failed this task or another of its function"), "{text}");
 
     let mut env = Env::new(&[1, 1]);
-    env.submit((0..20).map(|index| retried(index, 1)).collect());
+    env.submit((0..20).map(|index| spec_with_retries(index, 1)).collect());
     while let Some(&(index, attempt)) = assigned(&env, 2).first() {
         env.fail(2, index, attempt);
     }
     let Why::Queued { obstacles, .. } = env.scheduler.explain(task(19)).why else { panic!("it is not queued") };
     assert!(!obstacles[0].what.is_suspicion() && obstacles[1].what.is_suspicion(), "{obstacles:?}");
-    assert_eq!(obstacles[1].what.to_string(), "has failed several tasks in a row, and gets none for up to 30 s");
+    assert_eq!(obstacles[1].what.to_string(), "has failed several tasks in a row, and is quarantined for up to 30 s");
 }

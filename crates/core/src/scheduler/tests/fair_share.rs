@@ -67,9 +67,9 @@ fn jobs_share_a_thread_by_their_weights() {
     let mut env = with_clients(2);
     set_weight(&mut env, 1, 1, 3);
     (0..2).for_each(|client| submit(&mut env, client, 0..100, 0));
-    let of_second: u32 = run(&mut env, 100, 20_000).iter().sum();
-    assert!((73..=77).contains(&of_second), "{of_second}");
-    assert_eq!(env.scheduler.cluster.shares()[1].run_us, u64::from(of_second) * 20_000);
+    let second_job_tasks: u32 = run(&mut env, 100, 20_000).iter().sum();
+    assert!((73..=77).contains(&second_job_tasks), "{second_job_tasks}");
+    assert_eq!(env.scheduler.cluster.shares()[1].run_us, u64::from(second_job_tasks) * 20_000);
 }
 
 #[test]
@@ -117,16 +117,16 @@ fn the_ledger_keeps_a_weight_unless_the_client_brings_another() {
         ledger.apply(entry.clone());
         env.event(Event::Logged(entry));
     }
-    for brought in [None, Some(2)] {
+    for client_weight in [None, Some(2)] {
         let mut env = Env::recovering(Term(1), |_| {});
         ledger.kept.values().cloned().for_each(|kept| env.event(Event::Restored(kept)));
         ledger.labels.values().cloned().for_each(|labels| env.event(Event::RestoredLabels(labels)));
-        if let Some(weight) = brought {
+        if let Some(weight) = client_weight {
             env.resume(0);
             set_weight(&mut env, 0, 0, weight);
         }
         env.event(Event::Recovered);
-        assert_eq!(weights(&env), [brought.unwrap_or(300)]);
+        assert_eq!(weights(&env), [client_weight.unwrap_or(300)]);
     }
 }
 
@@ -150,8 +150,8 @@ fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share()
         [0..30, 30..60].into_iter().for_each(|indices| submit(&mut env, 0, indices, 0));
         (0..10).for_each(|batch| submit(&mut env, 1, 4 * batch..4 * batch + 4, 0));
         assert_eq!(env.scheduler.counts().total(), if protocol == 7 { 30 } else { 34 });
-        let of_second: u32 = run(&mut env, 20, 20_000).iter().sum();
-        assert!(expected.contains(&of_second), "{of_second} in protocol {protocol}");
+        let second_job_tasks: u32 = run(&mut env, 20, 20_000).iter().sum();
+        assert!(expected.contains(&second_job_tasks), "{second_job_tasks} in protocol {protocol}");
         assert_eq!(env.state(30), TaskState::Forgotten);
     }
 }

@@ -6,7 +6,7 @@ use crate::ids::{JobId, NodeId, WorkerId};
 use crate::scheduler::{Event, TaskState};
 use crate::wire::{FromClient, FromWorker};
 
-const BROKE: &str = "on node 010101010101 failed: it broke";
+const FAILURE_TEXT: &str = "on node 010101010101 failed: it broke";
 
 #[test]
 fn failed_task_is_retried_as_often_as_requested() {
@@ -20,7 +20,7 @@ fn failed_task_is_retried_as_often_as_requested() {
     env.fail(1, 0, 1);
     env.expect(&[]);
     env.fail(1, 0, 2);
-    env.expect(&[&format!("c0 < failed 0: task work (0.0) {BROKE}")]);
+    env.expect(&[&format!("c0 < failed 0: task work (0.0) {FAILURE_TEXT}")]);
     assert_eq!(env.scheduler.failure(super::env::task(0)).unwrap().node, Some(NodeId([1; 32])));
 }
 
@@ -43,10 +43,13 @@ fn failure_reaches_each_dependent_once() {
     lines.sort();
     assert_eq!(
         lines,
-        [format!("c0 < failed 3: task work (0.0) {BROKE}"), format!("c0 < failed 4: task work (0.0) {BROKE}"),]
+        [
+            format!("c0 < failed 3: task work (0.0) {FAILURE_TEXT}"),
+            format!("c0 < failed 4: task work (0.0) {FAILURE_TEXT}"),
+        ]
     );
     env.submit(vec![spec(5, &[3])]);
-    env.expect(&["c0 < accepted", &format!("c0 < failed 5: task work (0.0) {BROKE}")]);
+    env.expect(&["c0 < accepted", &format!("c0 < failed 5: task work (0.0) {FAILURE_TEXT}")]);
     env.release(&[1, 3, 4, 5]);
     env.expect(&["w1 < free 1"]);
     assert_eq!(env.scheduler.counts().total(), 0);
@@ -57,7 +60,7 @@ fn failure_cancels_inputs_that_only_its_dependents_needed() {
     let mut env = Env::new(&[2]);
     env.discarding_effects(|env| env.submit(vec![intermediate(0, &[]), intermediate(1, &[]), spec(2, &[0, 1])]));
     env.fail(1, 0, 1);
-    env.expect(&["w1 < cancel 1#1", &format!("c0 < failed 2: task work (0.0) {BROKE}")]);
+    env.expect(&["w1 < cancel 1#1", &format!("c0 < failed 2: task work (0.0) {FAILURE_TEXT}")]);
 }
 
 #[test]

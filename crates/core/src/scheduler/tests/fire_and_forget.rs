@@ -6,12 +6,12 @@ use crate::protocol::{ClientMessage, Input, LedgerEntry, LedgerState};
 use crate::scheduler::{Event, TaskState};
 use crate::wire::FromClient;
 
-fn fire(env: &mut Env, client: u32, tasks: &[u32]) {
+fn fire_and_forget(env: &mut Env, client: u32, tasks: &[u32]) {
     let message = ClientMessage::FireAndForget { tasks: tasks.iter().map(|index| task(*index)).collect() };
     env.input(Input::FromClient { client: ClientId(client), message });
 }
 
-fn leave(env: &mut Env) {
+fn disconnect_client(env: &mut Env) {
     env.event(Event::ClientLost { client: ClientId(0) });
 }
 
@@ -33,8 +33,8 @@ fn disconnected_env() -> Env {
         env.event(Event::Recovered);
         env.scatter(0, 10, &[1]);
         env.submit(vec![spec(1, &[0]), spec(2, &[0])]);
-        fire(env, 0, &[1, 2]);
-        leave(env);
+        fire_and_forget(env, 0, &[1, 2]);
+        disconnect_client(env);
     });
     env
 }
@@ -45,9 +45,9 @@ fn tasks_and_inputs_outlive_the_client_and_are_cleaned_up() {
     env.discarding_effects(|env| {
         env.scatter(0, 10, &[1]);
         env.submit(vec![intermediate(1, &[]), spec(2, &[0, 1]), spec(3, &[])]);
-        fire(env, 0, &[2]);
+        fire_and_forget(env, 0, &[2]);
     });
-    leave(&mut env);
+    disconnect_client(&mut env);
     env.expect(&["w1 < cancel 3#1"]);
     env.finish(1, 1, 1);
     env.expect(&["w1 < compute 2#1 (0@1 1@1)"]);
@@ -60,7 +60,7 @@ fn tasks_and_inputs_outlive_the_client_and_are_cleaned_up() {
 fn task_survives_its_release_and_a_lost_worker() {
     let mut env = Env::new(&[1, 1]);
     env.discarding_effects(|env| env.submit(vec![spec(0, &[])]));
-    fire(&mut env, 0, &[0]);
+    fire_and_forget(&mut env, 0, &[0]);
     env.release(&[0]);
     env.expect(&[]);
     env.discarding_effects(|env| env.lose(1));
@@ -76,9 +76,9 @@ fn only_unfinished_tasks_of_own_jobs_are_marked() {
         env.submit(vec![spec(0, &[]), spec(1, &[])]);
         env.finish(1, 0, 1);
         env.event(Event::ClientJoined { client: ClientId(1) });
-        fire(env, 0, &[0, 9]);
-        fire(env, 1, &[1]);
-        leave(env);
+        fire_and_forget(env, 0, &[0, 9]);
+        fire_and_forget(env, 1, &[1]);
+        disconnect_client(env);
     });
     assert!(env.scheduler.jobs().is_empty());
 }
@@ -106,10 +106,10 @@ fn backlogged_tasks_run_too() {
     env.discarding_effects(|env| {
         env.submit(vec![spec(0, &[])]);
         env.submit(vec![spec(1, &[]), spec(2, &[])]);
-        fire(env, 0, &[2]);
+        fire_and_forget(env, 0, &[2]);
     });
     assert_eq!(env.state(2), TaskState::Forgotten);
-    leave(&mut env);
+    disconnect_client(&mut env);
     env.expect(&["w1 < cancel 0#1", "w1 < compute 2#1", "c0 < accepted"]);
 }
 
@@ -147,7 +147,7 @@ fn completions_are_logged_until_they_are_committed() {
             env.input(Input::NotLogged { entry, problem: "no quorum".to_owned(), was_proposed });
         };
         refuse(&mut env);
-        assert!(env.warnings[0].ends_with("may end with this scheduler: no quorum"), "{:?}", env.warnings);
+        assert!(env.warnings[0].ends_with("may be lost in a scheduler failover: no quorum"), "{:?}", env.warnings);
         env.finish(1, 1, 1);
         env.finish(1, 2, 1);
         env.tick_after(50_000);

@@ -298,7 +298,7 @@ fn close(env: &mut Env) {
     // Only jobs with fire-and-forget tasks are left.
     env.event(Event::ClientJoined { client: ClientId(3) });
     for view in env.scheduler.jobs() {
-        assert!(env.scheduler.cluster.jobs.job(view.job).unwrap().fired > 0);
+        assert!(env.scheduler.cluster.jobs.job(view.job).unwrap().fire_and_forget_tasks > 0);
         env.client(3, FromClient::cancel_any_job(0, view.job));
     }
 }
@@ -315,18 +315,18 @@ proptest! {
     ) {
         let mut env = Env::with(&[1, 2], |config| config.tasks_max = tasks_max);
         env.client(0, FromClient::Labels { labels: vec![label()] });
-        let kept = |index, inputs: &[u32], wanted| {
+        let retried_spec = |index, inputs: &[u32], wanted| {
             let mut spec = spec(index, inputs);
             (spec.options.wanted, spec.options.retries) = (wanted, 1);
             spec.options.replicas = (index % 3) as u8;
             spec
         };
         env.submit(vec![
-            kept(0, &[], false),
-            kept(1, &[], true),
-            kept(2, &[0, 1], false),
-            kept(3, &[2, 2, 1], true),
-            kept(4, &[3], true),
+            retried_spec(0, &[], false),
+            retried_spec(1, &[], true),
+            retried_spec(2, &[0, 1], false),
+            retried_spec(3, &[2, 2, 1], true),
+            retried_spec(4, &[3], true),
         ]);
         for event in events {
             env.now_us += step_us;
@@ -384,8 +384,8 @@ proptest! {
     /// Arbitrary reports come to a new scheduler, in any order.
     #[test]
     fn invariants_hold_under_arbitrary_recovery_reports(
-        early in vec(input(), 0..30),
-        late in vec(input(), 0..30),
+        during_recovery in vec(input(), 0..30),
+        after_recovery in vec(input(), 0..30),
         tasks_max in 0..20u64,
     ) {
         let mut env = Env::recovering(Term(1), |config: &mut Config| config.tasks_max = tasks_max);
@@ -398,11 +398,11 @@ proptest! {
         env.client(0, FromClient::Restore {
             job: JobId(0), token: 0, tasks, values: vec![(3, 10)], failed: vec![], end: Some(7),
         });
-        for event in early {
+        for event in during_recovery {
             env.input(event);
         }
         env.event(Event::Recovered);
-        for event in late {
+        for event in after_recovery {
             env.input(event);
         }
         close(&mut env);

@@ -31,7 +31,7 @@ fn lose_client(env: &mut Env, client: u32) {
 }
 
 /// Commits all proposed ledger entries, and returns them.
-fn log(env: &mut Env) -> Vec<Entry> {
+fn commit_entries(env: &mut Env) -> Vec<Entry> {
     let entries = env.take_to_log();
     for entry in &entries {
         env.event(Event::Logged(entry.clone()));
@@ -40,10 +40,10 @@ fn log(env: &mut Env) -> Vec<Entry> {
 }
 
 /// Commits the only proposed ledger entry, and returns its content.
-fn logged(env: &mut Env) -> KeptEntry {
-    match log(env).as_slice() {
-        [Entry::Keep(kept)] => (**kept).clone(),
-        other => panic!("not one thing to keep: {other:?}"),
+fn commit_keep(env: &mut Env) -> KeptEntry {
+    match commit_entries(env).as_slice() {
+        [Entry::Keep(kept_entry)] => (**kept_entry).clone(),
+        other => panic!("expected exactly one `Keep` entry: {other:?}"),
     }
 }
 
@@ -61,12 +61,15 @@ fn detached_job_runs_without_its_client_until_forgotten() {
     env.discarding_effects(|env| env.submit(vec![intermediate(0, &[]), spec(1, &[0]), spec(2, &[])]));
     keep(&mut env, 0, KeptName::Job(JobId(0)), &[1]);
     env.expect(&[]);
-    let kept = logged(&mut env);
+    let kept_entry = commit_keep(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
-    assert_eq!((kept.label.as_str(), kept.wanted.as_slice(), kept.values.len()), ("job", &[1][..], 0));
-    let indices: Vec<u32> = kept.tasks.iter().map(|spec| spec.task.index).collect();
-    assert_eq!(indices, [0, 1], "what it needs, and nothing else");
-    assert_eq!(kept.tasks[1], intermediate(1, &[0]));
+    assert_eq!(
+        (kept_entry.label.as_str(), kept_entry.wanted.as_slice(), kept_entry.values.len()),
+        ("job", &[1][..], 0)
+    );
+    let indices: Vec<u32> = kept_entry.tasks.iter().map(|spec| spec.task.index).collect();
+    assert_eq!(indices, [0, 1], "only the task and its dependencies are kept");
+    assert_eq!(kept_entry.tasks[1], intermediate(1, &[0]));
     lose_client(&mut env, 0);
     // Nobody wants task 2 any more.
     env.expect(&["w1 < cancel 2#1"]);
@@ -85,7 +88,7 @@ fn detached_job_runs_without_its_client_until_forgotten() {
     ]);
     forget(&mut env, 1, KeptName::Job(JobId(0)));
     env.expect(&[]);
-    assert_eq!(log(&mut env), [Entry::Forget(KeptName::Job(JobId(0)))]);
+    assert_eq!(commit_entries(&mut env), [Entry::Forget(KeptName::Job(JobId(0)))]);
     env.expect(&["w1 < free 1", "c1 < done: 0 moved"]);
     assert!(env.scheduler.jobs().is_empty());
     forget(&mut env, 1, KeptName::Job(JobId(0)));
@@ -95,7 +98,7 @@ fn detached_job_runs_without_its_client_until_forgotten() {
 #[test]
 fn watchers_are_notified_of_the_outcome() {
     let mut env = detach_job();
-    env.discarding_effects(|env| drop(log(env)));
+    env.discarding_effects(|env| drop(commit_entries(env)));
     lose_client(&mut env, 0);
     env.discarding_effects(|env| {
         env.event(Event::ClientJoined { client: ClientId(1) });
@@ -120,7 +123,7 @@ fn watchers_are_notified_of_the_outcome() {
 #[test]
 fn watcher_can_locate_an_output_and_report_it_unreachable() {
     let mut env = detach_job();
-    log(&mut env);
+    commit_entries(&mut env);
     env.discarding_effects(|env| {
         env.event(Event::ClientJoined { client: ClientId(1) });
         watch(env, 1, &[2]);
@@ -151,19 +154,19 @@ fn invalid_keep_is_rejected() {
         "c0 < done: 0 moveddata set a names a task that job 0 does not have",
         "c0 < done: 0 movedthe name of a data set has 1 to 256 bytes",
         "c0 < done: 0 movedjob 3 is not job 0",
-        "c1 < done: 0 movedjob 0 is not this client's",
-        "c0 < done: 0 movedwhat is needed to compute data set a again takes more than 8388608 bytes: scatter large arguments",
+        "c1 < done: 0 movedjob 0 belongs to another client",
+        "c0 < done: 0 movedthe task graph of data set a is larger than 8388608 bytes: scatter large arguments",
     ]);
-    assert!(log(&mut env).is_empty());
+    assert!(commit_entries(&mut env).is_empty());
     keep(&mut env, 0, data_set("a"), &[0]);
-    log(&mut env);
+    commit_entries(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
     keep(&mut env, 0, data_set("a"), &[0, 1]);
     env.expect(&["c0 < done: 0 moveddata set a is kept already: forget it first"]);
     // A repeated request is not a mistake, as the first answer may have been lost with a connection.
     keep(&mut env, 0, data_set("a"), &[0]);
     env.expect(&["c0 < done: 0 moved"]);
-    assert!(log(&mut env).is_empty());
+    assert!(commit_entries(&mut env).is_empty());
 }
 
 #[test]
@@ -183,14 +186,14 @@ fn keep_is_undone_if_the_commit_fails() {
     env.event(Event::NotLogged { entry, problem: "no quorum".into() });
     env.expect(&["c0 < done: 0 movedno quorum"]);
     keep(&mut env, 0, KeptName::Job(JobId(0)), &[2]);
-    log(&mut env);
+    commit_entries(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
     forget(&mut env, 0, KeptName::Job(JobId(0)));
     let [entry] = env.take_to_log().try_into().unwrap();
     env.event(Event::NotLogged { entry, problem: "no quorum".into() });
     env.expect(&["c0 < done: 0 movedno quorum"]);
     lose_client(&mut env, 0);
-    assert_eq!(env.scheduler.jobs().len(), 1, "it is kept still");
+    assert_eq!(env.scheduler.jobs().len(), 1, "the job is still kept");
 }
 
 #[test]
@@ -202,7 +205,7 @@ fn second_keep_survives_the_rollback_of_the_first() {
     env.event(Event::NotLogged { entry, problem: "no quorum".into() });
     keep(&mut env, 0, data_set("a"), &[0]);
     env.event(Event::Logged(Entry::Forget(data_set("a"))));
-    log(&mut env);
+    commit_entries(&mut env);
     env.client(0, FromClient::Kept { token: 1, name: data_set("a") });
     env.expect(&["c0 < done: 0 movedno quorum", "c0 < done: 0 moved", "c0 < kept: Some([TaskId(0.0)])"]);
 }
@@ -214,21 +217,21 @@ fn released_dependencies_of_a_data_set_stay_known() {
         env.submit(vec![spec(0, &[]), spec(1, &[0]), spec(2, &[1]), spec(3, &[])]);
         keep(env, 0, data_set("a"), &[1]);
         keep(env, 0, data_set("b"), &[1, 1, 2]);
-        log(env);
+        commit_entries(env);
         (0..4).for_each(|index| env.finish(1, index, 1));
     });
     env.release(&[0, 1, 2, 3]);
     env.expect(&["w1 < free 3", "w1 < free 0"]);
     assert_eq!((env.state(0), env.state(1)), (TaskState::Released, TaskState::Memory));
     forget(&mut env, 0, data_set("b"));
-    log(&mut env);
+    commit_entries(&mut env);
     env.expect(&["w1 < free 2", "c0 < done: 0 moved"]);
     assert_eq!(env.state(1), TaskState::Memory, "it is kept under another name");
     lose_client(&mut env, 0);
     env.expect(&[]);
     env.event(Event::ClientJoined { client: ClientId(1) });
     forget(&mut env, 1, data_set("a"));
-    log(&mut env);
+    commit_entries(&mut env);
     env.expect(&["w1 < free 1", "c1 < worker 1", "c1 < done: 0 moved"]);
     assert!(env.scheduler.jobs().is_empty());
 }
@@ -254,8 +257,8 @@ fn scattered_dependencies_are_kept_with_the_data_set() {
         env.finish(1, 1, 1);
     });
     keep(&mut env, 0, data_set("a"), &[1]);
-    let kept = logged(&mut env);
-    assert_eq!(kept.values, [(0, 50)]);
+    let kept_entry = commit_keep(&mut env);
+    assert_eq!(kept_entry.values, [(0, 50)]);
     env.expect(&["c0 < done: 0 moved"]);
     env.release(&[0, 1]);
     lose_client(&mut env, 0);
@@ -268,13 +271,13 @@ fn scattered_dependencies_are_kept_with_the_data_set() {
 
 #[test]
 fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
-    let kept = |name, wanted: Vec<u32>| {
+    let kept_entry = |name, wanted: Vec<u32>| {
         let tasks = vec![intermediate(1, &[0]), intermediate(2, &[1]), intermediate(4, &[2]), intermediate(5, &[4, 3])];
         KeptEntry { name, job: JobId(0), label: "job".into(), tasks, values: vec![(0, 50), (3, 50)], wanted }
     };
     let mut env = Env::recovering(Term(1), |config| (config.send_ahead, config.stealing) = (false, false));
-    env.event(Event::Restored(Arc::new(kept(data_set("a"), vec![2]))));
-    env.event(Event::Restored(Arc::new(kept(KeptName::Job(JobId(0)), vec![4, 5]))));
+    env.event(Event::Restored(Arc::new(kept_entry(data_set("a"), vec![2]))));
+    env.event(Event::Restored(Arc::new(kept_entry(KeptName::Job(JobId(0)), vec![4, 5]))));
     env.discarding_effects(|env| {
         env.join(1, 1);
         env.event(Event::ClientJoined { client: ClientId(1) });
@@ -312,7 +315,7 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
     env.expect(&["c1 < finished 4: 10 bytes at 1"]);
     for name in [data_set("a"), KeptName::Job(JobId(0))] {
         forget(&mut env, 1, name);
-        log(&mut env);
+        commit_entries(&mut env);
     }
     env.take();
     assert!(env.scheduler.jobs().is_empty());
@@ -322,7 +325,7 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
 fn output_of_an_unknown_function_is_kept_while_in_memory() {
     let mut foreign = intermediate(1, &[]);
     foreign.kind = crate::ids::KindId(99);
-    let kept = KeptEntry {
+    let kept_entry = KeptEntry {
         name: data_set("a"),
         job: JobId(0),
         label: "job".into(),
@@ -331,7 +334,7 @@ fn output_of_an_unknown_function_is_kept_while_in_memory() {
         wanted: vec![1, 2, 3],
     };
     let mut env = Env::recovering(Term(1), |_| {});
-    env.event(Event::Restored(Arc::new(kept)));
+    env.event(Event::Restored(Arc::new(kept_entry)));
     env.join(1, 1);
     env.inventory(1, &[(1, 1, 10)], &[]);
     env.event(Event::Recovered);
@@ -346,7 +349,7 @@ fn output_of_an_unknown_function_is_kept_while_in_memory() {
 fn a_kept_task_whose_function_this_binary_lacks_fails_for_that_reason() {
     let mut foreign = intermediate(0, &[]);
     foreign.kind = crate::ids::KindId(0x63);
-    let kept = KeptEntry {
+    let kept_entry = KeptEntry {
         name: KeptName::Job(JobId(0)),
         job: JobId(0),
         label: "job".into(),
@@ -356,7 +359,7 @@ fn a_kept_task_whose_function_this_binary_lacks_fails_for_that_reason() {
     };
     let mut env = Env::recovering(Term(1), |_| {});
     env.discarding_effects(|env| {
-        env.event(Event::Restored(Arc::new(kept)));
+        env.event(Event::Restored(Arc::new(kept_entry)));
         env.event(Event::Recovered);
         env.event(Event::ClientJoined { client: ClientId(1) });
     });
@@ -370,33 +373,33 @@ fn a_kept_task_whose_function_this_binary_lacks_fails_for_that_reason() {
 fn job_ids_are_reserved_before_they_are_used() {
     let mut env = Env::recovering(Term(1), |_| {});
     env.event(Event::ClientJoined { client: ClientId(0) });
-    let below = Scheduler::jobs_below(JobId(10));
+    let limit = Scheduler::jobs_below(JobId(10));
     let mut used = 0;
     let mut open = |env: &mut Env| {
         env.client(0, FromClient::OpenJob { name: String::new(), token: 0 });
         used += 1;
         used
     };
-    let more = loop {
+    let new_limit = loop {
         let used = open(&mut env);
         let entries = env.take_to_log();
-        if let [Entry::JobsBelow(more)] = entries.as_slice() {
-            assert!(10 + used < below.0, "too late: {used}");
-            break *more;
+        if let [Entry::JobsBelow(new_limit)] = entries.as_slice() {
+            assert!(10 + used < limit.0, "too late: {used}");
+            break *new_limit;
         }
         env.take();
         // A large number of open jobs would make the test slow.
         lose_client(&mut env, 0);
         env.event(Event::ClientJoined { client: ClientId(0) });
     };
-    assert!(more > below);
+    assert!(new_limit > limit);
     open(&mut env);
     assert!(env.take_to_log().is_empty());
     // The scheduler asks again if the ledger did not record the entry.
-    env.event(Event::NotLogged { entry: Entry::JobsBelow(more), problem: "no quorum".into() });
+    env.event(Event::NotLogged { entry: Entry::JobsBelow(new_limit), problem: "no quorum".into() });
     open(&mut env);
-    assert_eq!(env.take_to_log(), [Entry::JobsBelow(more)]);
-    env.event(Event::Logged(Entry::JobsBelow(more)));
+    assert_eq!(env.take_to_log(), [Entry::JobsBelow(new_limit)]);
+    env.event(Event::Logged(Entry::JobsBelow(new_limit)));
     open(&mut env);
     assert!(env.take_to_log().is_empty());
 }

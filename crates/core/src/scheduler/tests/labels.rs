@@ -20,14 +20,14 @@ fn labelled(index: u32, inputs: &[u32], text: &str) -> TaskSpec {
     TaskSpec { kind: label(text).kind(), ..spec(index, inputs) }
 }
 
-fn introduce(env: &mut Env, client: u32, texts: &[&str]) {
+fn register_labels(env: &mut Env, client: u32, texts: &[&str]) {
     env.client(client, FromClient::Labels { labels: texts.iter().map(|text| label(text)).collect() });
 }
 
 /// Client 0 with the tasks 0 and 2 of the label `load`, which needs nothing, 1 of the label `clean`, and 3 without one.
 fn with_labels(nthreads: &[u32]) -> Env {
     let mut env = Env::new(nthreads);
-    introduce(&mut env, 0, &["load", "clean"]);
+    register_labels(&mut env, 0, &["load", "clean"]);
     let tasks = vec![labelled(0, &[], "load"), labelled(1, &[0], "clean"), labelled(2, &[], "load"), spec(3, &[])];
     env.discarding_effects(|env| env.submit(tasks));
     env
@@ -71,7 +71,7 @@ fn equal_labels_of_two_functions_are_counted_together() {
 #[test]
 fn assignment_carries_the_function_id() {
     let mut env = Env::new(&[1]);
-    introduce(&mut env, 0, &["load"]);
+    register_labels(&mut env, 0, &["load"]);
     env.submit(vec![labelled(0, &[], "load")]);
     let orders = env.take_to_workers();
     let [ToWorker::Compute(assignment)] = &orders[..] else { panic!("not one task") };
@@ -107,7 +107,7 @@ fn task_stream_keeps_a_label_after_its_job_closes() {
     env.stream(0);
     env.event(Event::ClientJoined { client: ClientId(1) });
     env.client(1, FromClient::OpenJob { name: "short".into(), token: 0 });
-    introduce(&mut env, 1, &["load"]);
+    register_labels(&mut env, 1, &["load"]);
     let mut short = labelled(0, &[], "load");
     short.task.job = JobId(1);
     env.client(1, FromClient::Submit { job: JobId(1), token: 1, kinds: vec![], tasks: vec![short.clone()] });
@@ -131,7 +131,7 @@ fn new_label_does_not_inherit_the_run_time_of_its_function() {
     let sent_at_once = |protocol| {
         let mut env = Env::new(&[1]);
         env.event(Event::OfProtocol(protocol));
-        introduce(&mut env, 0, &["tiny", "load"]);
+        register_labels(&mut env, 0, &["tiny", "load"]);
         env.submit(vec![labelled(0, &[], "tiny")]);
         env.finish_with(1, 0, 1, 10, 10);
         env.take();
@@ -159,7 +159,7 @@ fn a_client_has_a_limited_number_of_labels() {
 #[test]
 fn multi_line_label_is_rejected() {
     let mut env = Env::new(&[]);
-    introduce(&mut env, 0, &["one\ntwo", ""]);
+    register_labels(&mut env, 0, &["one\ntwo", ""]);
     assert_eq!(env.scheduler.cluster.kinds.ref_counts().count(), 0);
 }
 
@@ -175,7 +175,7 @@ fn label_numbers_are_reused() {
     let mut env = with_labels(&[]);
     env.event(Event::ClientLost { client: ClientId(0) });
     env.event(Event::ClientJoined { client: ClientId(1) });
-    introduce(&mut env, 1, &["sort"]);
+    register_labels(&mut env, 1, &["sort"]);
     let kinds = &env.scheduler.cluster.kinds;
     assert_eq!(kinds.ref_counts().map(|(kind, _)| kinds.name(kind)).collect::<Vec<_>>(), ["sort"]);
 }
@@ -184,7 +184,7 @@ fn label_numbers_are_reused() {
 fn client_registers_its_labels_again_after_a_failover() {
     let mut env = Env::recovering(Term(1), |_| {});
     env.resume(0);
-    introduce(&mut env, 0, &["load"]);
+    register_labels(&mut env, 0, &["load"]);
     env.restore(0, vec![labelled(0, &[], "load")], 1);
     env.event(Event::Recovered);
     assert_eq!(progress(&env), expected(&[("load", 1)]));
@@ -229,7 +229,7 @@ fn invalid_kept_labels_are_ignored() {
     let mut env = Env::recovering(Term(1), |_| {});
     ledger.kept.into_values().for_each(|kept| env.event(Event::Restored(kept)));
     for mut labels in ledger.labels.into_values() {
-        Arc::make_mut(&mut labels).tasks.iter_mut().for_each(|(_, place)| *place += 7);
+        Arc::make_mut(&mut labels).tasks.iter_mut().for_each(|(_, label_index)| *label_index += 7);
         env.event(Event::RestoredLabels(labels));
     }
     env.event(Event::Recovered);

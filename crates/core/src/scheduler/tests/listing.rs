@@ -16,7 +16,7 @@ fn keep(env: &mut Env, name: &str, wanted: &[u32]) {
 }
 
 /// Commits all proposed ledger entries.
-fn log(env: &mut Env) -> Vec<Entry> {
+fn commit_entries(env: &mut Env) -> Vec<Entry> {
     let entries = env.take_to_log();
     entries.iter().for_each(|entry| env.event(Event::Logged(entry.clone())));
     entries
@@ -31,7 +31,7 @@ fn kept_outputs_are_listed_immediately_with_their_partitions() {
         env.finish(2, 1, 1);
         keep(env, "a", &[1, 2, 1]);
         keep(env, "b", &[1]);
-        log(env);
+        commit_entries(env);
     });
     env.tick_after(TICK);
     env.expect(&["w2 < list 1 (0 of data set a) (2 of data set a) (0 of data set b)"]);
@@ -42,7 +42,7 @@ fn kept_outputs_are_listed_immediately_with_their_partitions() {
     env.expect(&["w1 < list 2 (1 of data set a)"]);
     env.discarding_effects(|env| {
         env.client(0, FromClient::Forget { token: 6, name: KeptName::DataSet("a".to_owned()) });
-        log(env);
+        commit_entries(env);
     });
     env.tick_after(TICK);
     env.expect(&["w1 < list 2", "w2 < list 1 (0 of data set b)"]);
@@ -105,7 +105,7 @@ fn kept_outputs_are_listed_again_after_a_failover() {
     let mut before = Env::new(&[1]);
     before.discarding_effects(|env| env.submit(vec![spec(0, &[]), spec(1, &[])]));
     keep(&mut before, "a", &[1, 0]);
-    let entries = log(&mut before);
+    let entries = commit_entries(&mut before);
     let [Entry::Keep(kept)] = entries.as_slice() else { panic!("{entries:?}") };
     let mut env = Env::recovering(Term(2), |_| {});
     env.discarding_effects(|env| {

@@ -23,22 +23,22 @@ fn assignment_carries_the_part_and_its_estimated_size() {
         env.scatter(1, 81, &[1]);
     });
     env.submit(vec![with_part(part(2, 8, 1), spec(2, &[0, 1]))]);
-    let said = env.take_to_workers();
-    let Some(ToWorker::Compute(assignment)) = said.first() else { panic!("{said:?}") };
+    let messages = env.take_to_workers();
+    let Some(ToWorker::Compute(assignment)) = messages.first() else { panic!("{messages:?}") };
     let sizes: Vec<_> = assignment.inputs.iter().map(|input| (input.task, input.nbytes)).collect();
     assert_eq!((assignment.part, sizes), (part(2, 8, 1), vec![(task(0), 81), (task(1), 11)]));
 }
 
 #[test]
 fn placement_counts_only_the_bytes_of_the_part() {
-    for (part, at) in [(None, 1), (part(0, 8, 0), 1), (part(0, 8, 1), 2)] {
+    for (part, worker) in [(None, 1), (part(0, 8, 0), 1), (part(0, 8, 1), 2)] {
         let mut env = Env::new(&[1, 1]);
         env.discarding_effects(|env| {
             env.scatter(0, 4_000_000, &[1]);
             env.scatter(1, 1_000_000, &[2]);
         });
         env.submit(vec![with_part(part, spec(2, &[1, 0]))]);
-        env.expect(&[&format!("w{at} < compute 2#1 (1@2 0@1)"), "c0 < accepted"]);
+        env.expect(&[&format!("w{worker} < compute 2#1 (1@2 0@1)"), "c0 < accepted"]);
     }
 }
 

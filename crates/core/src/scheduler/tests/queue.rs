@@ -18,9 +18,9 @@ proptest! {
     fn pop_returns_the_first_task_that_is_still_queued(steps in prop::collection::vec((0..3u8, 0..200u32), 1..600)) {
         let mut queue = ReadyQueue::default();
         let mut model: BTreeSet<(Priority, TaskId)> = BTreeSet::new();
-        for (what, order) in steps {
+        for (operation, order) in steps {
             let entry = entry(order);
-            match what {
+            match operation {
                 0 if !model.contains(&entry) => {
                     model.insert(entry);
                     queue.push(entry.0, entry.1);

@@ -10,9 +10,9 @@ use crate::scheduler::record::{Job, PAGE_RECORDS, SchedulerTask, StateData};
 use crate::scheduler::view::TaskState;
 use crate::wire::Priority;
 
-fn record(mark: u32) -> SchedulerTask {
+fn record(tag: u32) -> SchedulerTask {
     let mut record = SchedulerTask::scattered(Priority::default(), StateData::Released);
-    record.waiters = mark;
+    record.waiters = tag;
     record
 }
 
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = FuzzStep> {
         prop_oneof![
             6 => 0..5 * page,
             // These indices lie around the ends of pages.
-            4 => (0..5u32, 0..4u32).prop_map(move |(number, at)| (number * page + at).saturating_sub(2)),
+            4 => (0..5u32, 0..4u32).prop_map(move |(number, offset)| (number * page + offset).saturating_sub(2)),
         ]
     };
     prop_oneof![
@@ -53,23 +53,23 @@ proptest! {
         let mut job = Job::new(ClientId(0), "job".into());
         let mut model: BTreeMap<u32, u32> = BTreeMap::new();
         let mut next = 0;
-        let mut mark = 0;
+        let mut tag = 0;
         for step in steps {
-            mark += 1;
+            tag += 1;
             match step {
                 FuzzStep::Push => {
-                    model.insert(next, mark);
-                    job.push(record(mark));
+                    model.insert(next, tag);
+                    job.push(record(tag));
                     next += 1;
                 }
                 FuzzStep::PushMany(count) => for _ in 0..count {
-                    model.insert(next, mark);
-                    job.push(record(mark));
+                    model.insert(next, tag);
+                    job.push(record(tag));
                     next += 1;
                 },
                 FuzzStep::Put(index) => {
-                    model.entry(index).or_insert(mark);
-                    job.put(index, record(mark));
+                    model.entry(index).or_insert(tag);
+                    job.put(index, record(tag));
                     next = next.max(index + 1);
                 }
                 FuzzStep::SkipTo(index) => {
@@ -88,8 +88,8 @@ proptest! {
             prop_assert_eq!(job.len(), model.len());
             prop_assert_eq!(job.counts.get(TaskState::Released), model.len() as u64);
         }
-        let held: Vec<(u32, u32)> = job.iter().map(|(index, record)| (index, record.waiters)).collect();
-        prop_assert_eq!(held, model.clone().into_iter().collect::<Vec<_>>());
+        let stored: Vec<(u32, u32)> = job.iter().map(|(index, record)| (index, record.waiters)).collect();
+        prop_assert_eq!(stored, model.clone().into_iter().collect::<Vec<_>>());
         for index in 0..6 * PAGE_RECORDS as u32 {
             prop_assert_eq!(job.get(index).map(|record| record.waiters), model.get(&index).copied());
             prop_assert_eq!(job.get_mut(index).is_some(), model.contains_key(&index));

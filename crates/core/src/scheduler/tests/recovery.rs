@@ -7,7 +7,7 @@ use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker};
 
 /// The scheduler of term 1 during its recovery, with workers 1 and 2 of one thread each.
-fn recovering() -> Env {
+fn recovering_env() -> Env {
     let mut env = Env::recovering(Term(1), |config| (config.send_ahead, config.stealing) = (false, false));
     env.discarding_effects(|env| {
         env.join(1, 1);
@@ -16,7 +16,7 @@ fn recovering() -> Env {
     env
 }
 
-fn recovered(env: &mut Env) {
+fn end_recovery(env: &mut Env) {
     env.event(Event::Recovered);
 }
 
@@ -34,7 +34,7 @@ fn joined_and(more: &[&'static str]) -> Vec<&'static str> {
 #[test]
 fn surviving_outputs_are_announced_and_not_recomputed() {
     for client_first in [true, false] {
-        let mut env = recovering();
+        let mut env = recovering_env();
         if !client_first {
             env.inventory(1, &[(1, 1, 30)], &[]);
             env.inventory(2, &[(2, 1, 40)], &[]);
@@ -49,7 +49,7 @@ fn surviving_outputs_are_announced_and_not_recomputed() {
             env.inventory(2, &[(2, 1, 40)], &[]);
             env.expect(&[]);
         }
-        recovered(&mut env);
+        end_recovery(&mut env);
         env.expect(&["c0 < finished 1: 30 bytes at 1", "c0 < finished 2: 40 bytes at 2"]);
         assert_eq!(env.state(0), TaskState::Released, "it would be computed again if it were needed");
         env.release(&[1, 2]);
@@ -60,10 +60,10 @@ fn surviving_outputs_are_announced_and_not_recomputed() {
 
 #[test]
 fn restore_after_the_recovery_takes_effect_immediately() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(1, 1, 30)], &[]);
     env.inventory(2, &[], &[]);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&[]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, chain(), 3);
@@ -75,19 +75,19 @@ fn restore_after_the_recovery_takes_effect_immediately() {
 
 #[test]
 fn nothing_runs_before_the_recovery_is_over() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, chain(), 3);
     env.tick_after(50_000);
     env.expect(&["c0 < accepted"]);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w1 < compute 0#t1.1"]);
 }
 
 #[test]
 fn job_is_restored_from_several_chunks() {
-    let mut env = recovering();
-    recovered(&mut env);
+    let mut env = recovering_env();
+    end_recovery(&mut env);
     env.discarding_effects(|env| env.resume(0));
     env.restore_chunk(0, vec![intermediate(0, &[])], &[], &[], None);
     env.restore_chunk(0, vec![spec(1, &[0])], &[], &[], None);
@@ -103,11 +103,11 @@ fn job_is_restored_from_several_chunks() {
 
 #[test]
 fn running_task_is_adopted_with_its_attempt() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 3, 10)], &[(1, 4, false)]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![intermediate(0, &[]), spec(1, &[0])], 2);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["c0 < accepted"]);
     assert_eq!(env.scheduler.processing_on(task(1)).map(|on| on.1), Some(Attempt(4)));
     env.finish(1, 1, 3);
@@ -118,13 +118,13 @@ fn running_task_is_adopted_with_its_attempt() {
 
 #[test]
 fn adopted_task_retries_under_an_attempt_of_this_term() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[], &[(0, 4, false)]);
     env.discarding_effects(|env| env.resume(0));
-    let mut again = spec(0, &[]);
-    again.options.retries = 1;
-    env.restore(0, vec![again], 1);
-    recovered(&mut env);
+    let mut retried_spec = spec(0, &[]);
+    retried_spec.options.retries = 1;
+    env.restore(0, vec![retried_spec], 1);
+    end_recovery(&mut env);
     env.expect(&["c0 < accepted"]);
     env.fail(1, 0, 4);
     env.expect(&["w2 < compute 0#t1.1"]);
@@ -134,14 +134,14 @@ fn adopted_task_retries_under_an_attempt_of_this_term() {
 
 #[test]
 fn suspended_task_is_adopted_and_resumes() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[], &[(0, 4, true), (1, 4, false)]);
     // The scheduler does not know the tasks yet when the worker reports this.
     env.worker(1, FromWorker::Resumed { task: task(0), attempt: Attempt(4) });
     env.worker(1, FromWorker::Suspended { task: task(1), attempt: Attempt(4) });
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[]), spec(1, &[]), spec(2, &[]), spec(3, &[])], 4);
-    recovered(&mut env);
+    end_recovery(&mut env);
     // Task 0 occupies its thread, and task 1 does not.
     env.expect(&["w2 < compute 2#t1.1", "w1 < compute 3#t1.1", "c0 < accepted"]);
     env.worker(1, FromWorker::Suspended { task: task(0), attempt: Attempt(4) });
@@ -155,20 +155,20 @@ fn suspended_task_is_adopted_and_resumes() {
 
 #[test]
 fn orphan_that_ends_before_its_claim_is_held_or_forgotten() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[], &[(0, 4, false), (1, 4, false)]);
     env.finish(1, 0, 4);
     env.fail(1, 1, 4);
     env.expect(&[]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[]), spec(1, &[])], 2);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w1 < compute 1#t1.1", "c0 < accepted", "c0 < finished 0: 10 bytes at 1"]);
 }
 
 #[test]
 fn output_of_the_latest_attempt_wins() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.join(3, 1);
     env.take();
     env.inventory(1, &[(0, 1, 10)], &[]);
@@ -176,29 +176,29 @@ fn output_of_the_latest_attempt_wins() {
     env.inventory(3, &[(0, 2, 20)], &[(1, 2, false)]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[]), spec(1, &[])], 2);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w1 < free 0", "w2 < cancel 1#1", "c0 < accepted", "c0 < finished 0: 20 bytes at 2,3"]);
     assert_eq!(env.scheduler.processing_on(task(1)).map(|on| (on.0.0, on.1.0)), Some((3, 2)));
 }
 
 #[test]
 fn finished_output_wins_over_a_running_task() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 1, 10)], &[]);
     env.inventory(2, &[], &[(0, 2, false)]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[])], 1);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w2 < cancel 0#2", "c0 < accepted", "c0 < finished 0: 10 bytes at 1"]);
 }
 
 #[test]
 fn running_task_with_a_lost_input_is_not_adopted() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[], &[(1, 4, false)]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![intermediate(0, &[]), spec(1, &[0])], 2);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w1 < cancel 1#4", "w1 < compute 0#t1.1", "c0 < accepted"]);
     env.finish(1, 1, 4);
     env.expect(&["w1 < free 1"]);
@@ -206,11 +206,11 @@ fn running_task_with_a_lost_input_is_not_adopted() {
 
 #[test]
 fn unclaimed_orphans_expire() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 1, 10)], &[(1, 1, false)]);
     env.tick_after(100_000_000);
     env.expect(&[]);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.tick_after(29_000_000);
     env.expect(&[]);
     env.tick_after(1_000_000);
@@ -221,8 +221,8 @@ fn unclaimed_orphans_expire() {
 
 #[test]
 fn orphans_of_a_restoring_job_are_not_freed() {
-    let mut env = recovering();
-    recovered(&mut env);
+    let mut env = recovering_env();
+    end_recovery(&mut env);
     env.discarding_effects(|env| env.resume(0));
     env.restore_chunk(0, vec![spec(0, &[])], &[], &[], None);
     env.inventory(1, &[(0, 1, 10), (1, 1, 10)], &[]);
@@ -234,23 +234,23 @@ fn orphans_of_a_restoring_job_are_not_freed() {
 
 #[test]
 fn orphans_of_a_lost_worker_are_recomputed() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 1, 10)], &[(1, 1, false)]);
     env.discarding_effects(|env| env.lose(1));
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[]), spec(1, &[])], 2);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["w2 < compute 0#t1.1", "w2 < compute 1#t1.1", "c0 < accepted"]);
 }
 
 #[test]
 fn client_lost_during_a_restore_can_reconnect() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 1, 10)], &[]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[])], 1);
     env.event(Event::ClientLost { client: ClientId(0) });
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&["c0 < accepted"]);
     env.discarding_effects(|env| env.resume(1));
     env.restore(1, vec![spec(0, &[])], 1);
@@ -261,7 +261,7 @@ fn client_lost_during_a_restore_can_reconnect() {
 
 #[test]
 fn early_messages_are_deferred_and_replayed_in_order() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.inventory(1, &[(0, 1, 10), (1, 1, 10)], &[]);
     env.discarding_effects(|env| env.resume(0));
     env.restore(0, vec![spec(0, &[]), spec(1, &[]), spec(2, &[])], 3);
@@ -271,7 +271,7 @@ fn early_messages_are_deferred_and_replayed_in_order() {
     env.client(0, FromClient::WhoHas { token: 1, tasks: vec![task(0)] });
     env.client(0, FromClient::Unreachable { task: task(0), holders: vec![] });
     env.expect(&["c0 < accepted"]);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&[
         "w1 < free 1",
         "w1 < compute 3#t1.1 (0@1)",
@@ -286,7 +286,7 @@ fn early_messages_are_deferred_and_replayed_in_order() {
 
 #[test]
 fn release_across_jobs_is_deferred_only_for_restoring_jobs() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.discarding_effects(|env| {
         env.event(Event::ClientJoined { client: ClientId(0) });
         env.client(0, FromClient::OpenJob { name: "new".into(), token: 1 });
@@ -299,14 +299,14 @@ fn release_across_jobs_is_deferred_only_for_restoring_jobs() {
     let other = TaskId::new(JobId(10), 0);
     env.client(0, FromClient::Release { tasks: vec![task(0), other] });
     env.expect(&["w1 < cancel 10.0#t1.1"]);
-    recovered(&mut env);
+    end_recovery(&mut env);
     env.expect(&[]);
     assert_eq!(env.scheduler.counts().total(), 0);
 }
 
 #[test]
 fn new_job_ids_skip_resumed_ones() {
-    let mut env = recovering();
+    let mut env = recovering_env();
     env.discarding_effects(|env| {
         env.event(Event::ClientJoined { client: ClientId(0) });
         for job in [10, 11] {

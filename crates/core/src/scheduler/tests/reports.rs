@@ -44,9 +44,9 @@ fn bytes_add_up_by_function_and_each_output_counts_once() {
     let Report::Nbytes(by_name) = env.scheduler.cluster.report(&Query::Nbytes { job: None }) else {
         panic!("another report")
     };
-    let of = |name: &str, nbytes| NbytesOf { name: name.to_owned(), outputs: 1, nbytes };
+    let single_output = |name: &str, nbytes| NbytesOf { name: name.to_owned(), outputs: 1, nbytes };
     assert_eq!(by_name.iter().map(|sum| sum.nbytes).sum::<u64>(), 107);
-    assert!(by_name.contains(&of("work", 100)), "{by_name:?}");
+    assert!(by_name.contains(&single_output("work", 100)), "{by_name:?}");
     assert_eq!(env.scheduler.cluster.report(&Query::Nbytes { job: Some(JobId(3)) }), Report::Nbytes(Vec::new()));
 }
 
@@ -56,8 +56,8 @@ fn worker_query_reports_outputs_and_tasks() {
     let Report::Workers { workers, more: false } = env.scheduler.cluster.report(&Query::Workers { after: None }) else {
         panic!("another report")
     };
-    let told: Vec<_> = workers.iter().map(|worker| (worker.worker, worker.outputs, worker.nbytes)).collect();
-    assert_eq!(told, [(WorkerId(1), 2, 107), (WorkerId(2), 1, 7)]);
+    let reported: Vec<_> = workers.iter().map(|worker| (worker.worker, worker.outputs, worker.nbytes)).collect();
+    assert_eq!(reported, [(WorkerId(1), 2, 107), (WorkerId(2), 1, 7)]);
     assert_eq!(workers.iter().map(|worker| worker.processing).sum::<u64>(), 3);
     let Report::Workers { workers, .. } = env.scheduler.cluster.report(&Query::Workers { after: Some(WorkerId(1)) })
     else {

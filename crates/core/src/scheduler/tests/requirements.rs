@@ -10,15 +10,15 @@ use crate::wire::{FromWorker, WorkerInfo, WorkerStatus};
 
 fn with_resource(index: u32, inputs: &[u32], resource: &str, amount: u64) -> TaskSpec {
     let resources = [(resource.to_owned(), Amount::whole(amount))].into();
-    with(spec(index, inputs), Requirements { resources, ..Requirements::default() })
+    with_requirements(spec(index, inputs), Requirements { resources, ..Requirements::default() })
 }
 
 fn restricted(index: u32, workers: &[&str], allow_other_workers: bool) -> TaskSpec {
     let workers = workers.iter().map(|name| (*name).to_owned()).collect();
-    with(spec(index, &[]), Requirements { workers, allow_other_workers, ..Requirements::default() })
+    with_requirements(spec(index, &[]), Requirements { workers, allow_other_workers, ..Requirements::default() })
 }
 
-fn with(mut spec: TaskSpec, requirements: Requirements) -> TaskSpec {
+fn with_requirements(mut spec: TaskSpec, requirements: Requirements) -> TaskSpec {
     spec.options.requirements = Some(Arc::new(requirements));
     spec
 }
@@ -212,21 +212,22 @@ fn chains_do_not_starve_urgent_restricted_tasks() {
     for send_ahead in [false, true] {
         let mut env = Env::with(&[], |config| config.send_ahead = send_ahead);
         env.discarding_effects(|env| env.join_with(1, &["gpu=1"]));
-        let chain =
-            |first: u32| (first..first + 50).map(move |at| spec(at, &if at == first { vec![] } else { vec![at - 1] }));
+        let chain = |first: u32| {
+            (first..first + 50).map(move |step| spec(step, &if step == first { vec![] } else { vec![step - 1] }))
+        };
         env.discarding_effects(|env| env.submit(chain(0).chain(chain(50)).collect()));
         let mut urgent = with_resource(100, &[], "gpu", 1);
         urgent.options.priority = 10;
         env.discarding_effects(|env| env.submit(vec![urgent]));
         let mut ended = 0;
-        for at in 0..50 {
-            for index in [at, at + 50] {
+        for step in 0..50 {
+            for index in [step, step + 50] {
                 if env.state(100) != TaskState::Processing {
                     env.finish_with(1, index, 1, 10, 5_000);
                     ended += 1;
                 }
             }
         }
-        assert!(ended < 6, "it was begun after {ended} links");
+        assert!(ended < 6, "the urgent task started after {ended} chain tasks");
     }
 }

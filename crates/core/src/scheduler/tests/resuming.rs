@@ -59,8 +59,8 @@ fn failure_is_reported_again_unless_the_client_knows_it() {
         env.resume(1);
     });
     env.restore_chunk(1, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])], &[], &[0, 2], Some(3));
-    let broke = "task work (0.0) on node 010101010101 failed: it broke";
-    env.expect(&["c1 < accepted", &format!("c1 < failed 1: {broke}")]);
+    let failure_text = "task work (0.0) on node 010101010101 failed: it broke";
+    env.expect(&["c1 < accepted", &format!("c1 < failed 1: {failure_text}")]);
 }
 
 #[test]
@@ -197,8 +197,9 @@ fn a_queued_task_that_is_running_already_is_not_run_twice() {
     // Task 1 was assigned to worker 2 again, and will be reported under the new attempt. Task 3 had another attempt
     // since.
     env.expect(&["w2 < cancel 3#0"]);
-    let on = |env: &Env, index| env.scheduler.processing_on(task(index)).map(|on| (on.0.0, on.1.0));
-    assert_eq!((on(&env, 1), on(&env, 2), on(&env, 3)), (Some((2, 2)), Some((2, 1)), None));
+    let assignment =
+        |env: &Env, index| env.scheduler.processing_on(task(index)).map(|assignment| (assignment.0.0, assignment.1.0));
+    assert_eq!((assignment(&env, 1), assignment(&env, 2), assignment(&env, 3)), (Some((2, 2)), Some((2, 1)), None));
     env.finish(2, 2, 1);
     env.expect(&["c0 < finished 2: 10 bytes at 2"]);
 }
@@ -206,11 +207,11 @@ fn a_queued_task_that_is_running_already_is_not_run_twice() {
 #[test]
 fn ineligible_worker_does_not_keep_a_running_task() {
     let mut env = Env::with(&[], |_| {});
-    let mut needs = spec(0, &[]);
+    let mut gpu_task = spec(0, &[]);
     let resources = [("gpu".to_owned(), Amount::whole(1))].into();
-    needs.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
+    gpu_task.options.requirements = Some(Arc::new(Requirements { resources, ..Requirements::default() }));
     env.discarding_effects(|env| {
-        env.submit(vec![needs.clone()]);
+        env.submit(vec![gpu_task.clone()]);
         env.join(1, 1);
     });
     assert_eq!(env.state(0), TaskState::NoWorker);
@@ -218,7 +219,7 @@ fn ineligible_worker_does_not_keep_a_running_task() {
     env.expect(&["w1 < cancel 0#1"]);
     // A worker that runs the task already has its resource in use.
     env.discarding_effects(|env| env.resume(1));
-    env.restore_chunk(1, vec![needs.clone()], &[], &[], None);
+    env.restore_chunk(1, vec![gpu_task.clone()], &[], &[], None);
     env.discarding_effects(|env| env.client(1, FromClient::Cancel { tasks: vec![task(0)] }));
     env.discarding_effects(|env| env.restore_chunk(1, vec![], &[], &[], Some(1)));
     env.discarding_effects(|env| env.event(Event::ClientLost { client: ClientId(1) }));
@@ -228,8 +229,8 @@ fn ineligible_worker_does_not_keep_a_running_task() {
         env.inventory(2, &[], &[(0, 1, false)]);
     });
     let mut other = spec(1, &[]);
-    other.options = needs.options.clone();
-    env.restore(2, vec![needs, other], 2);
+    other.options = gpu_task.options.clone();
+    env.restore(2, vec![gpu_task, other], 2);
     env.expect(&["c2 < accepted"]);
     assert_eq!(env.state(1), TaskState::Queued);
     env.finish(2, 0, 1);

@@ -91,8 +91,8 @@ fn retry_of_a_lost_scattered_value_fails_again_with_its_dependents() {
     });
     assert_eq!([0, 1].map(|index| env.state(index)), [TaskState::Erred; 2]);
     retry(&mut env, &[1]);
-    let said = env.take();
-    assert_eq!(said[0], "c0 < done: 2 moved");
-    assert!(said[1..].iter().any(|line| line.starts_with("c0 < failed 1: ")), "{said:?}");
+    let messages = env.take();
+    assert_eq!(messages[0], "c0 < done: 2 moved");
+    assert!(messages[1..].iter().any(|line| line.starts_with("c0 < failed 1: ")), "{messages:?}");
     assert_eq!(env.state(1), TaskState::Erred);
 }

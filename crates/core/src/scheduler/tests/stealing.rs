@@ -27,8 +27,8 @@ fn idle_worker_steals_half_of_the_waiting_tasks() {
     let mut env = busy_env();
     env.join(2, 1);
     let lines = env.take();
-    let asked: Vec<&String> = lines.iter().filter(|line| line.contains("steal")).collect();
-    assert_eq!(asked, ["w1 < steal 4#1", "w1 < steal 3#1"]);
+    let steal_requests: Vec<&String> = lines.iter().filter(|line| line.contains("steal")).collect();
+    assert_eq!(steal_requests, ["w1 < steal 4#1", "w1 < steal 3#1"]);
     env.steal_answer(1, 4, 1, true);
     env.expect(&["w2 < compute 4#2"]);
     env.steal_answer(1, 3, 1, false);
@@ -111,8 +111,11 @@ fn tasks_blocked_by_a_straggler_are_stolen() {
     assert!(held_by_1.len() >= 2, "{held_by_1:?}");
     env.take();
     env.tick_after(60_000);
-    let asked = env.take();
-    assert!(!asked.is_empty() && asked.iter().all(|line| line.contains("steal")), "{asked:?}");
+    let steal_requests = env.take();
+    assert!(
+        !steal_requests.is_empty() && steal_requests.iter().all(|line| line.contains("steal")),
+        "{steal_requests:?}"
+    );
 }
 
 #[test]
@@ -132,9 +135,9 @@ fn paused_worker_loses_its_unstarted_tasks_and_gets_none() {
     env.discarding_effects(|env| env.submit((0..4).map(|index| spec(index, &[])).collect()));
     let paused = |paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() });
     env.worker(1, paused(true));
-    let asked = env.take();
-    assert_eq!(asked.len(), 2, "{asked:?}");
-    assert!(asked.iter().all(|line| line.starts_with("w1 < steal")), "{asked:?}");
+    let steal_requests = env.take();
+    assert_eq!(steal_requests.len(), 2, "{steal_requests:?}");
+    assert!(steal_requests.iter().all(|line| line.starts_with("w1 < steal")), "{steal_requests:?}");
     env.discarding_effects(|env| env.submit(vec![spec(4, &[])]));
     assert_eq!(env.state(4), TaskState::Queued);
     env.worker(1, paused(false));
@@ -164,8 +167,8 @@ fn tasks_blocked_by_a_hung_cancelled_task_are_stolen() {
         env.worker(1, FromWorker::Stopping { slots: 1 });
     });
     env.join(2, 1);
-    let asked: Vec<String> = env.take().into_iter().filter(|line| line.contains("steal")).collect();
-    assert_eq!(asked, ["w1 < steal 1#1"]);
+    let steal_requests: Vec<String> = env.take().into_iter().filter(|line| line.contains("steal")).collect();
+    assert_eq!(steal_requests, ["w1 < steal 1#1"]);
     env.steal_answer(1, 1, 1, true);
     env.expect(&["w2 < compute 1#2"]);
 }

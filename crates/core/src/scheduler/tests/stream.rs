@@ -18,24 +18,24 @@ fn stream_reports_completions_with_names_and_errors() {
     retried.options.retries = 1;
     env.submit(vec![spec(0, &[]), retried, spec(2, &[]), spec(3, &[])]);
     env.finish(1, 0, 1);
-    let none = env.stream(u64::MAX);
-    assert_eq!((none.first, none.end, none.forgotten, none.records.len()), (1, 1, 0, 0));
+    let empty_page = env.stream(u64::MAX);
+    assert_eq!((empty_page.first, empty_page.end, empty_page.forgotten, empty_page.records.len()), (1, 1, 0, 0));
     env.now_us = 5_000;
-    let on = |env: &Env, index| env.scheduler.processing_on(task(index)).unwrap().0.0;
-    let (of_1, of_2, of_3) = (on(&env, 1), on(&env, 2), on(&env, 3));
-    env.fail(of_1, 1, 1);
-    env.finish_with(of_2, 2, 1, 77, 1_234);
-    env.fail(of_3, 3, 1);
+    let worker_of = |env: &Env, index| env.scheduler.processing_on(task(index)).unwrap().0.0;
+    let (worker_of_1, worker_of_2, worker_of_3) = (worker_of(&env, 1), worker_of(&env, 2), worker_of(&env, 3));
+    env.fail(worker_of_1, 1, 1);
+    env.finish_with(worker_of_2, 2, 1, 77, 1_234);
+    env.fail(worker_of_3, 3, 1);
     // Late and repeated reports, and those of unknown workers, are not recorded.
-    env.finish(of_2, 2, 1);
+    env.finish(worker_of_2, 2, 1);
     env.finish(1, 99, 1);
     let page = env.stream(1);
     use TaskOutcome::{Failed, Finished, Retried};
-    assert_eq!(summarize(&page), [(1, of_1, Retried), (2, of_2, Finished), (3, of_3, Failed)]);
+    assert_eq!(summarize(&page), [(1, worker_of_1, Retried), (2, worker_of_2, Finished), (3, worker_of_3, Failed)]);
     let record = TaskRecord {
         task: task(2),
         kind: KindId(1),
-        worker: WorkerId(of_2),
+        worker: WorkerId(worker_of_2),
         attempt: Attempt(1),
         ended: Time(5_000),
         run_us: 1_234,
@@ -48,7 +48,7 @@ fn stream_reports_completions_with_names_and_errors() {
     assert_eq!(workers, [("worker 1", 2), ("worker 2", 1)]);
     let [StreamFailure { number: 3, message }] = &page.failures[..] else { panic!("{:?}", page.failures) };
     assert!(message.contains("it broke"), "{message}");
-    assert_eq!(summarize(&env.stream(3)), [(3, of_3, Failed)]);
+    assert_eq!(summarize(&env.stream(3)), [(3, worker_of_3, Failed)]);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_worker_that_is_gone_keeps_its_name() {
     env.finish(worker, 0, 1);
     env.lose(worker);
     let page = env.stream(0);
-    assert!(page.workers.iter().any(|of| of.worker.0 == worker && of.name == format!("worker {worker}")));
+    assert!(page.workers.iter().any(|entry| entry.worker.0 == worker && entry.name == format!("worker {worker}")));
     assert_eq!(page.workers.len(), 2);
 }
 

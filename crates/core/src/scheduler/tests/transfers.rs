@@ -73,8 +73,8 @@ fn rebalancing_moves_from_the_fullest_to_the_emptiest() {
     env.expect(&["w1 < free 0"]);
     env.replica(2, 1);
     env.expect(&["w1 < free 1", "c0 < done: 2 moved"]);
-    let held: Vec<u64> = env.scheduler.workers().iter().map(|worker| worker.nbytes).collect();
-    assert_eq!(held, [200, 200]);
+    let worker_bytes: Vec<u64> = env.scheduler.workers().iter().map(|worker| worker.nbytes).collect();
+    assert_eq!(worker_bytes, [200, 200]);
     env.client(0, FromClient::Rebalance { token: 4 });
     env.expect(&["c0 < done: 0 moved"]);
 }
@@ -109,9 +109,9 @@ fn tasks_of_a_retiring_worker_run_elsewhere() {
     let mut env = Env::new(&[1, 1]);
     env.discarding_effects(|env| env.submit((0..4).map(|index| spec(index, &[])).collect()));
     retire(&mut env, 2);
-    let asked = env.take();
-    assert_eq!(asked.len(), 2, "{asked:?}");
-    for line in asked {
+    let steal_requests = env.take();
+    assert_eq!(steal_requests.len(), 2, "{steal_requests:?}");
+    for line in steal_requests {
         let index = line.trim_start_matches("w2 < steal ").trim_end_matches("#1").parse().unwrap();
         env.steal_answer(2, index, 1, true);
     }

@@ -1,6 +1,6 @@
 //! Tests of replicas that the scheduler requests with `Acquire`.
 
-use super::env::{Env, OWN};
+use super::env::{Env, OWN_ID};
 use crate::worker::Event;
 
 use super::env::task;
@@ -36,7 +36,7 @@ fn present_output_is_reported_immediately_and_kept() {
 #[test]
 fn replica_without_a_holder_is_not_acquired() {
     let mut env = Env::new(1);
-    env.acquire(&[(0, &[]), (1, &[OWN, 99]), (2, &[1])]);
+    env.acquire(&[(0, &[]), (1, &[OWN_ID, 99]), (2, &[1])]);
     env.expect(&["> not acquired 0", "> not acquired 1", "fetch 2 from 1"]);
     env.fetched(1, &[(2, None)]);
     env.expect(&["> not acquired 2"]);

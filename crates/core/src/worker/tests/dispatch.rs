@@ -1,6 +1,6 @@
 //! Tests of tasks that are queued in the executor, or are suspended.
 
-use super::env::{Env, OWN, assignment, task};
+use super::env::{Env, OWN_ID, assignment, task};
 use crate::ids::Attempt;
 use crate::worker::{Event, Outcome};
 
@@ -80,7 +80,7 @@ fn unstarted_task_is_given_to_the_thief() {
 #[test]
 fn dependents_of_a_stolen_task_are_handed_back() {
     let mut env = with_queued_tasks();
-    env.compute(6, &[(2, &[OWN])]);
+    env.compute(6, &[(2, &[OWN_ID])]);
     env.steal(2, 1);
     env.expect(&["take back 2#1"]);
     env.recall_succeeds(2, 1);
@@ -141,8 +141,8 @@ fn nothing_is_recalled_when_every_task_has_a_thread() {
 fn unstarted_tasks_wait_while_the_worker_is_paused() {
     let mut env = with_queued_tasks();
     env.pause(true);
-    let asked = ["take back 0#1", "take back 1#1", "take back 2#1", "take back 3#1"];
-    env.expect(&["> status paused=true", asked[0], asked[1], asked[2], asked[3]]);
+    let recalls = ["take back 0#1", "take back 1#1", "take back 2#1", "take back 3#1"];
+    env.expect(&["> status paused=true", recalls[0], recalls[1], recalls[2], recalls[3]]);
     env.pause(true);
     env.recall_fails(0, 1);
     (1..4).for_each(|index| env.recall_succeeds(index, 1));

@@ -24,7 +24,7 @@ pub(super) struct Env {
 }
 
 /// The id under which other workers know this one.
-pub(super) const OWN: u32 = 0;
+pub(super) const OWN_ID: u32 = 0;
 
 pub(super) fn task(index: u32) -> TaskId {
     TaskId::new(JobId(0), index)
@@ -84,7 +84,7 @@ impl Env {
 
     pub(super) fn with(nthreads: u32, fetches_max: usize, fetch_bytes_max: u64) -> Env {
         let resources = Resources::from([("gpu".to_owned(), Amount::whole(2))]);
-        let config = Config { node: NodeId([OWN as u8; 32]), nthreads, fetches_max, fetch_bytes_max, resources };
+        let config = Config { node: NodeId([OWN_ID as u8; 32]), nthreads, fetches_max, fetch_bytes_max, resources };
         let mut env = Env { worker: Worker::new(config), now: Time(0), is_checked: true, effects: Vec::new() };
         env.registered();
         env.expect(&["> has ; runs "]);
@@ -335,7 +335,7 @@ fn describe_message(message: &FromWorker) -> String {
             format!("finished {}#{}: {nbytes} bytes{inline} in {run_us}", task.index, attempt.0)
         }
         FromWorker::Failed { task, attempt, failure } => {
-            assert_eq!((failure.task, failure.node), (*task, Some(NodeId([OWN as u8; 32]))));
+            assert_eq!((failure.task, failure.node), (*task, Some(NodeId([OWN_ID as u8; 32]))));
             format!("failed {}#{}", task.index, attempt.0)
         }
         FromWorker::InputsMissing { task, attempt, missing } => {

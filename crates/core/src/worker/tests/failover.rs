@@ -77,15 +77,17 @@ fn inventory_reflects_the_last_write() {
 fn fetched_output_has_the_latest_attempt_known_when_the_fetch_started() {
     let mut env = Env::with(1, 1, 1_000);
     env.compute(0, &[(9, &[1])]);
-    let spoken_of = |attempt, index, holder: &[u32]| {
+    let with_input_attempt = |attempt, index, holder: &[u32]| {
         let mut assignment = assignment(index, &[(8, holder)]);
         assignment.inputs[0].attempt = Attempt(attempt);
         assignment
     };
-    [spoken_of(4, 1, &[2]), spoken_of(5, 2, &[2]), spoken_of(3, 3, &[2])].into_iter().for_each(|it| env.assign(it));
+    [with_input_attempt(4, 1, &[2]), with_input_attempt(5, 2, &[2]), with_input_attempt(3, 3, &[2])]
+        .into_iter()
+        .for_each(|it| env.assign(it));
     env.fetched(1, &[(9, None)]);
     env.expect(&["fetch 9 from 1", "> missing for 0#1: 9 not at 1", "fetch 8 from 2"]);
-    env.assign(spoken_of(6, 4, &[3]));
+    env.assign(with_input_attempt(6, 4, &[3]));
     env.fetched(2, &[(8, Some(10))]);
     env.take();
     env.lose_scheduler();
@@ -363,19 +365,19 @@ fn large_inventory_is_chunked_and_the_last_chunk_is_marked() {
     env.take();
     env.lose_scheduler();
     env.registered();
-    let pieces: Vec<_> = env
+    let chunks: Vec<_> = env
         .take_effects()
         .into_iter()
         .map(|effect| match effect {
-            Effect::ToScheduler(FromWorker::Inventory(piece)) => piece,
+            Effect::ToScheduler(FromWorker::Inventory(chunk)) => chunk,
             other => panic!("{other:?} was sent as well"),
         })
         .collect();
-    let sizes: Vec<_> = pieces.iter().map(|it| (it.outputs.len(), it.running.len(), it.is_last)).collect();
+    let sizes: Vec<_> = chunks.iter().map(|it| (it.outputs.len(), it.running.len(), it.is_last)).collect();
     assert_eq!(sizes, [(INVENTORY_MAX, 0, false), (INVENTORY_MAX - 3, 3, false), (0, 2, true)]);
-    let told: Vec<u32> = pieces.iter().flat_map(|piece| &piece.outputs).map(|output| output.0.index).collect();
-    assert_eq!(told, (100..100 + outputs).collect::<Vec<_>>());
-    let running: Vec<u32> = pieces.iter().flat_map(|piece| &piece.running).map(|it| it.task.index).collect();
+    let reported: Vec<u32> = chunks.iter().flat_map(|chunk| &chunk.outputs).map(|output| output.0.index).collect();
+    assert_eq!(reported, (100..100 + outputs).collect::<Vec<_>>());
+    let running: Vec<u32> = chunks.iter().flat_map(|chunk| &chunk.running).map(|it| it.task.index).collect();
     assert_eq!(running, [0, 1, 2, 3, 4]);
     env.worker.check_invariants();
 }

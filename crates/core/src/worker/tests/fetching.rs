@@ -1,6 +1,6 @@
 //! Tests of fetching inputs from peers.
 
-use super::env::{Env, OWN, assignment};
+use super::env::{Env, OWN_ID, assignment};
 
 #[test]
 fn inputs_are_fetched_kept_and_reported() {
@@ -97,7 +97,7 @@ fn missing_input_hands_back_only_its_dependents() {
 #[test]
 fn input_without_a_reachable_holder_is_missing_immediately() {
     let mut env = Env::new(1);
-    env.compute(5, &[(0, &[OWN, 99]), (1, &[])]);
+    env.compute(5, &[(0, &[OWN_ID, 99]), (1, &[])]);
     env.expect(&["> missing for 5#1: 0 not at 0 99"]);
     env.compute(6, &[(1, &[])]);
     env.expect(&["> missing for 6#1: 1 not at "]);

@@ -22,7 +22,7 @@ enum FuzzStep {
     Acquire(u32, Vec<u32>),
     Free(u32),
     List(u32),
-    Gone(u32),
+    PeerLost(u32),
     Peer(u32),
     Stored(u32),
     NoRoom(u32),
@@ -35,11 +35,11 @@ enum FuzzStep {
     /// One of the running executions ends.
     EndExecution(usize, bool),
     /// One of the running executions is suspended, or continues.
-    Wait(usize),
+    ToggleSuspension(usize),
     /// The executor answers a request: it abandons a task unless it has just ended, or returns an unstarted one.
     Answer(usize, bool),
     /// A fetch and an execution end that never started.
-    Nonsense(u32),
+    SpuriousEvents(u32),
 }
 
 fn step() -> impl Strategy<Value = FuzzStep> {
@@ -51,7 +51,7 @@ fn step() -> impl Strategy<Value = FuzzStep> {
         3 => (0..8u32, vec(0..5u32, 0..3)).prop_map(|(index, holders)| FuzzStep::Acquire(index, holders)),
         3 => (0..8u32).prop_map(FuzzStep::Free),
         2 => (0..8u32).prop_map(FuzzStep::List),
-        1 => (0..5u32).prop_map(FuzzStep::Gone),
+        1 => (0..5u32).prop_map(FuzzStep::PeerLost),
         1 => (0..5u32).prop_map(FuzzStep::Peer),
         1 => (0..8u32).prop_map(FuzzStep::Stored),
         1 => (0..8u32).prop_map(FuzzStep::NoRoom),
@@ -59,17 +59,17 @@ fn step() -> impl Strategy<Value = FuzzStep> {
         2 => Just(FuzzStep::Registered),
         2 => any::<bool>().prop_map(FuzzStep::Pause),
         2 => prop_oneof![9 => 0..3_000u64, 1 => Just(60_000_000)].prop_map(FuzzStep::Tick),
-        5 => (any::<usize>(), any::<u32>()).prop_map(|(which, bits)| FuzzStep::EndFetch(which, bits)),
-        5 => (any::<usize>(), any::<bool>()).prop_map(|(which, fails)| FuzzStep::EndExecution(which, fails)),
-        3 => any::<usize>().prop_map(FuzzStep::Wait),
-        4 => (any::<usize>(), any::<bool>()).prop_map(|(which, bit)| FuzzStep::Answer(which, bit)),
-        1 => (0..8u32).prop_map(FuzzStep::Nonsense),
+        5 => (any::<usize>(), any::<u32>()).prop_map(|(choice, bits)| FuzzStep::EndFetch(choice, bits)),
+        5 => (any::<usize>(), any::<bool>()).prop_map(|(choice, fails)| FuzzStep::EndExecution(choice, fails)),
+        3 => any::<usize>().prop_map(FuzzStep::ToggleSuspension),
+        4 => (any::<usize>(), any::<bool>()).prop_map(|(choice, bit)| FuzzStep::Answer(choice, bit)),
+        1 => (0..8u32).prop_map(FuzzStep::SpuriousEvents),
     ]
 }
 
-/// An assignment by the index of its task: some may run for one millisecond only, some use one of the worker's two
-/// `gpu`, and some take their inputs in part.
-fn limited(index: u32, attempt: u32, inputs: &[(u32, &[u32])]) -> Assignment {
+/// An assignment whose constraints depend on its index: a timeout of one millisecond, one of the worker's two `gpu`,
+/// or partitioned inputs.
+fn constrained_assignment(index: u32, attempt: u32, inputs: &[(u32, &[u32])]) -> Assignment {
     let mut assignment = Assignment { attempt: Attempt(attempt), ..assignment(index, inputs) };
     assignment.timeout_ms = u32::from(index % 4 == 1);
     assignment.requirements = (index % 4 == 2).then(|| Arc::new(needs("gpu", 1)));
@@ -85,7 +85,7 @@ enum ExecutorRequest {
 }
 
 #[derive(Debug)]
-struct OnThread {
+struct RunningExecution {
     task: TaskId,
     attempt: Attempt,
     is_suspended: bool,
@@ -96,12 +96,12 @@ struct OnThread {
 struct FuzzModel {
     nthreads: usize,
     fetches: Vec<(WorkerId, Vec<TaskId>)>,
-    searches: Vec<TaskId>,
+    lookups: Vec<TaskId>,
     /// The outputs that the worker has listed in the registry.
     listed: BTreeSet<TaskId>,
     queue: Vec<Execution>,
-    threads: Vec<OnThread>,
-    asks: Vec<ExecutorRequest>,
+    threads: Vec<RunningExecution>,
+    executor_requests: Vec<ExecutorRequest>,
     /// The number of unanswered requests for copies, at most one for each output.
     acquired: BTreeMap<TaskId, u32>,
     /// The outputs in the store. Once nothing is in progress, the machine must know exactly these.
@@ -121,25 +121,29 @@ impl FuzzModel {
                     self.store.remove(&task);
                     self.listed.remove(&task);
                 }
-                Effect::Seek { task, .. } => self.searches.push(task),
+                Effect::Seek { task, .. } => self.lookups.push(task),
                 Effect::List { task, .. } => {
                     assert!(self.store.contains(&task), "{task} is reported as stored");
                     self.listed.insert(task);
                 }
                 Effect::Unlist { task } => assert!(self.listed.remove(&task), "{task} was not listed"),
                 Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => self.receive(message),
-                Effect::TakeBack { task, attempt } => self.asks.push(ExecutorRequest::TakeBack(task, attempt)),
-                Effect::Cancel { task, attempt } => self.asks.push(ExecutorRequest::Cancel(task, attempt)),
-                Effect::Abandon { task, attempt } => self.asks.push(ExecutorRequest::Abandon(task, attempt)),
+                Effect::TakeBack { task, attempt } => {
+                    self.executor_requests.push(ExecutorRequest::TakeBack(task, attempt))
+                }
+                Effect::Cancel { task, attempt } => self.executor_requests.push(ExecutorRequest::Cancel(task, attempt)),
+                Effect::Abandon { task, attempt } => {
+                    self.executor_requests.push(ExecutorRequest::Abandon(task, attempt))
+                }
                 Effect::Leave => {}
             }
         }
         while !self.queue.is_empty() && self.threads.iter().filter(|it| !it.is_suspended).count() < self.nthreads {
             let execution = self.queue.remove(0);
             let (task, attempt) = (execution.task, execution.attempt);
-            let all_here = execution.inputs.iter().all(|input| self.store.contains(input));
-            assert!(all_here, "{task} runs without its inputs");
-            self.threads.push(OnThread { task, attempt, is_suspended: false, is_cancelled: false });
+            let has_inputs = execution.inputs.iter().all(|input| self.store.contains(input));
+            assert!(has_inputs, "{task} runs without its inputs");
+            self.threads.push(RunningExecution { task, attempt, is_suspended: false, is_cancelled: false });
         }
     }
 
@@ -164,7 +168,7 @@ impl FuzzModel {
         assert!(inventory.is_last && outputs.is_disjoint(&running), "{inventory:?}");
         assert!(outputs.is_subset(&self.store), "{inventory:?} is not here");
         for it in &inventory.running {
-            let is_waiting = |on: &OnThread| on.task == it.task && on.is_suspended == it.is_suspended;
+            let is_waiting = |on: &RunningExecution| on.task == it.task && on.is_suspended == it.is_suspended;
             let is_queued = !it.is_suspended && self.queue.iter().any(|queued| queued.task == it.task);
             assert!(is_queued || self.threads.iter().any(is_waiting), "{it:?} does not run");
         }
@@ -173,9 +177,9 @@ impl FuzzModel {
         self.reported.extend(outputs);
     }
 
-    fn end_fetch(&mut self, env: &mut Env, which: usize, bits: u32) {
-        if self.searches.len() > which % 4 {
-            let task = self.searches.swap_remove(which % 4);
+    fn end_fetch(&mut self, env: &mut Env, choice: usize, bits: u32) {
+        if self.lookups.len() > choice % 4 {
+            let task = self.lookups.swap_remove(choice % 4);
             let nbytes = (bits & 1 == 1).then_some(10);
             self.store.extend(nbytes.map(|_| task));
             return env.event(Event::Sought { task, nbytes });
@@ -183,18 +187,20 @@ impl FuzzModel {
         if self.fetches.is_empty() {
             return;
         }
-        let (from, tasks) = self.fetches.swap_remove(which % self.fetches.len());
-        let arrives = |at: usize| bits >> (at % 32) & 1 == 1;
-        let outcome: Vec<_> = tasks.iter().enumerate().map(|(at, task)| (*task, arrives(at).then_some(10))).collect();
+        let (from, tasks) = self.fetches.swap_remove(choice % self.fetches.len());
+        let arrives = |position: usize| bits >> (position % 32) & 1 == 1;
+        let outcome: Vec<_> =
+            tasks.iter().enumerate().map(|(position, task)| (*task, arrives(position).then_some(10))).collect();
         self.store.extend(outcome.iter().filter(|entry| entry.1.is_some()).map(|entry| entry.0));
         env.event(Event::Fetched { from, outcome });
     }
 
-    fn end_execution(&mut self, env: &mut Env, which: usize, fails: bool) {
+    fn end_execution(&mut self, env: &mut Env, choice: usize, fails: bool) {
         if self.threads.is_empty() {
             return;
         }
-        let OnThread { task, attempt, is_cancelled, .. } = self.threads.swap_remove(which % self.threads.len());
+        let RunningExecution { task, attempt, is_cancelled, .. } =
+            self.threads.swap_remove(choice % self.threads.len());
         self.report_executed(env, task, attempt, fails || is_cancelled);
     }
 
@@ -208,43 +214,45 @@ impl FuzzModel {
         env.event(Event::Executed { task, attempt, run_us: 1, outcome });
     }
 
-    fn wait(&mut self, env: &mut Env, which: usize) {
+    fn toggle_suspension(&mut self, env: &mut Env, choice: usize) {
         if self.threads.is_empty() {
             return;
         }
-        let at = which % self.threads.len();
-        let thread = &mut self.threads[at];
+        let position = choice % self.threads.len();
+        let thread = &mut self.threads[position];
         thread.is_suspended = !thread.is_suspended;
         let (task, attempt) = (thread.task, thread.attempt);
         let waits = thread.is_suspended;
         env.event(if waits { Event::Suspended { task, attempt } } else { Event::Resumed { task, attempt } });
     }
 
-    fn answer(&mut self, env: &mut Env, which: usize, has_ended: bool) {
-        if self.asks.is_empty() {
+    fn answer(&mut self, env: &mut Env, choice: usize, has_ended: bool) {
+        if self.executor_requests.is_empty() {
             return;
         }
-        match self.asks.remove(which % self.asks.len()) {
+        match self.executor_requests.remove(choice % self.executor_requests.len()) {
             ExecutorRequest::TakeBack(task, attempt) => {
-                let at = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
-                let execution = at.map(|at| self.queue.remove(at));
+                let position = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
+                let execution = position.map(|position| self.queue.remove(position));
                 env.event(Event::TakenBack { task, attempt, execution });
             }
             ExecutorRequest::Cancel(task, attempt) => {
-                let at = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
-                let execution = at.map(|at| self.queue.remove(at));
-                let is_it = |it: &&mut OnThread| it.task == task && it.attempt == attempt;
-                if let Some(thread) = self.threads.iter_mut().find(is_it) {
+                let position = self.queue.iter().position(|it| it.task == task && it.attempt == attempt);
+                let execution = position.map(|position| self.queue.remove(position));
+                let is_match = |it: &&mut RunningExecution| it.task == task && it.attempt == attempt;
+                if let Some(thread) = self.threads.iter_mut().find(is_match) {
                     thread.is_cancelled = true;
                 }
                 env.event(Event::TakenBack { task, attempt, execution });
             }
             ExecutorRequest::Abandon(task, attempt) => {
-                if let Some(at) = self.queue.iter().position(|it| it.task == task && it.attempt == attempt) {
-                    self.queue.remove(at);
+                if let Some(position) = self.queue.iter().position(|it| it.task == task && it.attempt == attempt) {
+                    self.queue.remove(position);
                     self.report_executed(env, task, attempt, true);
-                } else if let Some(at) = self.threads.iter().position(|it| it.task == task && it.attempt == attempt) {
-                    self.threads.remove(at);
+                } else if let Some(position) =
+                    self.threads.iter().position(|it| it.task == task && it.attempt == attempt)
+                {
+                    self.threads.remove(position);
                     self.report_executed(env, task, attempt, !has_ended);
                 }
             }
@@ -256,7 +264,7 @@ impl FuzzModel {
             FuzzStep::Compute(index, attempt, inputs) => {
                 let inputs = inputs.iter().filter(|input| input.0 != index);
                 let inputs: Vec<_> = inputs.map(|(input, holders)| (*input, holders.as_slice())).collect();
-                env.assign(limited(index, attempt, &inputs));
+                env.assign(constrained_assignment(index, attempt, &inputs));
             }
             FuzzStep::Cancel(index, attempt) => env.cancel(index, attempt),
             FuzzStep::Steal(index, attempt) => env.steal(index, attempt),
@@ -273,7 +281,7 @@ impl FuzzModel {
                 env.free(index);
             }
             FuzzStep::List(index) => env.list(&[index]),
-            FuzzStep::Gone(peer) => env.lose_peer(peer),
+            FuzzStep::PeerLost(peer) => env.lose_peer(peer),
             FuzzStep::Peer(peer) => env.peer(peer),
             FuzzStep::Stored(index) => {
                 if env.worker.accepts(task(index)) {
@@ -299,11 +307,11 @@ impl FuzzModel {
             }
             FuzzStep::Pause(paused) => env.pause(paused),
             FuzzStep::Tick(micros) => env.tick(micros),
-            FuzzStep::EndFetch(which, bits) => self.end_fetch(env, which, bits),
-            FuzzStep::EndExecution(which, fails) => self.end_execution(env, which, fails),
-            FuzzStep::Wait(which) => self.wait(env, which),
-            FuzzStep::Answer(which, bit) => self.answer(env, which, bit),
-            FuzzStep::Nonsense(index) => {
+            FuzzStep::EndFetch(choice, bits) => self.end_fetch(env, choice, bits),
+            FuzzStep::EndExecution(choice, fails) => self.end_execution(env, choice, fails),
+            FuzzStep::ToggleSuspension(choice) => self.toggle_suspension(env, choice),
+            FuzzStep::Answer(choice, bit) => self.answer(env, choice, bit),
+            FuzzStep::SpuriousEvents(index) => {
                 env.fetched(77, &[(index, Some(10))]);
                 env.fetched_parts(77, &[(index, 0, Some(10))]);
                 env.failed(index, 1_000);
@@ -326,7 +334,13 @@ impl FuzzModel {
         for (index, attempt) in (0..8).flat_map(|index| (1..5).map(move |attempt| (index, attempt))) {
             self.step(env, FuzzStep::Cancel(index, attempt));
         }
-        while self.fetches.len() + self.searches.len() + self.queue.len() + self.threads.len() + self.asks.len() > 0 {
+        while self.fetches.len()
+            + self.lookups.len()
+            + self.queue.len()
+            + self.threads.len()
+            + self.executor_requests.len()
+            > 0
+        {
             self.step(env, FuzzStep::Answer(0, true));
             self.step(env, FuzzStep::EndFetch(0, u32::MAX));
             self.step(env, FuzzStep::EndExecution(0, false));
@@ -344,26 +358,26 @@ proptest! {
         nthreads in 1..3u32,
         fetches in 1..3usize,
         ahead in prop_oneof![Just(0), Just(3)],
-        seeks in any::<bool>(),
+        uses_registry in any::<bool>(),
     ) {
         let mut env = Env::with(nthreads, fetches, 25);
         env.run_ahead(ahead);
-        if seeks {
+        if uses_registry {
             env.enable_lookups();
         }
-        let mut world = FuzzModel { nthreads: nthreads as usize, has_scheduler: true, ..FuzzModel::default() };
+        let mut model = FuzzModel { nthreads: nthreads as usize, has_scheduler: true, ..FuzzModel::default() };
         for step in steps {
-            world.step(&mut env, step);
+            model.step(&mut env, step);
         }
-        world.settle(&mut env);
+        model.settle(&mut env);
         prop_assert_eq!(env.worker.executing_len() + env.worker.fetches_len() + env.worker.assignments_len(), 0);
-        prop_assert_eq!(&world.acquired, &BTreeMap::new(), "unanswered");
+        prop_assert_eq!(&model.acquired, &BTreeMap::new(), "unanswered");
         let held: BTreeSet<_> = env.worker.has_what().into_iter().map(|entry| entry.0).collect();
-        prop_assert_eq!(&held, &world.store);
+        prop_assert_eq!(&held, &model.store);
         prop_assert_eq!(env.worker.parts_len(), 0);
-        prop_assert!(world.listed.is_subset(&held), "an absent output is listed");
-        prop_assert_eq!(&held, &world.reported, "a scheduler could not have freed it");
-        (0..8).for_each(|index| world.step(&mut env, FuzzStep::Free(index)));
-        prop_assert_eq!(&world.store, &BTreeSet::new());
+        prop_assert!(model.listed.is_subset(&held), "an absent output is listed");
+        prop_assert_eq!(&held, &model.reported, "a scheduler could not have freed it");
+        (0..8).for_each(|index| model.step(&mut env, FuzzStep::Free(index)));
+        prop_assert_eq!(&model.store, &BTreeSet::new());
     }
 }

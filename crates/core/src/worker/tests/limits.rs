@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::env::{Env, OWN, assignment, needs, task};
+use super::env::{Env, OWN_ID, assignment, needs, task};
 use crate::failure::FailureCause;
 use crate::ids::Attempt;
 use crate::wire::{Assignment, FromWorker, WorkerStatus};
@@ -144,7 +144,7 @@ fn timed_out_task_releases_its_inputs_and_dependents() {
     let mut late = timed(0, 5);
     late.inputs = assignment(0, &[(8, &[])]).inputs;
     env.assign(late);
-    env.compute(1, &[(0, &[OWN])]);
+    env.compute(1, &[(0, &[OWN_ID])]);
     env.free(8);
     env.expect(&["run 0#1 (8)"]);
     env.tick(5_000);

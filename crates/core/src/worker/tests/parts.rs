@@ -1,6 +1,6 @@
 //! Tests of tasks that read one partition of their inputs, as in a shuffle.
 
-use super::env::{Env, OWN, assignment, part_of_8, task};
+use super::env::{Env, OWN_ID, assignment, part_of_8, task};
 use crate::ids::JobId;
 use crate::ids::TaskId;
 use crate::wire::{Assignment, ToWorker};
@@ -48,7 +48,7 @@ fn a_part_that_several_tasks_need_is_fetched_once_and_stays_for_the_last() {
 fn local_whole_output_is_used_instead_of_a_part() {
     let mut env = Env::new(1);
     env.stored(0);
-    env.compute_part(5, 3, 0, &[(0, &[1, OWN])]);
+    env.compute_part(5, 3, 0, &[(0, &[1, OWN_ID])]);
     env.expect(&["run 5#1 (0)"]);
     env.executed(5, 1);
     env.expect(&["> finished 5#1: 10 bytes in 7"]);
@@ -60,7 +60,7 @@ fn sent_ahead_task_waits_for_the_whole_output() {
     for fails in [false, true] {
         let mut env = Env::new(1);
         env.compute(0, &[]);
-        env.compute_part(5, 3, 0, &[(0, &[OWN]), (1, &[1])]);
+        env.compute_part(5, 3, 0, &[(0, &[OWN_ID]), (1, &[1])]);
         env.expect(&["run 0#1 ()", "fetch 1/3 from 1"]);
         env.fetched_parts(1, &[(1, 3, Some(10))]);
         if fails {
@@ -76,7 +76,7 @@ fn sent_ahead_task_waits_for_the_whole_output() {
 #[test]
 fn absent_local_output_is_reported_as_missing() {
     let mut env = Env::new(1);
-    env.compute_part(5, 3, 0, &[(0, &[OWN])]);
+    env.compute_part(5, 3, 0, &[(0, &[OWN_ID])]);
     env.expect(&["> missing for 5#1: 0 not at 0"]);
     env.expect_idle();
 }

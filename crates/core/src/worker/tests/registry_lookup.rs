@@ -3,7 +3,7 @@
 use super::env::{Env, task};
 use crate::ids::Attempt;
 
-fn seeking() -> Env {
+fn env_with_lookups() -> Env {
     let mut env = Env::new(1);
     env.enable_lookups();
     env
@@ -11,7 +11,7 @@ fn seeking() -> Env {
 
 #[test]
 fn registry_is_searched_before_an_input_is_reported_missing() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[(0, &[1])]);
     env.expect(&["fetch 0 from 1"]);
     env.fetched(1, &[(0, None)]);
@@ -22,7 +22,7 @@ fn registry_is_searched_before_an_input_is_reported_missing() {
 
 #[test]
 fn failed_lookup_reports_only_the_named_holders() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[(0, &[1]), (1, &[])]);
     env.expect(&["fetch 0 from 1", "seek 1#0"]);
     env.lose_peer(1);
@@ -37,7 +37,7 @@ fn failed_lookup_reports_only_the_named_holders() {
 
 #[test]
 fn newly_named_holder_is_tried_and_allows_another_lookup() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[(0, &[])]);
     env.compute(6, &[(0, &[2])]);
     env.expect(&["seek 0#0"]);
@@ -52,7 +52,7 @@ fn newly_named_holder_is_tried_and_allows_another_lookup() {
 
 #[test]
 fn parts_and_requested_replicas_are_looked_up_too() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute_part(5, 3, 0, &[(0, &[])]);
     env.acquire(&[(1, &[])]);
     env.expect(&["seek 0/3#0", "seek 1#0"]);
@@ -64,7 +64,7 @@ fn parts_and_requested_replicas_are_looked_up_too() {
 
 #[test]
 fn paused_worker_defers_lookups() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.pause(true);
     env.compute(5, &[(0, &[])]);
     env.expect(&["> status paused=true"]);
@@ -74,7 +74,7 @@ fn paused_worker_defers_lookups() {
 
 #[test]
 fn lookup_result_is_dropped_after_a_failover() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[(0, &[])]);
     env.expect(&["seek 0#0"]);
     env.lose_scheduler();
@@ -90,7 +90,7 @@ fn lookup_result_is_dropped_after_a_failover() {
 
 #[test]
 fn holds_try_is_false_while_the_output_may_be_overwritten() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[]);
     env.executed(5, 1);
     assert!(env.worker.holds_try(task(5), Attempt(1)) && env.worker.holds_try(task(5).part(2), Attempt(1)));
@@ -103,7 +103,7 @@ fn holds_try_is_false_while_the_output_may_be_overwritten() {
 
 #[test]
 fn listing_expires_unless_the_next_scheduler_renews_it() {
-    let mut env = seeking();
+    let mut env = env_with_lookups();
     env.compute(5, &[]);
     env.executed(5, 1);
     env.stored(6);

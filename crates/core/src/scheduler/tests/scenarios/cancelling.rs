@@ -97,13 +97,13 @@ fn task_sent_ahead_of_a_cancelled_one_is_recalled() {
 #[test]
 fn subtasks_of_a_cancelled_task_are_admitted_at_the_limit() {
     let mut scenario = Scenario::with(&[], |config| config.tasks_max = 2);
-    let inside = |message| Event::FromClient { client: ClientId(1), message };
+    let from_nested_client = |message| Event::FromClient { client: ClientId(1), message };
     let gpu = [("gpu", 1000)];
     scenario.discarding_effects(|scenario| {
         scenario.join(1, 2, &gpu);
         scenario.event(Event::ClientJoined { client: ClientId(1) });
-        scenario.event(inside(FromClient::ForTasks));
-        scenario.event(inside(FromClient::OpenJob { name: "tasks on w1".into(), token: 0 }));
+        scenario.event(from_nested_client(FromClient::ForTasks));
+        scenario.event(from_nested_client(FromClient::OpenJob { name: "tasks on w1".into(), token: 0 }));
         scenario.submit(vec![with_resources(spec(0, &[]), &gpu), with_resources(spec(1, &[]), &gpu)]);
         scenario.cancel(&[0]);
     });
@@ -111,7 +111,12 @@ fn subtasks_of_a_cancelled_task_are_admitted_at_the_limit() {
     assert_eq!(scenario.processing_on(1), Some((1, 1)));
     let mut nested = spec(0, &[]);
     nested.task = TaskId::new(JobId(1), 0);
-    scenario.event(inside(FromClient::Submit { job: JobId(1), token: 1, kinds: vec![], tasks: vec![nested] }));
+    scenario.event(from_nested_client(FromClient::Submit {
+        job: JobId(1),
+        token: 1,
+        kinds: vec![],
+        tasks: vec![nested],
+    }));
     scenario.expect(&["w1 < compute 0#1"]);
 }
 

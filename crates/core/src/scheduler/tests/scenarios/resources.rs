@@ -5,7 +5,7 @@ use super::harness::{Scenario, restricted_to, with_resources};
 use crate::explain::Why;
 use crate::scheduler::TaskState;
 
-const ONE: [(&str, u64); 1] = [("gpu", 1000)];
+const ONE_GPU: [(&str, u64); 1] = [("gpu", 1000)];
 
 fn with_gpus(amounts: &[u64]) -> Scenario {
     let mut scenario = Scenario::new(&[]);
@@ -20,7 +20,7 @@ fn with_gpus(amounts: &[u64]) -> Scenario {
 #[test]
 fn a_worker_is_never_given_more_than_its_resources_allow() {
     let mut scenario = with_gpus(&[2000]);
-    scenario.submit((0..5).map(|index| with_resources(spec(index, &[]), &ONE)).collect());
+    scenario.submit((0..5).map(|index| with_resources(spec(index, &[]), &ONE_GPU)).collect());
     scenario.expect(&["w1 < compute 0#1", "w1 < compute 1#1"]);
     scenario.finish(1, 0, 1);
     scenario.expect(&["w1 < compute 2#1", "c0 < finished 0"]);
@@ -45,12 +45,12 @@ fn fractional_resources_add_up_without_rounding() {
 fn task_waits_for_a_worker_with_its_resource() {
     let mut scenario = with_gpus(&[500]);
     scenario.join(2, 1, &[("disk", 9000)]);
-    scenario.submit(vec![with_resources(spec(0, &[]), &ONE)]);
+    scenario.submit(vec![with_resources(spec(0, &[]), &ONE_GPU)]);
     scenario.expect(&[]);
     assert_eq!(scenario.state(0), TaskState::NoWorker);
     let Why::NoWorker { obstacles, .. } = scenario.scheduler.explain(task(0)).why else { panic!("another reason") };
     assert_eq!(obstacles.len(), 2);
-    scenario.join(3, 1, &ONE);
+    scenario.join(3, 1, &ONE_GPU);
     scenario.expect(&["w3 < compute 0#1"]);
     // The task waits again when that worker is gone.
     scenario.lose(3);
@@ -65,7 +65,7 @@ fn tasks_go_to_workers_with_their_resources() {
         scenario.join(1, 4, &[("gpu", 1000)]);
         scenario.join(2, 4, &[("disk", 1000)]);
     });
-    scenario.submit(vec![with_resources(spec(0, &[]), &[("disk", 1000)]), with_resources(spec(1, &[]), &ONE)]);
+    scenario.submit(vec![with_resources(spec(0, &[]), &[("disk", 1000)]), with_resources(spec(1, &[]), &ONE_GPU)]);
     let mut lines = scenario.take();
     lines.sort();
     assert_eq!(lines, ["w1 < compute 1#1", "w2 < compute 0#1"]);
@@ -77,7 +77,7 @@ fn tasks_go_to_workers_with_their_resources() {
 fn tasks_are_spread_over_the_workers_that_have_a_resource() {
     let mut scenario = with_gpus(&[4000, 4000]);
     scenario.discarding_effects(|scenario| {
-        scenario.submit((0..8).map(|index| with_resources(spec(index, &[]), &ONE)).collect())
+        scenario.submit((0..8).map(|index| with_resources(spec(index, &[]), &ONE_GPU)).collect())
     });
     let at_first = (0..8).filter(|index| scenario.processing_on(*index).map(|at| at.0) == Some(1)).count();
     assert_eq!(at_first, 4);
@@ -87,10 +87,10 @@ fn tasks_are_spread_over_the_workers_that_have_a_resource() {
 fn an_input_is_fetched_to_where_the_resource_is() {
     let mut scenario = Scenario::new(&[1]);
     scenario.discarding_effects(|scenario| {
-        scenario.join(2, 1, &ONE);
+        scenario.join(2, 1, &ONE_GPU);
         scenario.scatter(0, 1_000_000_000, &[1]);
     });
-    scenario.submit(vec![with_resources(spec(1, &[0]), &ONE)]);
+    scenario.submit(vec![with_resources(spec(1, &[0]), &ONE_GPU)]);
     scenario.expect(&["w2 < compute 1#1"]);
 }
 
@@ -98,8 +98,8 @@ fn an_input_is_fetched_to_where_the_resource_is() {
 fn unrestricted_tasks_do_not_queue_behind_restricted_ones() {
     let mut scenario = with_gpus(&[1000]);
     scenario.submit(vec![
-        with_resources(spec(0, &[]), &ONE),
-        with_resources(spec(1, &[]), &ONE),
+        with_resources(spec(0, &[]), &ONE_GPU),
+        with_resources(spec(1, &[]), &ONE_GPU),
         spec(2, &[]),
         spec(3, &[]),
     ]);
@@ -112,11 +112,11 @@ fn unrestricted_tasks_do_not_queue_behind_restricted_ones() {
 #[test]
 fn a_resource_goes_to_the_task_of_the_highest_priority() {
     let mut scenario = with_gpus(&[1000]);
-    scenario.discarding_effects(|scenario| scenario.submit(vec![with_resources(spec(0, &[]), &ONE)]));
+    scenario.discarding_effects(|scenario| scenario.submit(vec![with_resources(spec(0, &[]), &ONE_GPU)]));
     scenario.submit(
         (1..4)
             .map(|index| {
-                let mut spec = with_resources(spec(index, &[]), &ONE);
+                let mut spec = with_resources(spec(index, &[]), &ONE_GPU);
                 spec.options.priority = if index == 2 { 5 } else { 0 };
                 spec
             })
@@ -134,7 +134,7 @@ fn cancelled_task_releases_its_resource() {
     for is_cancelled in [false, true] {
         let mut scenario = with_gpus(&[1000]);
         scenario.discarding_effects(|scenario| {
-            scenario.submit(vec![with_resources(spec(0, &[]), &ONE), with_resources(spec(1, &[]), &ONE)])
+            scenario.submit(vec![with_resources(spec(0, &[]), &ONE_GPU), with_resources(spec(1, &[]), &ONE_GPU)])
         });
         if is_cancelled {
             scenario.cancel(&[0]);
@@ -145,7 +145,7 @@ fn cancelled_task_releases_its_resource() {
         }
         scenario.release(&[1]);
         scenario.expect(&["w1 < cancel 1#1"]);
-        scenario.submit(vec![with_resources(spec(2, &[]), &ONE)]);
+        scenario.submit(vec![with_resources(spec(2, &[]), &ONE_GPU)]);
         scenario.expect(&["w1 < compute 2#1"]);
     }
 }
@@ -154,7 +154,7 @@ fn cancelled_task_releases_its_resource() {
 fn lost_worker_does_not_affect_resources_of_others() {
     let mut scenario = with_gpus(&[1000, 1000]);
     scenario.discarding_effects(|scenario| {
-        scenario.submit((0..2).map(|index| with_resources(spec(index, &[]), &ONE)).collect())
+        scenario.submit((0..2).map(|index| with_resources(spec(index, &[]), &ONE_GPU)).collect())
     });
     let lost = scenario.processing_on(0).unwrap().0;
     let other = 3 - lost;
@@ -168,9 +168,9 @@ fn lost_worker_does_not_affect_resources_of_others() {
 #[test]
 fn retry_acquires_the_resource_again() {
     let mut scenario = with_gpus(&[1000]);
-    let mut tried = with_resources(spec(0, &[]), &ONE);
-    tried.options.retries = 1;
-    scenario.discarding_effects(|scenario| scenario.submit(vec![tried, with_resources(spec(1, &[]), &ONE)]));
+    let mut retried_spec = with_resources(spec(0, &[]), &ONE_GPU);
+    retried_spec.options.retries = 1;
+    scenario.discarding_effects(|scenario| scenario.submit(vec![retried_spec, with_resources(spec(1, &[]), &ONE_GPU)]));
     scenario.fail(1, 0, 1);
     assert_eq!(
         [scenario.processing_on(0), scenario.processing_on(1)].iter().flatten().count(),

@@ -236,16 +236,16 @@ fn many_thieves_share_one_victim() {
         scenario.finish_with(1, 0, 1, 1, 100);
         scenario.submit((1..200).map(|index| spec(index, &[])).collect());
     });
-    let given = (1..200).filter(|index| scenario.processing_on(*index).is_some()).count();
-    assert!(given > 50, "{given}");
+    let assigned = (1..200).filter(|index| scenario.processing_on(*index).is_some()).count();
+    assert!(assigned > 50, "{assigned}");
     for worker in 2..8 {
         scenario.join(worker, 1, &[]);
     }
     for _ in 0..50 {
         scenario.advance_time(2_000);
         for line in scenario.take() {
-            if let Some(asked) = line.strip_prefix("w1 < steal ") {
-                let (index, attempt) = asked.split_once('#').unwrap();
+            if let Some(steal_requests) = line.strip_prefix("w1 < steal ") {
+                let (index, attempt) = steal_requests.split_once('#').unwrap();
                 scenario.steal_answer(1, index.parse().unwrap(), attempt.parse().unwrap(), true);
             }
         }

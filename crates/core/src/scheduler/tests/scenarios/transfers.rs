@@ -190,15 +190,15 @@ fn death_of_a_retiring_worker_is_reported_and_its_data_recomputed() {
     scenario.discarding_effects(|scenario| {
         scenario.submit(vec![spec(0, &[])]);
     });
-    let (leaver, attempt) = scenario.processing_on(0).unwrap();
+    let (retiring_worker, attempt) = scenario.processing_on(0).unwrap();
     scenario.discarding_effects(|scenario| {
-        scenario.finish(leaver, 0, attempt);
-        scenario.retire(&[leaver]);
+        scenario.finish(retiring_worker, 0, attempt);
+        scenario.retire(&[retiring_worker]);
     });
-    scenario.lose(leaver);
+    scenario.lose(retiring_worker);
     let lines = scenario.take();
-    let again = format!("w{} < compute 0#2", 3 - leaver);
-    assert!(lines.contains(&again) && lines.contains(&"c0 < recomputing 0".to_owned()), "{lines:?}");
+    let recompute = format!("w{} < compute 0#2", 3 - retiring_worker);
+    assert!(lines.contains(&recompute) && lines.contains(&"c0 < recomputing 0".to_owned()), "{lines:?}");
     assert!(lines.iter().any(|line| line.starts_with("c0 < done: 0 moved")), "{lines:?}");
 }
 

@@ -11,34 +11,34 @@ use super::Holding;
 /// The rank of an output: the lowest is listed first.
 type ListingRank = (bool, Reverse<u64>, TaskId);
 
-/// All outputs of this node that others may look for.
+/// All outputs of this node that may be listed in the registry.
 #[derive(Debug, Default)]
-pub(super) struct OwnOutputs {
-    held: BTreeMap<TaskId, Holding>,
+pub(super) struct LocalOutputs {
+    outputs: BTreeMap<TaskId, Holding>,
     /// The listed outputs, and those over the quota. Every listed output ranks before all unlisted ones.
     listed: BTreeSet<ListingRank>,
     left_out: BTreeSet<ListingRank>,
 }
 
 /// A change of the list: an output with its description, or `None` if it is no longer listed.
-pub(super) type OwnChange = (TaskId, Option<Holding>);
+pub(super) type LocalChange = (TaskId, Option<Holding>);
 
 fn rank(task: TaskId, holding: &Holding) -> ListingRank {
     (holding.places.is_empty(), Reverse(holding.nbytes), task)
 }
 
-impl OwnOutputs {
+impl LocalOutputs {
     pub(super) fn left_out(&self) -> u64 {
         self.left_out.len() as u64
     }
 
     /// Adds an output, or changes its description.
-    pub(super) fn hold(&mut self, task: TaskId, holding: Holding, quota: usize) -> Vec<OwnChange> {
-        if self.held.get(&task) == Some(&holding) {
+    pub(super) fn insert(&mut self, task: TaskId, holding: Holding, quota: usize) -> Vec<LocalChange> {
+        if self.outputs.get(&task) == Some(&holding) {
             return Vec::new();
         }
-        let before = self.held.insert(task, holding.clone());
-        let was_listed = before.is_some_and(|before| self.forget(task, &before));
+        let previous = self.outputs.insert(task, holding.clone());
+        let was_listed = previous.is_some_and(|previous| self.remove_from_lists(task, &previous));
         self.left_out.insert(rank(task, &holding));
         let mut changes = self.enforce_quota(quota);
         // If the output is listed again, the changes contain its new description. Otherwise it must be withdrawn.
@@ -49,23 +49,23 @@ impl OwnOutputs {
     }
 
     /// Removes an output.
-    pub(super) fn drop(&mut self, task: TaskId, quota: usize) -> Vec<OwnChange> {
-        let Some(before) = self.held.remove(&task) else { return Vec::new() };
-        let was_listed = self.forget(task, &before);
-        let mut changes: Vec<OwnChange> = was_listed.then_some((task, None)).into_iter().collect();
+    pub(super) fn remove(&mut self, task: TaskId, quota: usize) -> Vec<LocalChange> {
+        let Some(previous) = self.outputs.remove(&task) else { return Vec::new() };
+        let was_listed = self.remove_from_lists(task, &previous);
+        let mut changes: Vec<LocalChange> = was_listed.then_some((task, None)).into_iter().collect();
         changes.extend(self.enforce_quota(quota));
         changes
     }
 
     /// Removes an output from both lists. Returns true if it was listed.
-    fn forget(&mut self, task: TaskId, before: &Holding) -> bool {
-        let rank = rank(task, before);
+    fn remove_from_lists(&mut self, task: TaskId, previous: &Holding) -> bool {
+        let rank = rank(task, previous);
         self.left_out.remove(&rank);
         self.listed.remove(&rank)
     }
 
     /// Moves outputs between the lists so that the best ones are listed, up to the quota.
-    pub(super) fn enforce_quota(&mut self, quota: usize) -> Vec<OwnChange> {
+    pub(super) fn enforce_quota(&mut self, quota: usize) -> Vec<LocalChange> {
         let mut changed: BTreeMap<TaskId, bool> = BTreeMap::new();
         loop {
             let is_next_better = self.left_out.first() < self.listed.last();
@@ -87,7 +87,7 @@ impl OwnOutputs {
                 break;
             }
         }
-        let holding = |task: &TaskId| self.held.get(task).cloned();
+        let holding = |task: &TaskId| self.outputs.get(task).cloned();
         changed.into_iter().map(|(task, is_listed)| (task, holding(&task).filter(|_| is_listed))).collect()
     }
 
@@ -100,6 +100,6 @@ impl OwnOutputs {
     }
 
     fn ranks(&self) -> BTreeSet<ListingRank> {
-        self.held.iter().map(|(task, holding)| rank(*task, holding)).collect()
+        self.outputs.iter().map(|(task, holding)| rank(*task, holding)).collect()
     }
 }
